@@ -27,7 +27,7 @@ from novacron.component import Component, NodeView, Phase, Progress, UndoLog
 from novacron.config import LoadedConfiguration, data_directory_for
 from novacron.config.loading import load
 from novacron.data_directory import DataDirectory
-from novacron.lock import DataDirectoryLock
+from novacron.files.lock import DataDirectoryLock
 from novacron.log import formatters
 from novacron.node import composition
 from novacron.security import Security

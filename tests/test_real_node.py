@@ -10,13 +10,14 @@ import httpx
 import pytest
 import trio
 
-from novacron import exits, observe
+from novacron import observe
 from novacron.api import Api
 from novacron.component import NodeState
 from novacron.config.component import Configuration
 from novacron.database import Database
 from novacron.environment import Identity
 from novacron.log import formatters
+from novacron.system import exits
 from tests.real_node import BootFailedError, replacing, running_node
 
 

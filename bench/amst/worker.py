@@ -21,7 +21,6 @@ from typing import Any
 import trio
 
 from novacron._native import tcp
-from novacron.address import split_address
 from novacron.config.schema import AmstSettings
 from novacron.dwcp.amst.links.congestion import CongestionControl
 from novacron.dwcp.amst.links.listener import open_data_listener
@@ -31,6 +30,7 @@ from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.transfers.byte_streams import DEFAULT_WINDOW_BYTES
 from novacron.dwcp.link import Link, Source, Target, Transmission
 from novacron.network.tcp_tls import TlsDialer, open_tls_listener
+from novacron.parsing.address import split_address
 
 _CONTEXT = bytes(32)
 _TRANSFER_ID = 1

@@ -14,7 +14,7 @@ from bench.backends.rest_load import admin_token
 from bench.boot.processes import time_python
 from bench.harness import BenchError
 from bench.nodes.node import BootedNode
-from novacron.address import split_address
+from novacron.parsing.address import split_address
 
 _TIMEOUT_SECONDS = 120.0
 _DEADLINE_SECONDS = 120.0

@@ -19,7 +19,7 @@ from bench.harness import ROOT, BenchError, child_environment, python_command
 from novacron.boot.report import BootReport
 from novacron.boot.report_store import ReportStore
 from novacron.data_directory import DataDirectory
-from novacron.system_calls import pidfd_open
+from novacron.system.system_calls import pidfd_open
 
 _TIMEOUT_SECONDS = 300.0
 

@@ -19,7 +19,7 @@ from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
 from novacron.cluster.state.etcd.member import Member
-from novacron.unix_sockets import connect
+from novacron.system.unix_sockets import connect
 
 _WARM_UP_SECONDS = 0.5
 

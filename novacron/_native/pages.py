@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from novacron._native.ffi import native, struct_to_record
-from novacron.guest_ram import GuestRam
 from novacron.record import Record
+from novacron.system.guest_ram import GuestRam
 
 if TYPE_CHECKING:
     from novacron._native.handover import Handover

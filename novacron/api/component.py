@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
 
-from novacron.address import is_loopback, split_address
 from novacron.api.gate import ApiGate
 from novacron.api.operations.operation import Services
 from novacron.api.rest.probes import Frontend
@@ -41,7 +40,8 @@ from novacron.network import Network
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.peer_routes import serve_on_demand
 from novacron.orchestration.peers import Peers, PeerStartingError
-from novacron.rates import Buckets
+from novacron.pacing.rates import Buckets
+from novacron.parsing.address import is_loopback, split_address
 from novacron.security import Security
 
 if TYPE_CHECKING:

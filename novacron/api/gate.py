@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 import trio
 
-from novacron import observe, spans
+from novacron import observe
 from novacron.api.errors import (
     BodyTooLargeError,
     DeadlineError,
@@ -55,7 +55,8 @@ from novacron.http.asgi import (
     is_proxied,
     wants_websocket,
 )
-from novacron.rates import Buckets, address_key
+from novacron.log import spans
+from novacron.pacing.rates import Buckets, address_key
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
 from novacron.security.access.token_policy import STATE_PREFIX

@@ -20,7 +20,7 @@ from novacron.boot.module_finder import BOOT_FINDER  # noqa: E402
 if __name__ == "__main__":
     BOOT_FINDER.install()
 
-from novacron.standard_streams import (  # noqa: E402
+from novacron.system.standard_streams import (  # noqa: E402
     discard_stdout,
     ignore_stderr_failures,
     open_missing,
@@ -73,7 +73,7 @@ def main(arguments: list[str] | None = None) -> int:
 if __name__ == "__main__":
     ignore_stderr_failures()
     if sys.getfilesystemencoding() != "utf-8" or "utf8" in sys._xoptions:
-        from novacron import locales
+        from novacron.system import locales
 
         locales.ensure_utf8_mode()
     signal.signal(signal.SIGTERM, exit_on_early_signal)

@@ -19,10 +19,10 @@ import trio
 from novacron.boot.journal import UndoJournal, UndoStep
 from novacron.component import JsonObject, Phase
 from novacron.data_directory import DataDirectory
-from novacron.disk_full import is_disk_full
 from novacron.durable import remove_leftovers
 from novacron.errors import BootError, TransientError
-from novacron.sealed import CorruptFileError, read_sealed, write_sealed
+from novacron.files.disk_full import is_disk_full
+from novacron.files.sealed import CorruptFileError, read_sealed, write_sealed
 
 INIT_START = "init_start"
 STOPPED = "stopped"

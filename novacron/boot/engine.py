@@ -9,7 +9,6 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from novacron import disk_full, exits
 from novacron.boot import events
 from novacron.boot.checkpoint import (
     AFTER_PHASE,
@@ -40,6 +39,8 @@ from novacron.component import (
     PatientComponent,
     Phase,
 )
+from novacron.files import disk_full
+from novacron.system import exits
 
 _log = logging.getLogger("novacron.boot")
 

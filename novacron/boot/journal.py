@@ -26,8 +26,8 @@ from pathlib import Path
 from typing import Any
 
 from novacron.durable import write_durably
+from novacron.files.sealed import CorruptFileError
 from novacron.record import Record
-from novacron.sealed import CorruptFileError
 
 
 class UndoStep(Record):

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from novacron.component import Phase
+from novacron.pacing.retry import RetryPolicy
 from novacron.record import Record
-from novacron.retry import RetryPolicy
 
 DEFAULT_DEADLINES_SECONDS: Mapping[Phase, float] = MappingProxyType(
     {Phase.PRE_INIT: 10.0, Phase.CORE: 20.0, Phase.SERVICES: 20.0, Phase.POST_INIT: 10.0}

@@ -7,11 +7,11 @@ import zlib
 from pathlib import Path
 from typing import Final
 
-from novacron import rights
 from novacron.boot.report import BootReport, ReportError
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
 from novacron.errors import NotFoundError
+from novacron.system import rights
 
 _CHECKSUM: Final = "checksum"
 _STAMP_FORMAT: Final = "%Y%m%dT%H%M%S"

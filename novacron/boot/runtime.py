@@ -19,7 +19,7 @@ from novacron.boot.registry import ComponentDefinition
 from novacron.boot.unit import Invocation, StartTimeoutError, Unit, build_units
 from novacron.component import ComponentState, Criticality, DegradableComponent
 from novacron.errors import BootError, UnavailableError
-from novacron.retry import Backoff
+from novacron.pacing.retry import Backoff
 
 # Of a phase's remaining time. The rest is reserved for a non-critical component's fallback and
 # dependents, so that its hang cannot fail critical ones.

@@ -15,8 +15,8 @@ from novacron.boot.events import describe_error
 from novacron.boot.journal import UndoJournal, UndoStep
 from novacron.boot.runtime import Runtime
 from novacron.component import JsonObject
-from novacron.disk_full import is_disk_full
 from novacron.errors import BootError, ConflictError
+from novacron.files.disk_full import is_disk_full
 
 _log = logging.getLogger("novacron.boot")
 

@@ -18,7 +18,7 @@ from novacron.component import (
     JsonObject,
 )
 from novacron.errors import BootError, LimitError, NovaCronError, TransientError
-from novacron.retry import Backoff
+from novacron.pacing.retry import Backoff
 
 _log = logging.getLogger("novacron.boot")
 

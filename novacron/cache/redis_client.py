@@ -16,7 +16,6 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from novacron.address import partition_address
 from novacron.cache.errors import (
     CacheDeniedError,
     CacheFrozenError,
@@ -31,8 +30,9 @@ from novacron.cache.redis_errors import CONFIG_KEY_PREFIX, Refusal, to_cache_err
 from novacron.config.schema import RedisSettings
 from novacron.errors import SecurityError
 from novacron.observe import Counter
+from novacron.parsing.address import partition_address
 from novacron.security.keys.references import read_secret
-from novacron.system_calls import memfd_create
+from novacron.system.system_calls import memfd_create
 
 HEARTBEAT_SECONDS: Final = 1.0
 RECONNECT_SECONDS: Final = 0.05

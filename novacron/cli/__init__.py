@@ -14,8 +14,8 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from novacron import exits, locales
-from novacron.standard_streams import ignore_stderr_failures, open_missing, run_with_output
+from novacron.system import exits, locales
+from novacron.system.standard_streams import ignore_stderr_failures, open_missing, run_with_output
 
 if TYPE_CHECKING:
     import argparse
@@ -101,10 +101,10 @@ def _dispatch_cli_command(
     args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str]
 ) -> int:
     """Check the parsed command's context, run it as the proper user and return its exit status."""
-    from novacron import rights
     from novacron.cli.admin import dispatch
     from novacron.cli.context_file import check_local
     from novacron.cli.parser import add_leading
+    from novacron.system import rights
 
     # Before add_leading(), which gives every command a `context`.
     args.asks_node = dispatch.asks_node(args)

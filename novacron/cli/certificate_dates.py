@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from email.utils import parsedate_to_datetime
 
-from novacron.outbound import format_utc
+from novacron.egress.outbound import format_utc
 
 _NO_CHECK_TIME = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME.
 _CLOCK_TOLERANCE_SECONDS = 60

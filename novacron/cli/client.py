@@ -8,8 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron import rights
-from novacron.address import connectable_host, is_loopback, join_address
 from novacron.cli.client_errors import GatewayError, NodeBusyError, OutcomeUnknownError
 from novacron.cli.client_errors import NodeDeniedError as NodeDeniedError
 from novacron.cli.client_errors import NodeNotRunningError as NodeNotRunningError
@@ -21,6 +19,8 @@ from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, sele
 from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
 from novacron.errors import ApiError
+from novacron.parsing.address import connectable_host, is_loopback, join_address
+from novacron.system import rights
 
 if TYPE_CHECKING:
     import argparse

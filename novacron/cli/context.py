@@ -7,7 +7,6 @@ import os
 import re
 import sys
 
-from novacron import proxies
 from novacron.cli.actions import add_group, add_node_action
 from novacron.cli.client import context_client
 from novacron.cli.context_file import (
@@ -20,6 +19,7 @@ from novacron.cli.context_file import (
 )
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
+from novacron.egress import proxies
 
 _ADD = "novacron context add prod node-a:7400 --token-file prod.token --ca-file prod.pem"
 

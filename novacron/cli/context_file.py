@@ -9,13 +9,13 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from novacron import rights
 from novacron.cli.client_errors import NodeDeniedError
 from novacron.config.options import FILE_VARIABLE, overrides_from, user_directory
 from novacron.durable import make_directory, write_durably
 from novacron.errors import ApiError, InvalidError
+from novacron.parsing.text import decode
 from novacron.record import Record
-from novacron.text import decode
+from novacron.system import rights
 
 LOCAL = "local"  # The built-in context for the node on this host.
 VARIABLE = "NOVACRON_CONTEXT"

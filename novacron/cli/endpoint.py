@@ -7,8 +7,6 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from novacron import address as addresses
-from novacron import rights, urls
 from novacron.cli.client_errors import (
     NodeDeniedError,
     NodeNotRunningError,
@@ -19,7 +17,10 @@ from novacron.cli.client_errors import (
 )
 from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError
-from novacron.installation import start_command
+from novacron.parsing import address as addresses
+from novacron.parsing import urls
+from novacron.system import rights
+from novacron.system.installation import start_command
 
 if TYPE_CHECKING:
     import http.client
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
     import trio
 
-    from novacron.proxies import Proxy
+    from novacron.egress.proxies import Proxy
 
 DEFAULT_PORT = 7400  # The default of api.port, used for an address without scheme and port.
 
@@ -99,7 +100,7 @@ class ApiEndpoint:
         """Open a Trio stream to the node for a WebSocket; the caller times out the handshake."""
         import trio
 
-        from novacron import outbound
+        from novacron.egress import outbound
 
         host, port = split_address(self.address)
         context = self.tls_context()
@@ -165,7 +166,7 @@ class ApiEndpoint:
 
     def gateway_error(self, status: int) -> ApiError:
         """Return the error for a non-JSON response, which cannot have come from a node."""
-        from novacron.outbound import status_text
+        from novacron.egress.outbound import status_text
 
         remedy = "check that the address points to a NovaCron node's REST API or its gateway"
         if 300 <= status < 400:
@@ -197,7 +198,7 @@ class ApiEndpoint:
 
     def _proxy(self) -> Proxy | None:
         """Return the proxy to use, if any. Raises ProxyError if its URL is invalid."""
-        from novacron import proxies
+        from novacron.egress import proxies
 
         return proxies.select(self.proxy, self.scheme, split_address(self.address)[0])
 
@@ -208,7 +209,7 @@ class ApiEndpoint:
     def _open_http_connection(
         self, context: ssl.SSLContext | None, timeout_seconds: float
     ) -> http.client.HTTPConnection:
-        from novacron import outbound
+        from novacron.egress import outbound
 
         return outbound.connect(
             *split_address(self.address), context, self._proxy(), timeout_seconds
@@ -221,7 +222,7 @@ class ApiEndpoint:
         import socket
         import ssl
 
-        from novacron import outbound, proxies
+        from novacron.egress import outbound, proxies
 
         if isinstance(exc, proxies.ProxyError):
             kind = ProxyRefusedError if exc.permanent else NodeUnreachableError
@@ -249,7 +250,7 @@ class ApiEndpoint:
 
     def _diagnose_tls(self, exc: ssl.SSLError, context: ssl.SSLContext) -> tuple[str, str]:
         """Return the cause and remedy of a failed TLS handshake."""
-        from novacron import outbound
+        from novacron.egress import outbound
 
         if outbound.is_validity_error(exc):
             from novacron.cli.certificate_dates import COMPARE_CLOCKS, diagnose

@@ -9,7 +9,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from novacron import installation, rights
 from novacron.cli.admin.dispatch import needs_service
 from novacron.cli.client_errors import NodeDeniedError, NodeNotRunningError
 from novacron.cli.context_file import read_token
@@ -17,6 +16,7 @@ from novacron.cli.endpoint import running_address
 from novacron.config.options import find_data_directory, node_settings, overrides_from
 from novacron.errors import NovaCronError
 from novacron.record import Record
+from novacron.system import installation, rights
 
 _CERTIFICATE = re.compile(
     r"-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----", re.ASCII

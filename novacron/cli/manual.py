@@ -9,8 +9,8 @@ import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NoReturn
 
-from novacron import locales
 from novacron.config.errors import closest_match
+from novacron.system import locales
 
 Rows = list[tuple[str, str]]
 

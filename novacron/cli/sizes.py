@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 
-from novacron.text import parse_size as text_as_size
+from novacron.parsing.text import parse_size as text_as_size
 from novacron.units import GIB, MIB
 
 _MAX_BYTES = 2**62

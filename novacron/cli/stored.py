@@ -8,11 +8,11 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeAlias
 
-from novacron import rights
 from novacron.cli.manual import manual
 from novacron.cli.output.tables import as_json
 from novacron.config.options import add_configuration_options
 from novacron.errors import DeniedError, InvalidError, NotFoundError, SecurityError
+from novacron.system import rights
 
 if TYPE_CHECKING:
     from novacron.config.schema import Settings
@@ -167,7 +167,7 @@ class StoredNode:
 
 def parse_duration(text: str) -> float:
     """Parse ``90s``, ``30m``, ``12h``, ``30d`` or a bare number into seconds."""
-    from novacron.text import parse_duration as seconds_of
+    from novacron.parsing.text import parse_duration as seconds_of
 
     try:
         seconds = seconds_of(text) or float(text)

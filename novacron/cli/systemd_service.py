@@ -7,8 +7,8 @@ import subprocess
 from pathlib import Path
 from typing import Final, Literal
 
-from novacron import installation, rights
 from novacron.errors import BootError, UnavailableError
+from novacron.system import installation, rights
 
 TIMEOUT_SECONDS: Final = 600.0  # systemd has its own limits, which a booting node extends.
 

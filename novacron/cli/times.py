@@ -6,7 +6,7 @@ import argparse
 import time
 from datetime import datetime, timedelta, timezone
 
-from novacron.text import parse_duration
+from novacron.parsing.text import parse_duration
 
 _MINUTE_SECONDS, _HOUR_SECONDS, _DAY_SECONDS = 60, 3600, 86400
 

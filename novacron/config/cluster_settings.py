@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from novacron import rights
+from novacron.system import rights
 
 if TYPE_CHECKING:
     from novacron.config.layers import Layers

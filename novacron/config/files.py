@@ -11,7 +11,7 @@ from novacron.config.documents import MAX_FILE_BYTES, DocumentError, Node
 from novacron.config.errors import ConfigProblem, ConfigUnreadableError
 from novacron.config.provenance import Source
 from novacron.durable import dangling_link
-from novacron.text import decode
+from novacron.parsing.text import decode
 
 
 def read_bytes(path: Path) -> bytes:

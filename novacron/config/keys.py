@@ -15,10 +15,10 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
-from novacron import text
 from novacron.config.paths import expand_path
 from novacron.config.provenance import Path
 from novacron.config.schema import Settings
+from novacron.parsing import text
 from novacron.record import Record
 
 PREFIX = "NOVACRON_"

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from novacron import rights
 from novacron.config import cluster_settings
 from novacron.config.loaded import Inputs, LoadedConfiguration, digest_of
 from novacron.config.paths import resolve_data_directory
 from novacron.config.provenance import Override
 from novacron.config.schema import Settings, as_plain
 from novacron.data_directory import DataDirectory
+from novacron.system import rights
 
 
 def load(

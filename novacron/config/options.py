@@ -10,13 +10,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron import installation, rights
 from novacron.config import shortcut
 from novacron.config.paths import default_data_dir
 from novacron.config.provenance import Override
 from novacron.data_directory import DataDirectory
 from novacron.errors import ConfigError
-from novacron.sealed import read_sealed
+from novacron.files.sealed import read_sealed
+from novacron.system import installation, rights
 
 if TYPE_CHECKING:
     from novacron.config.loaded import LoadedConfiguration

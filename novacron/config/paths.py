@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from novacron import locales, rights
 from novacron.data_directory import DataDirectory
+from novacron.system import locales, rights
 
 
 def expand_path(path: str) -> str:

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from itertools import combinations
 from typing import Any
 
-from novacron.address import is_address, is_wildcard, partition_address
 from novacron.config import keys, pci_addresses
 from novacron.config.errors import ConfigProblem
 from novacron.config.layers import Layer
 from novacron.config.provenance import DEFAULT
 from novacron.config.schema import URL, AlertSettings, ApiSettings, Settings
+from novacron.parsing.address import is_address, is_wildcard, partition_address
 
 ReportViolation = Callable[[tuple[str, ...], str, str], None]
 """Reports a violated rule: its keys, the error, and the accepted values."""

@@ -13,12 +13,13 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from novacron import rights, text
 from novacron.config import cluster_settings
 from novacron.config.paths import expand_path, resolve_data_directory
 from novacron.config.provenance import OTHER_VARIABLES, Override
 from novacron.data_directory import DataDirectory
+from novacron.parsing import text
 from novacron.record import Record
+from novacron.system import rights
 
 DATA_DIR_VARIABLES = ("NOVACRON_SYSTEM__DATA_DIR", "NOVACRON_DATA_DIR")
 _MAX_RUN_FILE_BYTES = 65536

@@ -20,7 +20,7 @@ import trio
 from novacron._native.pages import MAX_IMAGES, PageCounts, PageStream, SendTerms
 from novacron._native.pages import build_index as _index
 from novacron.errors import NativeError, NovaCronError
-from novacron.guest_ram import GuestRam
+from novacron.system.guest_ram import GuestRam
 
 if TYPE_CHECKING:
     from novacron._native.handover import Handover

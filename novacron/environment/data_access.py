@@ -13,7 +13,7 @@ from novacron.errors import (
     NotFoundError,
     UnavailableError,
 )
-from novacron.lock import describe_owner, permission_remedy
+from novacron.files.lock import describe_owner, permission_remedy
 
 PROBE_BYTES = 4096
 """One block, because a full file system can still create an empty file."""

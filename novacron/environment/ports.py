@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import trio
 
-from novacron.address import join_address
 from novacron.environment.host_files import HostFiles
 from novacron.errors import (
     ConflictError,
@@ -26,6 +25,7 @@ from novacron.errors import (
     NovaCronError,
     TransientError,
 )
+from novacron.parsing.address import join_address
 from novacron.record import Record
 
 TCP_LISTEN = "0A"  # the state value in /proc/net/tcp

@@ -30,8 +30,6 @@ from novacron.config.schema import (
     ResourcesSettings,
 )
 from novacron.data_directory import DataDirectory
-from novacron.disk_full import has_been_ready
-from novacron.disk_reserve import DiskReserve
 from novacron.environment.data_access import (
     DataDirectoryFullError,
     check_writable,
@@ -51,6 +49,8 @@ from novacron.environment.ports import Listener, PortTakenError, check_ports
 from novacron.environment.probes import cgroup, hardware, storage
 from novacron.environment.probes.network import fastest_bps
 from novacron.errors import EnvironmentProbeError, InvalidError, NovaCronError
+from novacron.files.disk_full import has_been_ready
+from novacron.files.disk_reserve import DiskReserve
 from novacron.record import Record
 
 logger = logging.getLogger("novacron.environment.resources")

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 import trio
 
-from novacron.address import host_of, join_address
+from novacron.parsing.address import host_of, join_address
 from novacron.record import Record
 
 Scope = MutableMapping[str, Any]

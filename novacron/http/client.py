@@ -10,7 +10,8 @@ from contextlib import contextmanager, suppress
 import httpcore
 import trio
 
-from novacron import outbound, proxies, urls
+from novacron.egress import outbound, proxies
+from novacron.parsing import urls
 from novacron.units import MIB
 
 # Its debug messages quote headers, such as a redirect to a signed URL.

@@ -22,7 +22,7 @@ from hyperframe.frame import GoAwayFrame
 
 from novacron.http.asgi import AsgiApp, Headers, Message, Scope, Server
 from novacron.http.websocket import SlowReaderError
-from novacron.rates import Buckets
+from novacron.pacing.rates import Buckets
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 MAX_FRAME_BYTES = 16 * 1024

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
-from novacron.address import host_of
 from novacron.http.asgi import Scope, Send, respond
+from novacron.parsing.address import host_of
 
 MAX_HOPS = 16
 """Entries of ``X-Forwarded-For`` that are read, from its end."""

@@ -8,8 +8,8 @@ import time
 import traceback
 from typing import Any
 
-from novacron import spans
 from novacron.errors import NovaCronError
+from novacron.log import spans
 from novacron.log.redaction import mask
 
 MAX_LINE_CHARS = 65536

@@ -16,8 +16,8 @@ from typing import Final
 
 from novacron.component import JsonObject
 from novacron.durable import make_directory, remove_leftovers, write_durably
+from novacron.files.sealed import read_sealed, write_sealed
 from novacron.ml.errors import ModelRefusedError, ModelUnavailableError
-from novacron.sealed import read_sealed, write_sealed
 
 SHIPPED: Final = "shipped"
 """The version that comes with the release."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
 
-from novacron import observe, spans
+from novacron import observe
 from novacron.component import (
     HEALTHY,
     Criticality,
@@ -28,6 +28,7 @@ from novacron.environment import Identity
 from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpLimits, HttpServer
 from novacron.http.asgi import Receive, Scope, Send, find_header, respond, respond_problem
+from novacron.log import spans
 from novacron.monitoring.series import Series, snapshot
 from novacron.network import Network
 

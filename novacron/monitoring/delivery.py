@@ -14,10 +14,13 @@ from urllib.parse import quote
 
 import trio
 
-from novacron import __version__, documents, outbound, proxies, text, urls
-from novacron.address import host_of
+from novacron import __version__
 from novacron.config.schema import URL
+from novacron.egress import outbound, proxies
 from novacron.errors import MonitoringError, UnavailableError
+from novacron.files import documents
+from novacron.parsing import text, urls
+from novacron.parsing.address import host_of
 from novacron.security.keys.references import read_secret, register
 
 TIMEOUT_SECONDS = 10.0  # per delivery; the default of OpenTelemetry and Prometheus

@@ -16,8 +16,8 @@ from novacron.config.schema import MonitoringSettings
 from novacron.environment import Identity
 from novacron.errors import NovaCronError
 from novacron.log.redaction import mask
+from novacron.log.spans import Span, Value
 from novacron.monitoring.delivery import Endpoint, RejectedError
-from novacron.spans import Span, Value
 
 log = logging.getLogger("novacron.tracing")
 

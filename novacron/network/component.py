@@ -10,8 +10,6 @@ from typing import Any, ClassVar, Final
 
 import trio
 
-from novacron import spans
-from novacron.address import is_wildcard, split_address
 from novacron.component import (
     Component,
     Criticality,
@@ -27,6 +25,7 @@ from novacron.config.schema import NetworkSettings
 from novacron.data_directory import DataDirectory
 from novacron.environment import Identity
 from novacron.errors import NovaCronError
+from novacron.log import spans
 from novacron.network.authorization import with_authorization
 from novacron.network.contacts import PeerResolver, parse_address
 from novacron.network.errors import NetworkStoppingError, NotServingYetError
@@ -41,6 +40,7 @@ from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import SeedDialer
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsIncoming, open_tls_listener
+from novacron.parsing.address import is_wildcard, split_address
 from novacron.protocol.codes import (
     FEATURE_LZ4,
     FEATURE_REQUESTS,

@@ -7,7 +7,6 @@ from typing import Final
 
 import trio
 
-from novacron.address import is_address, join_address, split_address
 from novacron.environment.ports import AddressInvalidError
 from novacron.errors import NovaCronError
 from novacron.network.errors import PeerAmbiguousError, PeerIsSelfError, PeerUnknownError
@@ -15,6 +14,7 @@ from novacron.network.members import Members
 from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import Dial, SeedDialer, SelfDialledError
 from novacron.network.session import PeerSession
+from novacron.parsing.address import is_address, join_address, split_address
 from novacron.protocol.states import State
 
 MIN_PREFIX_CHARS: Final = 4

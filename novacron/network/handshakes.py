@@ -9,7 +9,6 @@ from typing import Final
 
 import trio
 
-from novacron.address import join_address
 from novacron.config.schema import NetworkSettings
 from novacron.errors import NetworkError, NovaCronError, SecurityError
 from novacron.network.authorization import record_rejection
@@ -19,6 +18,7 @@ from novacron.network.metrics import HANDSHAKE_FAILURES
 from novacron.network.seeds import SelfDialledError
 from novacron.network.session import FLUSH_TIMEOUT_SECONDS, PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsDialer, TlsIncoming, TlsStream
+from novacron.parsing.address import join_address
 from novacron.protocol.codes import ErrorCode, ViolationError
 from novacron.protocol.events import Failed, RefusedError, SessionTimeoutError
 from novacron.protocol.messages import Error, encode

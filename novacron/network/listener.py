@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import trio
 
-from novacron.address import connectable_host, join_address, split_address
 from novacron.network.errors import AcceptAbortedError, AcceptExhaustedError
 from novacron.network.metrics import CONNECTIONS, PAUSES, REFUSED
 from novacron.network.tcp_tls import TlsIncoming, TlsListener
+from novacron.parsing.address import connectable_host, join_address, split_address
 
 logger = logging.getLogger("novacron.network")
 

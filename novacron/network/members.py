@@ -15,12 +15,12 @@ from typing import Any, Final
 
 import trio
 
-from novacron.address import host_of, is_address, join_address
 from novacron.errors import NetworkError
 from novacron.network.errors import NodeIdInUseError
 from novacron.network.probes import has_session, is_alive
 from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession
+from novacron.parsing.address import host_of, is_address, join_address
 from novacron.protocol.codes import ErrorCode, ViolationError
 from novacron.protocol.frames import decode_payload, encode_payload
 from novacron.record import Record

@@ -10,12 +10,12 @@ from typing import Any, Final
 
 import trio
 
-from novacron.address import join_address
 from novacron.errors import NovaCronError
 from novacron.network.metrics import SEED_CONNECTED, SEED_ROUND_TRIP
 from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession
-from novacron.retry import Backoff, RetryPolicy
+from novacron.pacing.retry import Backoff, RetryPolicy
+from novacron.parsing.address import join_address
 
 logger = logging.getLogger("novacron.network")
 

@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import trio
 
-from novacron import spans
 from novacron._native.tcp import TcpInfo
 from novacron.errors import NetworkError, NovaCronError
+from novacron.log import spans
 from novacron.network.errors import (
     NotServingYetError,
     PeerForbiddenError,

@@ -9,7 +9,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.network.errors import PeerNotServingError
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 
 T = TypeVar("T")
 

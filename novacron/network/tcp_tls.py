@@ -18,10 +18,10 @@ from typing import Any, Final
 import trio
 
 from novacron._native import tcp
-from novacron.address import is_loopback, join_address
 from novacron.environment.ports import Listener, ListeningSockets, open_listening
 from novacron.errors import NativeError
 from novacron.network.errors import AcceptAbortedError, AcceptExhaustedError, ConnectError, TlsError
+from novacron.parsing.address import is_loopback, join_address
 from novacron.protocol.events import ConnectionLostError
 
 _READ_BYTES: Final = 16384

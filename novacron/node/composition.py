@@ -19,7 +19,7 @@ from novacron.node.ready.jobs import BackgroundJobs
 from novacron.node.ready.metrics import StartupMetrics
 from novacron.node.ready.signal import ReadyFile, ReadySignal
 from novacron.node.ready.system_health import SystemHealth
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 
 
 def component_classes() -> list[type[Component]]:

@@ -8,7 +8,6 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from novacron import exits
 from novacron.boot.plan import as_text, plan
 from novacron.boot.registry import ComponentDefinition
 from novacron.boot.report_store import ReportStore
@@ -18,10 +17,11 @@ from novacron.config.errors import ConfigProblem
 from novacron.config.options import load_for_command, load_from
 from novacron.data_directory import DataDirectory
 from novacron.errors import BootError, ConfigError, NovaCronError
-from novacron.lock import check_usable
+from novacron.files.lock import check_usable
 from novacron.node.composition import boot_engine_options, check_component_names, resolve
 from novacron.node.failures import explain
 from novacron.node.ready.signal import ReadyFile
+from novacron.system import exits
 
 
 def check(args: argparse.Namespace) -> int:

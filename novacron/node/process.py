@@ -14,7 +14,6 @@ from pathlib import Path
 
 import trio
 
-from novacron import exits
 from novacron.boot import events
 from novacron.boot.checkpoint import BootState
 from novacron.boot.engine import BootEngine
@@ -27,18 +26,19 @@ from novacron.boot.view import log_event, open_view
 from novacron.component import JsonObject, NodeState, NodeView, Progress, UndoLog
 from novacron.config import LoadedConfiguration
 from novacron.data_directory import DataDirectory
-from novacron.disk_reserve import make_room
 from novacron.durable import write_atomically
 from novacron.environment import Identity
 from novacron.errors import BootError
+from novacron.files.disk_reserve import make_room
+from novacron.files.lock import DataDirectoryBusyError, DataDirectoryLock
 from novacron.http import preload_imports
-from novacron.lock import DataDirectoryBusyError, DataDirectoryLock
 from novacron.log import bind
 from novacron.log.early import configure
 from novacron.node.composition import boot_engine_options, resolve
 from novacron.node.failures import early_report, new_view, save_early_failure, write_report
 from novacron.node.process_state import ProcessState
 from novacron.node.ready.signal import ReadyFile
+from novacron.system import exits
 
 _log = logging.getLogger("novacron.boot")
 

@@ -10,7 +10,6 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from novacron import exits
 from novacron.boot.process_start import ProcessStart, span
 from novacron.component import JsonObject
 from novacron.config import LoadedConfiguration, data_directory_for
@@ -18,9 +17,10 @@ from novacron.config.loading import restore
 from novacron.config.options import find_data_directory, load_from, overrides_from
 from novacron.data_directory import DataDirectory
 from novacron.errors import BootError, ConfigError, NotFoundError
-from novacron.lock import check_owner
+from novacron.files.lock import check_owner
+from novacron.files.sealed import CorruptFileError, read_sealed
 from novacron.node.failures import early_report, explain, new_view, save_early_failure, write_report
-from novacron.sealed import CorruptFileError, read_sealed
+from novacron.system import exits
 
 
 class NoKnownGoodError(ConfigError, NotFoundError):

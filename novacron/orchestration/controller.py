@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.retry import Backoff, RetryPolicy
+from novacron.pacing.retry import Backoff, RetryPolicy
 
 if TYPE_CHECKING:
     from novacron.component import JsonObject

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, get_args
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model, model_validator
 
+from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.hardware_requests import ChangedHardware, NewHardware, implied_fields
-from novacron.stored import OMITTED_IF_EMPTY
 from novacron.vm.networks.trunks import normalize_trunk
 from novacron.vm.settings import (
     NAME_PATTERN,

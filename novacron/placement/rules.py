@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from novacron.parsing.text import format_size
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, PCI, Demands, Host
-from novacron.text import format_size
 
 
 def why_unfit(host: Host, demands: Demands) -> str:

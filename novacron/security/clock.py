@@ -10,8 +10,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
+from novacron.files import documents
 from novacron.security.storage import read_document, write_document
 
 MIN_STEP_SECONDS = 30.0  # smaller steps are treated as normal NTP adjustment

@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
 
-from novacron import documents
 from novacron.component import (
     Criticality,
     FileChange,
@@ -36,8 +35,9 @@ from novacron.component import (
 )
 from novacron.config.schema import ApiSettings, NetworkSettings, SecuritySettings
 from novacron.data_directory import DataDirectory
-from novacron.disk_full import RETRY_SECONDS, has_been_ready, is_disk_full
 from novacron.environment.identity import Identity
+from novacron.files import documents
+from novacron.files.disk_full import RETRY_SECONDS, has_been_ready, is_disk_full
 from novacron.observe import Gauge
 from novacron.security.access.tokens import NodeTokens
 from novacron.security.audit.log import AuditLog

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.errors import LockedError, storage_failure
 

@@ -16,11 +16,11 @@ from typing import Any, TypeVar
 
 import trio
 
-from novacron import spans
 from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
+from novacron.log import spans
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
 from novacron.tasks.failures import deadline_error, describe_failure, error_to_dict

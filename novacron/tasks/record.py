@@ -9,7 +9,7 @@ from pydantic import Field
 
 from novacron.component import JsonObject
 from novacron.errors import VmConflictError, VmError
-from novacron.stored import Stored, new_id
+from novacron.files.stored import Stored, new_id
 from novacron.tasks.progress import Progress
 
 

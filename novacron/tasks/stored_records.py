@@ -8,8 +8,8 @@ from typing import TypeVar
 from pydantic import ValidationError
 
 from novacron.database.host_records import HostRecords
+from novacron.files.stored import Stored
 from novacron.record import Record
-from novacron.stored import Stored
 
 Model = TypeVar("Model", bound=Stored)
 

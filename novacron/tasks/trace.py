@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron import spans
+from novacron.log import spans
 from novacron.tasks.record import Task
 
 

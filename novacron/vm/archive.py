@@ -24,8 +24,8 @@ from typing import Any, BinaryIO, Literal
 import trio
 from pydantic import ValidationError
 
+from novacron.files.stored import Stored
 from novacron.record import Record
-from novacron.stored import Stored
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices import registry

@@ -19,9 +19,9 @@ import trio
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_atomically
-from novacron.guest_ram import GuestRam
 from novacron.record import Record
-from novacron.unix_sockets import listener_pid
+from novacron.system.guest_ram import GuestRam
+from novacron.system.unix_sockets import listener_pid
 from novacron.vm import swtpm
 from novacron.vm.ceph_access import CephAccess
 from novacron.vm.devices import registry

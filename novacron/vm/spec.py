@@ -9,7 +9,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, field_serializer, field_validator
 
-from novacron.stored import OMITTED_IF_EMPTY, Stored, new_id
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
 from novacron.vm.versions import FIRST_SPEC_VERSION, SPEC_VERSION, Since, required_version

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 
 import trio
 
-from novacron.system_calls import memfd_create
+from novacron.system.system_calls import memfd_create
 from novacron.units import MIB
 from novacron.vm.devices import state_files
 from novacron.vm.devices.tpm import tpm_state_file

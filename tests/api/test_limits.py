@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from novacron.api.gate import ApiGate
 from novacron.api.rest.router import Router
-from novacron.rates import Buckets
+from novacron.pacing.rates import Buckets
 from novacron.security import Role
 from novacron.security.audit.denials import MAX_PER_SOURCE
 from tests.api.calling import calling, records

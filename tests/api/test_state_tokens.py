@@ -17,7 +17,7 @@ from novacron.cluster.tokens import state_tokens
 from novacron.cluster.tokens.lookups import LookupsLimitedError
 from novacron.cluster.tokens.state_tokens import API_TOKENS, ClusterStateTokens
 from novacron.log.redaction import mask
-from novacron.rates import Buckets
+from novacron.pacing.rates import Buckets
 from novacron.security import Role
 from novacron.security.access.token_policy import RETENTION_SECONDS
 from novacron.security.errors import TokenLimitError

@@ -65,7 +65,7 @@ ALLOWED_BLOCKING = {
     ("novacron/environment/ports.py", "socket.getaddrinfo"): "numeric, or in a worker thread",
     ("novacron/database/sqlite/connection.py", "time.sleep"): IN_A_WORKER,
     ("novacron/database/postgresql/migrate.py", "time.sleep"): IN_A_WORKER,
-    ("novacron/outbound.py", "socket.create_connection"): IN_A_WORKER,
+    ("novacron/egress/outbound.py", "socket.create_connection"): IN_A_WORKER,
     ("novacron/security/storage.py", "time.sleep"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cluster/state/voters/process.py", "subprocess.Popen"): IN_A_WORKER,

@@ -13,7 +13,7 @@ from novacron.boot.options import EngineOptions
 from novacron.boot.registry import ComponentDefinition
 from novacron.component import Component, Criticality, DegradableComponent, Phase
 from novacron.errors import BootError, InvalidError, TransientError
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 
 Behaviour = Callable[["Fake", trio.Nursery], Awaitable[None]]
 

@@ -23,7 +23,7 @@ from novacron.boot.checkpoint import (
     StateWriteError,
 )
 from novacron.data_directory import DataDirectory
-from novacron.sealed import read_sealed, seal, write_sealed
+from novacron.files.sealed import read_sealed, seal, write_sealed
 from tests.boot.damage import damages
 from tests.sampling import share
 

@@ -33,8 +33,8 @@ from novacron.component import (
 )
 from novacron.data_directory import DataDirectory
 from novacron.durable import remove_durably, write_durably
-from novacron.lock import DataDirectoryLock
-from novacron.sealed import CorruptFileError, unseal
+from novacron.files.lock import DataDirectoryLock
+from novacron.files.sealed import CorruptFileError, unseal
 from tests.boot.crash_disk import VARIANTS, CrashDisk, Tree, read_tree, write_tree
 from tests.boot.fakes import QUICK, Broken
 from tests.sampling import share

@@ -20,7 +20,7 @@ from novacron.boot.events import Event
 from novacron.boot.options import EngineOptions, HealthOptions, StopBudget
 from novacron.component import Criticality, Phase
 from novacron.errors import BootError, ConflictError, TransientError
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from tests.boot.fakes import Fake, Stage, define
 from tests.leaks import leak_check
 from tests.sampling import share

@@ -24,7 +24,7 @@ from novacron.cli.parser import WATCHED, build_parser
 from novacron.cli.storage import upload
 from novacron.cli.stored import ArgumentError
 from novacron.data_directory import DataDirectory
-from novacron.standard_streams import run_with_output
+from novacron.system.standard_streams import run_with_output
 from tests.cli.conftest import HANG_UP, TRUNCATED, Answers
 from tests.cli.streams import Peer
 from tests.cli.vm.stand_in import TASK, VM, ends, task_view, vm_view

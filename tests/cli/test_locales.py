@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from novacron import locales
 from novacron.cli.dwcp.transfer_arguments import TransferArgumentError
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.parser import build_parser
 from novacron.config.loading import load
 from novacron.data_directory import DataDirectory
+from novacron.system import locales
 from tests.api.samples import transfer_view
 from tests.cli.conftest import Answers
 from tests.cli.dwcp.test_send import DONE, ID, starting

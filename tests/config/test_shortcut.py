@@ -17,7 +17,7 @@ from novacron.config.options import find_data_directory, load_for_command, node_
 from novacron.config.paths import default_data_dir
 from novacron.config.shortcut import NodeSettings
 from novacron.data_directory import DataDirectory
-from novacron.sealed import write_sealed
+from novacron.files.sealed import write_sealed
 from tests.config.test_options import parse
 
 EXTERNAL_CA = "security: {ca_certificate: $HOME/ca.pem, certificate: /c, private_key: 'file:/k'}\n"

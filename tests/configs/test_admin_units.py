@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from novacron import installation
+from novacron.system import installation
 from tests.configs.test_systemd_unit import UNIT, analyze, settings
 
 SOCKET = UNIT.with_name("novacron-admin.socket")

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.address import split_address
 from novacron.dwcp.amst.links.native import NativeEngine
 from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.links.wire import HELLO_BYTES
 from novacron.dwcp.errors import LinkLostError
 from novacron.network.tcp_tls import TlsDialer, TlsStream, open_tls_listener
+from novacron.parsing.address import split_address
 from tests.contracts.check_link import CASES, MAX_CHUNK, WINDOW, Case, Pair
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.memory import memory_stream_pair

@@ -12,9 +12,9 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.address import split_address
 from novacron.network.errors import ConnectError, TlsError
 from novacron.network.tcp_tls import TlsDialer, TlsListener, TlsStream, open_tls_listener
+from novacron.parsing.address import split_address
 from novacron.protocol.events import ConnectionLostError
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.memory import MemoryNetwork

@@ -4,8 +4,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from novacron import observe, spans
+from novacron import observe
 from novacron.config.schema import MonitoringSettings
+from novacron.log import spans
 from novacron.log.redaction import register_secret
 from novacron.monitoring.tracing import MAX_BATCH_SPANS, SpanExporter
 from novacron.protocol.codes import FEATURE_REQUESTS, FEATURE_TRACES

@@ -8,8 +8,8 @@ from collections.abc import Callable
 import trio
 
 from novacron._native.tcp import TcpInfo
-from novacron.address import join_address
 from novacron.network.errors import ConnectError, TlsError
+from novacron.parsing.address import join_address
 from novacron.protocol.events import ConnectionLostError
 
 Refusal = Callable[[bytes], str]

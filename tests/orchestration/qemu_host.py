@@ -18,8 +18,8 @@ from guest.build import APPEND, build
 from novacron.cluster.state.component import StateComponent
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.disk_reserve import DiskReserve
 from novacron.environment import Resources
+from novacron.files.disk_reserve import DiskReserve
 from novacron.node.composition import component_classes
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature

@@ -18,7 +18,7 @@ from novacron.orchestration.peers import NodePeers, PeerStartingError
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import TakeSnapshot
 from novacron.orchestration.storage.snapshots import RemoveFile
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from novacron.security.access.policy import RULES
 from novacron.tasks.queue import TaskContext
 from novacron.vm.errors import VmUnavailableError

@@ -10,7 +10,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import WHOLE, Controller, Loop, loop_pass, report_error
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 
 NO_JITTER = RetryPolicy(delay=1, max_delay=4, jitter=0)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from pathlib import Path
 
-from novacron import documents
+from novacron.files import documents
 from novacron.security.keys import keyring_file
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.ring_key import RingKey

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from novacron.data_directory import DataDirectory
-from novacron.stored import new_id
+from novacron.files.stored import new_id
 from novacron.units import MIB
 from novacron.vm.archive import UnpackedVm, export, remove_unpacked, unpack
 from novacron.vm.cloud_init.seed import seed_image

@@ -9,7 +9,7 @@ from typing import Annotated, get_args
 import pytest
 from pydantic import BaseModel
 
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Hardware, Snapshot, Vm
 from novacron.vm.versions import SPEC_VERSION, Since, check_receiver, required_version

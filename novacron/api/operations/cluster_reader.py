@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import trio
 
-from novacron import documents
 from novacron.api.merging import NodePage, PageCursor, Row, merge
 from novacron.api.operations.requests import Nothing, ReadAudit
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
+from novacron.files import documents
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.nodes.missing import (
     MissingNode,

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron import documents
-from novacron.address import is_wildcard, partition_address
 from novacron.api.errors import ClearTextError, NotHereError
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.files import documents
+from novacron.parsing.address import is_wildcard, partition_address
 
 if TYPE_CHECKING:
     from novacron.api.operations import requests

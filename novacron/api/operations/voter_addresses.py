@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from novacron.address import (
+from novacron.api.operations.operation import Services
+from novacron.cluster.errors import HostSettingsError
+from novacron.parsing.address import (
     host_of,
     is_address,
     is_loopback,
@@ -10,8 +12,6 @@ from novacron.address import (
     join_address,
     split_address,
 )
-from novacron.api.operations.operation import Services
-from novacron.cluster.errors import HostSettingsError
 from novacron.record import Record
 
 

@@ -6,10 +6,10 @@ import secrets
 
 import trio
 
-from novacron import spans
 from novacron.api.operations.caller import Caller
 from novacron.api.operations.operation import Operation
 from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, find_header
+from novacron.log import spans
 from novacron.security import Principal
 
 PREFIX = "/api/v1"

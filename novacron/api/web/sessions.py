@@ -13,7 +13,7 @@ from cachetools import TTLCache
 
 from novacron.api.errors import MethodError, UnauthenticatedError
 from novacron.http.asgi import Receive, Scope, Send, find_header, respond_json
-from novacron.rates import address_key
+from novacron.pacing.rates import address_key
 from novacron.record import Record
 
 if TYPE_CHECKING:

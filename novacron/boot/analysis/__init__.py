@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from novacron import rights
 from novacron.boot.analysis import blame, critical_path, diff, plot
 from novacron.boot.report import BootReport, ReportError
 from novacron.boot.report_store import ReportStore
+from novacron.system import rights
 
 main_choices: Final = ("blame", "critical-path", "plot", "json", "diff")  # of ``--analyze``
 

@@ -16,8 +16,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from novacron import installation, locales, rights
 from novacron.errors import ApiError, DeniedError, UnavailableError
+from novacron.system import installation, locales, rights
 
 
 class NotAdministratorError(ApiError, DeniedError):

@@ -2,7 +2,7 @@
 
 A command that only calls the API runs as the caller. One that uses the data directory runs as the
 node's user: root changes its ids, and a member of the administrators' group hands the command to
-:mod:`novacron.cli.admin.service`. Either way :mod:`novacron.rights` opens the caller's files.
+:mod:`novacron.cli.admin.service`. Either way :mod:`novacron.system.rights` opens the caller's files.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from novacron import config, installation, rights
+from novacron import config
 from novacron.cli.context_file import LOCAL, selected_context
 from novacron.cli.stored import WrongUserError
 from novacron.config.options import default_files, find_data_directory
 from novacron.data_directory import DataDirectory
+from novacron.system import installation, rights
 
 _CONFIGURATION_ONLY = ("config", "hde show")  # Commands that only read the configuration.
 
@@ -91,7 +92,7 @@ def uses_data_directory(args: argparse.Namespace) -> bool:
 
 
 def _run_as_node(args: argparse.Namespace, root: Path, command: Callable[[], int]) -> int:
-    """Run *command* as the node's user, inside :func:`novacron.rights.acting_for`."""
+    """Run *command* as the node's user, inside :func:`novacron.system.rights.acting_for`."""
     if installation.is_service_directory(root):
         # For credential: references, which systemd resolves while the service runs.
         if os.path.isdir(installation.CREDENTIALS_DIRECTORY):

@@ -19,12 +19,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from novacron import exits, installation, locales, rights
 from novacron.cli import main as run_command_line
 from novacron.cli.admin.channel import lookup_admin_group
 from novacron.cli.admin.dispatch import node_user
 from novacron.cli.local_node import describe_access
 from novacron.config.provenance import Override
+from novacron.system import exits, installation, locales, rights
 
 _SO_PEERGROUPS = 59
 _GROUPS_BYTES = 1024  # The largest buffer that Python's getsockopt accepts: 256 groups.

@@ -19,10 +19,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 
-from novacron import installation, locales, rights
 from novacron.cli.context_file import LOCAL, selected_context
 from novacron.cli.stored import ArgumentError
 from novacron.config.options import find_data_directory
+from novacron.system import installation, locales, rights
 
 # By ProtectHome= and PrivateTmp= of novacron.service.
 _HIDDEN_FROM_SERVICE = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")

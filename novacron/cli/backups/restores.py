@@ -20,7 +20,7 @@ from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.task_progress import Task, TaskRunner, start_hint, with_notes
 from novacron.cli.times import parse_time
 from novacron.cli.vm.arguments import parse_name
-from novacron.text import parse_duration
+from novacron.parsing.text import parse_duration
 
 
 def register(actions: Subparsers) -> None:

@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from novacron import rights
 from novacron.cli.actions import add_node_action
 from novacron.cli.client import NodeClient, NodeResponseError, client_for
 from novacron.cli.cluster_wide import warn
@@ -19,6 +18,7 @@ from novacron.cli.follower import RetryingClient
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.durable import write_durably
+from novacron.system import rights
 
 MAX_FILE_BYTES: Final = 64 * 1024**2
 

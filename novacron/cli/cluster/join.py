@@ -9,13 +9,14 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from novacron import installation, rights, urls
 from novacron.cli.endpoint import DEFAULT_PORT, parse_address
 from novacron.cli.manual import manual
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.config.options import add_configuration_options
+from novacron.parsing import urls
 from novacron.security.errors import JoinTokenError
+from novacron.system import installation, rights
 
 if TYPE_CHECKING:
     from novacron.cluster.trust.join import Outcome
@@ -82,11 +83,11 @@ def register(subparsers: Subparsers) -> None:
 
 def join_cluster_ca(args: argparse.Namespace) -> int:
     """Get this node a certificate from another node's CA with a join token (``novacron join``)."""
-    from novacron import documents
     from novacron.cluster.trust.addressed_token import parse_join_token as parse
     from novacron.cluster.trust.join import join_any
     from novacron.config import data_directory_for
     from novacron.config.options import load_for_command
+    from novacron.files import documents
     from novacron.security.keys.references import register as hide
 
     token = parse(args.token) if args.token is not None else read_token(args.token_file, parse)

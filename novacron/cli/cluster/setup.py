@@ -10,8 +10,6 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from novacron import installation
-from novacron.address import host_of, is_loopback
 from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import client_for
 from novacron.cli.cluster.join import format_config_options, join_warnings, read_token
@@ -22,6 +20,8 @@ from novacron.config.loaded import LoadedConfiguration
 from novacron.config.options import load_from, running_configuration
 from novacron.config.schema import as_plain
 from novacron.errors import ConfigError, NovaCronError
+from novacron.parsing.address import host_of, is_loopback
+from novacron.system import installation
 
 if TYPE_CHECKING:
     from novacron.cluster.trust.addressed_token import AddressedToken
@@ -284,8 +284,8 @@ def join_cluster(args: argparse.Namespace) -> int:
 def _join_cluster_via_voters(
     node: LocalNode, loaded: LoadedConfiguration, token: AddressedToken, *, force: bool
 ) -> Outcome:
-    from novacron.address import split_address
     from novacron.cluster.trust.join import join_any
+    from novacron.parsing.address import split_address
 
     addresses = [split_address(address) for address in token.api_addresses]
     return join_any(node.directory, loaded.settings, addresses, token.token, force=force)

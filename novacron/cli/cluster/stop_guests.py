@@ -31,7 +31,11 @@ def add_stop_guests_command(actions: Subparsers) -> None:
 def shut_down_host_guests(args: argparse.Namespace) -> int:
     import trio
 
-    from novacron.lock import DataDirectoryBusyError, DataDirectoryLock, DataDirectoryUnusableError
+    from novacron.files.lock import (
+        DataDirectoryBusyError,
+        DataDirectoryLock,
+        DataDirectoryUnusableError,
+    )
     from novacron.orchestration.backups.host_shutdown import serve_backup
     from novacron.orchestration.vms.host_shutdown import shut_down_guests
 

@@ -10,7 +10,7 @@ from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 
-from novacron import __version__, rights
+from novacron import __version__
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.output.tables import as_json, cell, pairs, table
@@ -39,6 +39,7 @@ from novacron.database.copies.writer import unused_name, write_backup
 from novacron.database.schema import migrations_after
 from novacron.database.store import DatabaseCorruptError
 from novacron.environment.identity import decode_identity
+from novacron.system import rights
 from novacron.units import NodeId
 
 EXIT_PENDING = 3

@@ -11,12 +11,12 @@ from ipaddress import ip_address
 from types import UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
-from novacron.address import join_address
 from novacron.orchestration.networks.firewall_rules import (
     format_traffic,
     parse_subnet,
     parse_traffic,
 )
+from novacron.parsing.address import join_address
 from novacron.placement.processors import AUTO, LEVELS, MITIGATIONS, expand_model, features
 from novacron.vm.spec import FirewallRule
 

@@ -6,12 +6,12 @@ import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron import rights
 from novacron.cli.dwcp import block_index
 from novacron.cli.manual import manual
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers, add_action
+from novacron.system import rights
 
 if TYPE_CHECKING:
     from novacron.dwcp.hde.training import Trained

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from novacron import locales, rights
 from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.admin.staging import FileStaging, refuse_existing
@@ -39,6 +38,7 @@ from novacron.cli.output.progress import (
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers, parse_duration
 from novacron.errors import ApiError, ConflictError, NovaCronError, UnavailableError
+from novacron.system import locales, rights
 
 EXIT_FAILED = 1
 _MAX_LISTED_FILES = 20

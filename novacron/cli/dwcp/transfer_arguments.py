@@ -7,8 +7,8 @@ import os
 import re
 
 from novacron.errors import ApiError, InvalidError
-from novacron.locales import is_utf8
-from novacron.text import parse_rate as text_as_rate
+from novacron.parsing.text import parse_rate as text_as_rate
+from novacron.system.locales import is_utf8
 
 _CODEC = re.compile(r"(auto|off|lz4|zstd)(?::(-?[0-9]{1,2}))?")
 _MAX_BYTES_PER_SECOND = 2**63 - 1

@@ -9,13 +9,13 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
-from novacron import exits
 from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, client_for
 from novacron.cli.output.tables import as_json, cell, terminal_width
 from novacron.cli.stored import Subparsers, parse_duration
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor.findings import BY_SEVERITY, report
+from novacron.system import exits
 
 DEFAULT_TIMEOUT_SECONDS = 30.0
 MAX_TIMEOUT_SECONDS = 600.0

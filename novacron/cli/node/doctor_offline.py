@@ -12,7 +12,6 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from novacron import rights
 from novacron.boot.report_store import ReportStore
 from novacron.cli.client import ResourceMissingError
 from novacron.cli.context_file import LOCAL
@@ -31,7 +30,8 @@ from novacron.orchestration.doctor.findings import (
     skipped,
     warning,
 )
-from novacron.text import format_size
+from novacron.parsing.text import format_size
+from novacron.system import rights
 from novacron.units import MIB
 
 SERVICE_DATA = Path("/var/lib/novacron")  # The data directory of the shipped unit.

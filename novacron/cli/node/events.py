@@ -10,13 +10,13 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlencode
 
-from novacron import exits
 from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.cluster_wide import add_all_nodes_option, read_cluster, warn, warn_missing_nodes
 from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import Subparsers
 from novacron.cli.times import format_time, parse_time
+from novacron.system import exits
 
 LONG_POLL_SECONDS = 5
 _LINE = "{:<13}  {:<19}  {:<5}  {:<16}  {}"  # Fixed widths: later rows are not known yet.

@@ -7,7 +7,6 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from novacron import locales
 from novacron.cli.actions import (
     add_group,
     add_node_action,
@@ -21,6 +20,7 @@ from novacron.cli.dwcp.transfer_arguments import require_utf8
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.stored import Subparsers
 from novacron.cli.task_progress import Task, TaskRunner
+from novacron.system import locales
 
 
 def register(subparsers: Subparsers) -> None:

@@ -13,7 +13,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from novacron import rights
 from novacron.cli import exec_node
 from novacron.cli.actions import add_node_action
 from novacron.cli.client import NodeNotRunningError
@@ -23,10 +22,11 @@ from novacron.component import JsonObject
 from novacron.config.options import add_configuration_options, find_data_directory
 from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError, ConflictError, DeniedError, TransientError
-from novacron.exits import FAILED
-from novacron.installation import start_command
 from novacron.node.process_state import read_process_state
-from novacron.system_calls import pidfd_open, pidfd_send_signal
+from novacron.system import rights
+from novacron.system.exits import FAILED
+from novacron.system.installation import start_command
+from novacron.system.system_calls import pidfd_open, pidfd_send_signal
 
 _QUIET_SECONDS = 2.0  # How long a stop may take before a progress message is printed.
 _RELOAD_TIMEOUT_SECONDS = 30.0

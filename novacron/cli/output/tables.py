@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from novacron.cli.times import format_time, parse_timestamp
-from novacron.locales import is_printable
+from novacron.system.locales import is_printable
 
 
 def cell(value: Any) -> str:

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from novacron import __version__, rights
+from novacron import __version__
 from novacron.cli.actions import add_group
 from novacron.cli.client import add_address_options
 from novacron.cli.cluster_wide import read_cluster, warn, warn_missing_nodes
@@ -33,6 +33,7 @@ from novacron.security.audit.files import audit_files
 from novacron.security.audit.pages import encode_search_terms
 from novacron.security.audit.record import COLUMNS
 from novacron.security.storage import disk_errors
+from novacron.system import rights
 
 MAX_PAGE_RECORDS = 500
 

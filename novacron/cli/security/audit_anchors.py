@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
-from novacron import rights
 from novacron.cli.client import add_address_options, client_for
 from novacron.cli.output.tables import as_json, table
 from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action
 from novacron.errors import NotFoundError, SecurityError
+from novacron.system import rights
 
 if TYPE_CHECKING:
     from novacron.security.audit.checkpoints import AuditCheckpoint

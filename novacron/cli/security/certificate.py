@@ -9,7 +9,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron import documents
 from novacron.cli.actions import add_group
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.stored import (
@@ -21,6 +20,7 @@ from novacron.cli.stored import (
     report,
 )
 from novacron.errors import SecurityError
+from novacron.files import documents
 
 if TYPE_CHECKING:
     from cryptography import x509

@@ -7,11 +7,11 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron import documents
 from novacron.cli.manual import manual
 from novacron.cli.output.tables import pairs
 from novacron.cli.security.rotation import register as register_rotation
 from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
+from novacron.files import documents
 
 if TYPE_CHECKING:
     from novacron.config.schema import Settings

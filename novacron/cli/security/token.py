@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 from urllib.parse import quote
 
-from novacron.address import host_of, is_loopback
 from novacron.cli.actions import add_group
 from novacron.cli.client import NodeUnreachableError, add_address_options, client_for
 from novacron.cli.endpoint import running_address
@@ -26,6 +25,7 @@ from novacron.cli.stored import (
     report,
 )
 from novacron.errors import ApiError
+from novacron.parsing.address import host_of, is_loopback
 
 _PUBLISH_TIMEOUT_SECONDS = 5.0
 _RESERVED_BYTES = 512  # The longest token, a join token, has 136 bytes.

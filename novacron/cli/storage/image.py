@@ -10,7 +10,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from novacron import urls
 from novacron.cli.actions import (
     add_group,
     add_node_action,
@@ -29,6 +28,7 @@ from novacron.cli.task_progress import EXIT_FAILED, Task, TaskRunner
 from novacron.cli.vm.arguments import parse_name, read_file
 from novacron.cli.vm.show import display_fields
 from novacron.errors import ApiError
+from novacron.parsing import urls
 
 
 def register(subparsers: Subparsers) -> None:

@@ -13,7 +13,6 @@ from io import BufferedReader
 from pathlib import Path
 from urllib.parse import urlencode
 
-from novacron import locales, rights
 from novacron.cli.client_errors import NodeRefusedError
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
@@ -21,6 +20,7 @@ from novacron.cli.storage.disk_locks import lock_for_reading
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import Task, TaskRunner, task_error
 from novacron.errors import NovaCronError
+from novacron.system import locales, rights
 
 BLOCK_BYTES = 1024 * 1024
 _MAX_NAME_LENGTH = 63

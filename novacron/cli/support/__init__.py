@@ -7,11 +7,11 @@ import os
 import time
 from pathlib import Path
 
-from novacron import rights
 from novacron.cli.actions import add_group, add_node_action, add_shared_options
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers
-from novacron.text import format_size
+from novacron.parsing.text import format_size
+from novacron.system import rights
 
 
 def register(subparsers: Subparsers) -> None:

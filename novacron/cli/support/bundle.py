@@ -22,7 +22,7 @@ from novacron.cli.support.scrubbing import redact_log_lines, scrub, scrub_file
 from novacron.config.errors import ConfigInvalidError
 from novacron.config.options import find_data_directory, load_for_command
 from novacron.errors import ApiError, InvalidError, NovaCronError
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 
 API_PATHS = (
     "status",

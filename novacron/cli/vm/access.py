@@ -15,7 +15,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from novacron import locales, rights
 from novacron.cli.actions import add_node_action, quote_segment
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient, ResourceMissingError, client_for
 from novacron.cli.context_file import LOCAL
@@ -26,7 +25,8 @@ from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers, parse_duration
 from novacron.cli.streams import StreamBrokenError, run
 from novacron.errors import ApiError, NovaCronError
-from novacron.standard_streams import discard_stdout
+from novacron.system import locales, rights
+from novacron.system.standard_streams import discard_stdout
 
 _KNOWN_HOSTS = "~/.ssh/known_hosts_novacron"
 _LOG_BYTES = 1024 * 1024

@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from novacron import rights
 from novacron.cli import sizes
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, quote_segment
 from novacron.cli.manual import yield_abbreviations
@@ -24,7 +23,8 @@ from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.streams import StreamBrokenError, open_stream, run
 from novacron.cli.task_progress import Task, TaskRunner, start_hint, with_notes
 from novacron.cli.vm.arguments import parse_integer, parse_name, parse_network_name
-from novacron.standard_streams import discard_stdout
+from novacron.system import rights
+from novacron.system.standard_streams import discard_stdout
 
 _MAX_RESTARTS = 3  # How often an export to a file restarts after a disconnect.
 

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from novacron import rights
 from novacron.cli.dwcp.transfer_arguments import parse_rate
 from novacron.cli.storage.upload import REFERENCE, looks_like_file
 from novacron.cli.stored import ArgumentError
-from novacron.text import parse_duration
+from novacron.parsing.text import parse_duration
+from novacron.system import rights
 from novacron.units import MIB
 from novacron.vm.cloud_init.text_files import read_text
 from novacron.vm.networks.trunks import normalize_trunk

@@ -6,7 +6,6 @@ import argparse
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.address import join_address
 from novacron.cli import sizes
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, quote_segment
 from novacron.cli.client import client_for
@@ -34,6 +33,7 @@ from novacron.cli.vm.nic_options import (
 )
 from novacron.cli.vm.placement import show_placement
 from novacron.cli.vm.setting_options import add_options, given_settings
+from novacron.parsing.address import join_address
 
 DEFAULT_ISO_DISK_SIZE = "20G"
 _MAX_ISOS = 4

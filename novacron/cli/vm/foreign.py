@@ -21,7 +21,7 @@ from novacron.cli.task_progress import Task, TaskRunner
 from novacron.cli.vm.foreign_files import open_files
 from novacron.cli.vm.tar_upload import upload_as_tar
 from novacron.errors import VmInvalidError
-from novacron.text import as_utf8
+from novacron.parsing.text import as_utf8
 from novacron.vm.foreign import package
 from novacron.vm.storage.images.formats import COMPRESSION_FORMATS, import_error
 

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import quote
 
-from novacron import rights
 from novacron.cli.output.tables import cell
 from novacron.cli.storage.upload import open_file
 from novacron.cli.stored import ArgumentError
+from novacron.system import rights
 from novacron.vm.foreign import package
 from novacron.vm.foreign.model import import_error
 from novacron.vm.storage.images import vmdk

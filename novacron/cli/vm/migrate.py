@@ -16,7 +16,7 @@ from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.task_progress import ENDED, EXIT_FAILED, Task, TaskRunner
 from novacron.cli.times import parse_future_time
-from novacron.text import parse_duration as seconds_of
+from novacron.parsing.text import parse_duration as seconds_of
 
 
 def register(actions: Subparsers) -> None:

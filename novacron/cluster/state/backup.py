@@ -18,7 +18,6 @@ from typing import Any, Final
 
 import trio
 
-from novacron import documents
 from novacron.cluster.collections.collection import (
     PREFIX,
     SECRET_SUFFIX,
@@ -48,6 +47,7 @@ from novacron.cluster.state.store import (
     check_commit,
 )
 from novacron.component import JsonObject
+from novacron.files import documents
 
 CHUNK_BYTES: Final = 512 * 1024
 MAX_TRANSFERS: Final = 2

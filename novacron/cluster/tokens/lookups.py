@@ -9,7 +9,7 @@ from typing import Final
 
 from novacron.errors import ApiError, RateLimitedError, UnavailableError
 from novacron.observe import Counter
-from novacron.rates import Buckets, address_key
+from novacron.pacing.rates import Buckets, address_key
 
 LOOKUPS_PER_SECOND: Final = 20.0
 MAX_LOOKUP_BURST: Final = 100

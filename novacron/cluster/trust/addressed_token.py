@@ -12,7 +12,7 @@ import re
 import zlib
 from typing import Final
 
-from novacron.address import is_address
+from novacron.parsing.address import is_address
 from novacron.record import Record
 from novacron.security.errors import JoinTokenError
 from novacron.security.pki import join_tokens

@@ -18,8 +18,6 @@ from typing import Any, Final, cast
 
 from cryptography import x509
 
-from novacron import outbound, proxies
-from novacron.address import join_address
 from novacron.cluster.errors import (
     AuthorityUnreachableError,
     JoinRefusedError,
@@ -27,7 +25,9 @@ from novacron.cluster.errors import (
     WrongAuthorityError,
     WrongEndpointError,
 )
+from novacron.egress import outbound, proxies
 from novacron.errors import NovaCronError
+from novacron.parsing.address import join_address
 from novacron.security.errors import CertificateError, ClockSetBackError
 from novacron.security.pki import inspection
 from novacron.security.pki.join_tokens import JoinTokenText

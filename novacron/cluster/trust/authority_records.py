@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from novacron import documents
 from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.cluster.errors import AuthorityUnreachableError, TrustMessageError
 from novacron.cluster.members import CERTIFICATES, CertificateRecord
@@ -24,6 +23,7 @@ from novacron.cluster.tokens.lookups import LookupLimit
 from novacron.cluster.trust import authority_holders as holders
 from novacron.cluster.trust.messages import ISSUED, IssuedRecord, encode_trust_message, unpack
 from novacron.errors import NetworkError, NovaCronError
+from novacron.files import documents
 from novacron.network import Network
 from novacron.record import Record
 from novacron.security import Security

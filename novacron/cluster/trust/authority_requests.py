@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from novacron import documents
 from novacron.cluster.errors import RenewalError
 from novacron.cluster.trust.messages import (
     REPORT,
@@ -28,9 +27,10 @@ from novacron.cluster.trust.messages import (
 )
 from novacron.component import Health, HealthState
 from novacron.errors import NetworkError, NovaCronError
+from novacron.files import documents
 from novacron.network import Network
 from novacron.network.session import PeerSession
-from novacron.retry import Backoff, RetryPolicy
+from novacron.pacing.retry import Backoff, RetryPolicy
 from novacron.security import Security
 from novacron.security.errors import CertificateExpiredError, NotAuthorityError, RequestRefusedError
 from novacron.security.keys.references import register

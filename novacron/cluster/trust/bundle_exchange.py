@@ -14,9 +14,9 @@ from typing import Final
 
 import trio
 
-from novacron import documents
 from novacron.cluster.trust.messages import ROOTS, State
 from novacron.errors import NovaCronError, SecurityError
+from novacron.files import documents
 from novacron.network import Network
 from novacron.network.session import PeerSession
 from novacron.observe import Counter, Gauge

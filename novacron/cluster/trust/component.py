@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import trio
 
-from novacron import documents
 from novacron.cluster.state.component import StateComponent as SharedState
 from novacron.cluster.trust import messages
 from novacron.cluster.trust.bundle_exchange import (
@@ -36,6 +35,7 @@ from novacron.component import (
     Phase,
 )
 from novacron.errors import NovaCronError, SecurityError
+from novacron.files import documents
 from novacron.network import Network
 from novacron.network.session import PeerSession
 from novacron.observe import Counter

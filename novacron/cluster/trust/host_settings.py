@@ -7,9 +7,9 @@ import socket
 from collections.abc import Sequence
 from typing import Any
 
-from novacron.address import host_of, is_loopback, is_wildcard, join_address, split_address
 from novacron.cluster.errors import AuthorityUnreachableError, HostSettingsError
 from novacron.config.loaded import LoadedConfiguration
+from novacron.parsing.address import host_of, is_loopback, is_wildcard, join_address, split_address
 
 
 def choose_settings(

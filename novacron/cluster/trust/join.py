@@ -7,8 +7,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from novacron import documents
-from novacron.address import join_address
 from novacron.cluster.errors import (
     AuthorityUnreachableError,
     JoinResponseError,
@@ -22,7 +20,9 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import fsync_directory
 from novacron.environment.identity import decode_identity, encode_identity, new_node_id
 from novacron.errors import NovaCronError
-from novacron.lock import DataDirectoryLock
+from novacron.files import documents
+from novacron.files.lock import DataDirectoryLock
+from novacron.parsing.address import join_address
 from novacron.record import Record
 from novacron.security.errors import CertificateError, RequestRefusedError
 from novacron.security.pki import inspection, join_journal, trust_bundle

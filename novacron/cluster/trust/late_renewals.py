@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 import trio
 from cryptography import x509
 
-from novacron import documents
 from novacron.errors import NovaCronError
+from novacron.files import documents
 from novacron.network import Network
 from novacron.security import Security
 from novacron.security.errors import RequestRefusedError

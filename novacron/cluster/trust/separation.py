@@ -13,7 +13,7 @@ from novacron.data_directory import DataDirectory
 from novacron.database.sqlite.schema import change_owner
 from novacron.durable import remove_durably, write_durably
 from novacron.environment.identity import encode_identity, new_node_id
-from novacron.lock import DataDirectoryLock
+from novacron.files.lock import DataDirectoryLock
 from novacron.record import Record
 from novacron.security.errors import storage_failure
 from novacron.units import NodeId

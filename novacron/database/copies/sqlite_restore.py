@@ -36,7 +36,7 @@ from novacron.database.sqlite.integrity import errors_as_corruption
 from novacron.database.sqlite.startup import file_errors
 from novacron.database.store import DatabaseCorruptError, DatabaseTransientError
 from novacron.durable import fsync_directory, make_directory
-from novacron.lock import DataDirectoryBusyError, DataDirectoryLock
+from novacron.files.lock import DataDirectoryBusyError, DataDirectoryLock
 from novacron.units import NodeId
 
 

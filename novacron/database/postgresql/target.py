@@ -12,13 +12,13 @@ from pathlib import Path
 
 from psycopg import pq
 
-from novacron.address import is_loopback, join_address, split_address
 from novacron.config.schema import PostgresqlSettings
 from novacron.database.postgresql.timeline import TimelineGuard
 from novacron.database.store import DatabaseInvalidError, DatabaseUnavailableError
+from novacron.parsing.address import is_loopback, join_address, split_address
 from novacron.record import Record
 from novacron.security.keys.references import read_secret, secret_path
-from novacron.system_calls import memfd_create
+from novacron.system.system_calls import memfd_create
 
 KEY = "database.postgresql"
 DEFAULT_PORT = 5432

@@ -22,8 +22,8 @@ from novacron.database.sqlite.schema import initialize, upgrade
 from novacron.database.sqlite.startup import OpenedDatabase, OpenOptions, file_errors, open_database
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import DatabaseCorruptError, DatabaseFullError, DatabaseLimitError
-from novacron.disk_full import RETRY_SECONDS
 from novacron.errors import DatabaseError
+from novacron.files.disk_full import RETRY_SECONDS
 
 logger = logging.getLogger("novacron.database")
 

@@ -57,7 +57,6 @@ from novacron.database.store import (
     DatabaseUnavailableError,
     closed_on_error,
 )
-from novacron.disk_full import has_been_ready
 from novacron.durable import (
     DANGLING_LINK_REMEDY,
     dangling_link,
@@ -66,6 +65,7 @@ from novacron.durable import (
     refuse_dangling_link,
 )
 from novacron.errors import DatabaseError
+from novacron.files.disk_full import has_been_ready
 from novacron.record import Record
 from novacron.units import MIB, NodeId
 

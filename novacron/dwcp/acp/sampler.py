@@ -13,12 +13,12 @@ from typing import Final, Protocol
 import trio
 
 from novacron._native.tcp import TcpInfo
-from novacron.address import host_of
 from novacron.config.schema import DetectionSettings
 from novacron.dwcp.acp.window import PathWindow, PingSample, TcpCounters
 from novacron.dwcp.link import Link, StreamStatistics
 from novacron.environment.path import PathMeasure
 from novacron.network.session import PeerSession
+from novacron.parsing.address import host_of
 
 logger = logging.getLogger("novacron.dwcp")
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import numpy
 
-from novacron import text
 from novacron.dwcp.pba.experts import Array
+from novacron.parsing import text
 
 FORMATS = (
     "iperf3 logs, rows of 'value,Mbits/sec', rows of 'seconds Mbit/s', NYU-METS multivariate,"

@@ -19,7 +19,6 @@ from typing import ClassVar
 import trio
 
 from novacron import observe
-from novacron.address import split_address
 from novacron.component import JsonObject
 from novacron.config.schema import MonitoringSettings
 from novacron.errors import NovaCronError
@@ -28,6 +27,7 @@ from novacron.monitoring import delivery
 from novacron.monitoring.alerts.core import SEVERITIES, Alert
 from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import ReceiverState
+from novacron.parsing.address import split_address
 
 log = logging.getLogger("novacron.alerts")
 

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from novacron import text
 from novacron.config.documents import DocumentError, to_python
 from novacron.config.errors import ConfigUnreadableError
 from novacron.config.files import read_bytes
@@ -15,6 +14,7 @@ from novacron.config.yaml_document import parse_yaml
 from novacron.monitoring.alerts.core import Rule
 from novacron.monitoring.alerts.promql import PromqlQuery
 from novacron.monitoring.alerts.templates import expand
+from novacron.parsing import text
 from novacron.record import Record
 
 SHIPPED = Path(__file__).with_name("shipped.yaml")  # configs/alerts.yaml: a link, or a copy

@@ -8,8 +8,8 @@ from typing import Any
 
 import trio
 
-from novacron import documents
 from novacron.durable import write_durably
+from novacron.files import documents
 from novacron.monitoring.alerts.core import Alert
 from novacron.record import Record
 

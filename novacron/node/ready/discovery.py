@@ -28,11 +28,11 @@ from novacron.data_directory import DataDirectory
 from novacron.database import Database
 from novacron.database.registrations import deregister_node, register_node
 from novacron.database.store import DatabaseFullError
-from novacron.disk_full import RETRY_SECONDS, is_disk_full
 from novacron.durable import remove_durably, write_atomically
 from novacron.environment import Identity
 from novacron.errors import BootError, TransientError
-from novacron.lock import publish_in_lock_file
+from novacron.files.disk_full import RETRY_SECONDS, is_disk_full
+from novacron.files.lock import publish_in_lock_file
 from novacron.node.ready.metrics import StartupMetrics
 
 RUN_FILE = "node.json"

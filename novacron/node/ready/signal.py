@@ -10,9 +10,9 @@ from pathlib import Path
 import trio
 
 from novacron.component import Announcer, Criticality, NodeView, Phase
-from novacron.disk_full import RETRY_SECONDS, is_disk_full
 from novacron.durable import dangling_link, remove_durably, write_atomically
 from novacron.errors import BootError, InvalidError
+from novacron.files.disk_full import RETRY_SECONDS, is_disk_full
 from novacron.node.ready.jobs import BackgroundJobs
 from novacron.node.ready.system_health import SystemHealth
 

@@ -11,6 +11,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
+from novacron.files.stored import new_id
 from novacron.orchestration.backups import core, restore_plan
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
 from novacron.orchestration.backups.network_definitions import create_adapted
@@ -25,7 +26,6 @@ from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.networks.wiring import NetworkServices
 from novacron.orchestration.peers import Node
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import Backup, Index, plausible

@@ -9,6 +9,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
+from novacron.files.stored import new_id
 from novacron.orchestration.backups.attachments import BackupAttachments
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.requests import AttachBackup, ReplaceFromBackup
@@ -24,7 +25,6 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.backups.reader import BackupReader, RestoredDisk

@@ -21,7 +21,7 @@ from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.watches import watch_events
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from novacron.vm.backups.disk_server import DiskServer, problem_error
 from novacron.vm.errors import VmError
 from novacron.vm.live import disk_stream

@@ -18,7 +18,7 @@ from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.locks import Holder, Lock, ResticNode, describe_holders, unlock_advice

@@ -9,7 +9,7 @@ from pydantic import Field
 
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
 from novacron.cluster.state.store import Put
-from novacron.stored import OMITTED_IF_EMPTY
+from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.vm.backups.location import Location
 
 

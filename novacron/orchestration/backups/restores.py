@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
+from novacron.files.stored import Stored, new_id
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
 from novacron.orchestration.backups.lineage import LINEAGE_FIELDS, is_own, lineage_of
 from novacron.orchestration.backups.live_restores import LiveRestores
@@ -14,7 +15,6 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.images.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.vms.nic_warnings import as_warning
-from novacron.stored import Stored, new_id
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done

@@ -8,6 +8,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
+from novacron.files.stored import new_id
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
 from novacron.orchestration.backups.requests import VerifyBackup
@@ -17,7 +18,6 @@ from novacron.orchestration.backups.verification_log import Attempt, Verificatio
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.units import GIB

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import trio
 
+from novacron.files.stored import new_id
 from novacron.observe import Gauge
 from novacron.orchestration.backups import core, findings
 from novacron.orchestration.backups.catalog import BackupCatalog
@@ -17,7 +18,6 @@ from novacron.orchestration.backups.verification import VerifyTask
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
-from novacron.stored import new_id
 from novacron.tasks.queue import ENDED, Tasks
 from novacron.vm.backups.index import MAX_CLOCK_SKEW_SECONDS
 from novacron.vm.spec import Vm

@@ -8,8 +8,8 @@ from typing import Final
 from pydantic import ValidationError
 
 from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.files.stored import Stored
 from novacron.orchestration.catalog.records import VmRecord
-from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools

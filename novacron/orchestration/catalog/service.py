@@ -25,7 +25,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.watches import watch_events
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for

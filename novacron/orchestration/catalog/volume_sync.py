@@ -9,7 +9,7 @@ from __future__ import annotations
 import posixpath
 
 from novacron.orchestration.vms.trash.entries import without_snapshot
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.drivers import driver_for

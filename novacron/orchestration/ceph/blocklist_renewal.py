@@ -7,7 +7,7 @@ from typing import Final
 
 from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.watches import watch_signal
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from novacron.vm.storage.pools import Pools, PoolUnavailableError
 from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
 

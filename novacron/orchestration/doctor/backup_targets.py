@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from novacron.orchestration.doctor.findings import Finding, failed, ok, warning
 from novacron.orchestration.doctor.runner import Check
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 from novacron.vm.backups.locks import describe_holders, unlock_commands
 from novacron.vm.errors import VmCapacityError
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from novacron.disk_reserve import REMEDY, DiskReserve
+from novacron.files.disk_reserve import REMEDY, DiskReserve
 from novacron.orchestration.doctor.findings import Finding, failed, ok, warning
 
 

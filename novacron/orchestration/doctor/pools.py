@@ -25,7 +25,7 @@ from novacron.orchestration.doctor.findings import (
     warning,
 )
 from novacron.orchestration.doctor.launcher import is_reachable, probe, vm_user
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 from novacron.vm.errors import VmCapacityError, VmError
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pool import Pool, Space, give_up_hint

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from novacron.component import JsonObject
-from novacron.disk_reserve import DiskReserve
+from novacron.files.disk_reserve import DiskReserve
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.containment import contained
 from novacron.orchestration.doctor.backup_targets import target_checks

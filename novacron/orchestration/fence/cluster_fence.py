@@ -9,13 +9,13 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.files.stored import Stored
 from novacron.orchestration.fence import MARK_KIND
 from novacron.orchestration.fence.engine import Failover
 from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.record_size import why_too_large
 from novacron.orchestration.vms.replica_status import ReplicationStatus
-from novacron.stored import Stored
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools

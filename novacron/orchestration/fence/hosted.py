@@ -12,6 +12,7 @@ import trio
 from pydantic import Field, ValidationError
 
 from novacron.errors import NovaCronError
+from novacron.files.stored import Stored
 from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.fence.ownership import VmOwnership
@@ -20,7 +21,6 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.vms.replica_status import Replicated
 from novacron.orchestration.vms.wiring import VmServices
-from novacron.stored import Stored
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import transfer

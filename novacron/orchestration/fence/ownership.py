@@ -21,7 +21,7 @@ from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.peers import Node
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 

@@ -16,6 +16,7 @@ from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
+from novacron.files.stored import Stored
 from novacron.orchestration.host.failover_checks import (
     check_can_fail_over,
     check_replicable,
@@ -28,10 +29,9 @@ from novacron.orchestration.host.mixed_releases import MixedReleases
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.host.ports import check_ports
 from novacron.orchestration.host.record_size import check_record_growth
+from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
-from novacron.text import format_size
 from novacron.vm.cloud_init.seed import seed_files
 from novacron.vm.devices.registry import check_host, devices_of, validate_devices
 from novacron.vm.errors import (

@@ -8,9 +8,9 @@ from collections.abc import Iterable
 
 import trio
 
-from novacron.address import join_address
 from novacron.environment.host_files import HostFiles as Host
 from novacron.environment.ports import find_port_owners
+from novacron.parsing.address import join_address
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Publish, Vm
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 from novacron.units import KIB
 from novacron.vm.errors import VmCapacityError
 from novacron.vm.spec import Image, Snapshot, Vm

@@ -7,7 +7,7 @@ import trio
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import Change, HostRecords
 from novacron.database.store import DatabaseFullError
-from novacron.disk_reserve import WRITE_RETRIES, make_room
+from novacron.files.disk_reserve import WRITE_RETRIES, make_room
 
 
 class RecordsWithReserve(HostRecords):

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from novacron.database.host_records import HostRecords
+from novacron.files.stored import Stored
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import VmAdmission
 from novacron.orchestration.host.context import NodeContext
@@ -14,7 +15,6 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.pool_evidence import NodeEvidence
 from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.host.records import RecordsWithReserve
-from novacron.stored import Stored
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.tasks.stored_records import load_records

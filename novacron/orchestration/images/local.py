@@ -12,9 +12,9 @@ from typing import Protocol
 import trio
 
 from novacron.component import JsonObject
+from novacron.files.stored import Stored, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.images.requests import ImportImage, ListImages
-from novacron.stored import Stored, new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError

@@ -21,7 +21,7 @@ from novacron.orchestration.images.uses import ImageUses
 from novacron.orchestration.nodes.forwarder import Forwarder
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.watches import watch_events, watch_signal
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.events import Event
 
 log = logging.getLogger("novacron.orchestration")

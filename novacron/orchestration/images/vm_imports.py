@@ -8,6 +8,7 @@ from functools import partial
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.component import JsonObject
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
@@ -17,7 +18,6 @@ from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
 from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.orchestration.vms.views import summary
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm import archive

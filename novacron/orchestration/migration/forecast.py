@@ -8,9 +8,9 @@ import os
 import trio
 
 from novacron.dwcp.pba.forecasts import Band
-from novacron.guest_ram import GuestRam
 from novacron.orchestration.peers import Peers
 from novacron.record import Record
+from novacron.system.guest_ram import GuestRam
 from novacron.units import GIB, KIB, MIB
 from novacron.vm.errors import VmError
 from novacron.vm.live.migration import INITIAL_DOWNTIME_RATIO

@@ -20,6 +20,7 @@ from pydantic import Field, FiniteFloat
 
 from novacron.durable import write_atomically
 from novacron.errors import NetworkError
+from novacron.files.stored import Stored
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host import Host
 from novacron.orchestration.metrics.usage import Reading, UsageSampler
@@ -27,7 +28,6 @@ from novacron.orchestration.migration.messages import MigrationRef
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers, PeerStartingError, UnknownRequestError
 from novacron.orchestration.vms.replica_status import ReplicaState, ReplicationStatus
-from novacron.stored import Stored
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.hypervisor import MIGRATED_HISTORY_FILE
 from novacron.vm.qemu import console_log

@@ -6,7 +6,6 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from novacron.address import join_address
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Part, Purpose
@@ -15,8 +14,9 @@ from novacron.orchestration.migration.messages import CheckResult, Refusal
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.shared_storage import pool_mismatch_error
 from novacron.orchestration.peers import encode_error
+from novacron.parsing.address import join_address
+from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.text import format_size
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.qemu import command_line, ram_padding
 from novacron.vm.qemu.command_line import CPU_MODEL

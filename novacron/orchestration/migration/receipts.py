@@ -10,7 +10,7 @@ import time
 from typing import Final
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 from novacron.tasks.stored_records import load_records
 
 KIND: Final = "migration_receipt"

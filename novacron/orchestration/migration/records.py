@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.spec import Move
 

@@ -17,6 +17,7 @@ from novacron.component import JsonObject
 from novacron.database.host_records import Remove
 from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.errors import NovaCronError
+from novacron.files.stored import new_id
 from novacron.orchestration.catalog.pool_records import read_pool_records
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -55,7 +56,6 @@ from novacron.orchestration.storage.restores import VmRestores
 from novacron.orchestration.storage.temporary_snapshots import check_not_being_read
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.vm.devices.registry import (
     check_state_can_be_saved,

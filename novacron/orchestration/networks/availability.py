@@ -6,11 +6,11 @@ from typing import Final
 
 import trio
 
-from novacron.address import join_address
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.networks.addresses import addresses_of, why_misfit
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import NicLedger, address_key, port_key
+from novacron.parsing.address import join_address
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Nic, Publish, Vm
 

@@ -7,7 +7,6 @@ from typing import Final
 
 import trio
 
-from novacron.address import join_address
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import MAX_CHANGES, Delete, Expect, Put, Revision
 from novacron.orchestration.networks.addresses import addresses_of
@@ -22,6 +21,7 @@ from novacron.orchestration.networks.records import (
     GuestNetwork,
     NicRecord,
 )
+from novacron.parsing.address import join_address
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic, Publish, Vm
 

@@ -29,7 +29,7 @@ from novacron.orchestration.networks.ledger import (
     taken_error,
 )
 from novacron.orchestration.networks.records import NETWORKS, NICS, NicRecord
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic, Vm

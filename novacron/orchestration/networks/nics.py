@@ -11,6 +11,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
+from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.networks.addresses import check_trunk, static_addressing
@@ -21,7 +22,6 @@ from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.requests import NewNic
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.views import nic_view
-from novacron.stored import OMITTED_IF_EMPTY
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.cloud_init.network_config import network_config

@@ -6,12 +6,12 @@ from collections.abc import Collection
 from ipaddress import ip_address
 from typing import Final
 
-from novacron.address import join_address
 from novacron.orchestration.networks.addresses import parse_address
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import WILDCARDS, listen_addresses_overlap, port_key
 from novacron.orchestration.networks.listeners import HostPort, Listeners
 from novacron.orchestration.networks.records import GuestNetwork
+from novacron.parsing.address import join_address
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Nic, Publish, Vm
 

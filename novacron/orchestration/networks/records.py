@@ -7,7 +7,7 @@ from typing import Annotated, Final, Literal
 from pydantic import Field
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
-from novacron.stored import OMITTED_IF_EMPTY
+from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.vm.spec import Publish
 
 

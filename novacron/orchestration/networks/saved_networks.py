@@ -18,7 +18,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.watches import whole
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
 

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from novacron.address import host_of
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.component import JsonObject
@@ -26,6 +25,7 @@ from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.survey import NodeSurvey
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node
+from novacron.parsing.address import host_of
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.networks.description import DNS_SUFFIX
 from novacron.vm.networks.trunks import format_trunk

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Any, Final
 
-from novacron.address import host_of
+from novacron.parsing.address import host_of
 from novacron.record import Record
 from novacron.vm.networks.description import BRIDGE_PREFIX, VXLAN_PORT, WIREGUARD_DEVICE
 from novacron.vm.networks.kernel import commands

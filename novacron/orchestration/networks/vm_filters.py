@@ -11,9 +11,9 @@ from typing import Any
 
 from pydantic import ValidationError
 
+from novacron.files.stored import Stored
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.catalog import NetworkCatalog
-from novacron.stored import Stored
 from novacron.vm.spec import Firewall, Nic
 
 

@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, Literal
 
 from novacron.component import JsonObject
+from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.text import format_size
 
 Severity = Literal["critical", "unknown", "warning"]
 

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 
 POLL_INTERVAL_SECONDS = 2.0
 RETRY_DELAY_SECONDS = 60.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pydantic import Field
 
 from novacron.component import JsonObject
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
@@ -14,7 +15,6 @@ from novacron.orchestration.storage.clones import clone_record, notes_on_tpm
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.replica_index import Round
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find

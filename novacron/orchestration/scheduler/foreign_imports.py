@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from novacron.component import JsonObject
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
@@ -16,10 +17,9 @@ from novacron.orchestration.networks.addresses import parse_mac
 from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.orchestration.scheduler.requests import ImportOptions, PlanImport, SendVm
 from novacron.orchestration.vms.nic_warnings import as_warning
-from novacron.stored import new_id
+from novacron.parsing.text import format_size
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
-from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.archive import UnpackedVm, disk_member_name
 from novacron.vm.devices.boot_order import boot_name

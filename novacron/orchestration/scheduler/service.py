@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError, RemoteProtocolError
+from novacron.files.stored import Stored
 from novacron.orchestration.host import Host as LocalHost
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
@@ -29,7 +30,6 @@ from novacron.orchestration.scheduler.candidates import (
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk, pci_amounts
 from novacron.placement.processors import features
-from novacron.stored import Stored
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done

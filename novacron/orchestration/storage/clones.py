@@ -9,6 +9,7 @@ from functools import partial
 
 from pydantic import Field
 
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
@@ -20,7 +21,6 @@ from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.provisioner import UndoCreate
 from novacron.orchestration.vms.views import summary
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.devices import registry, state_files

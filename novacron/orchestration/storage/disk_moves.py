@@ -12,6 +12,7 @@ from typing import TypeVar
 
 import trio
 
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.storage.disks import (
@@ -29,7 +30,6 @@ from novacron.orchestration.vms.trash.entries import (
     with_snapshot_added,
 )
 from novacron.orchestration.vms.trash.store import TrashStore
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed

@@ -9,6 +9,7 @@ from typing import Annotated
 
 import trio
 
+from novacron.files.stored import OMITTED_IF_EMPTY, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.storage.requests import AddDisk, LimitDisk, RemoveDisk, ResizeDisk
@@ -23,12 +24,11 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry
-from novacron.stored import OMITTED_IF_EMPTY, new_id
+from novacron.parsing.text import format_size
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
 from novacron.tasks.rollback import Trashed
-from novacron.text import format_size
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnresponsiveError

@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator
 
 import trio
 
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.storage.capture import Capture
 from novacron.orchestration.storage.temporary_snapshots import (
@@ -17,7 +18,6 @@ from novacron.orchestration.storage.temporary_snapshots import (
     TemporarySnapshots,
     interrupted_error,
 )
-from novacron.stored import new_id
 from novacron.tasks.queue import ENDED, Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm import archive

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.storage.requests import ChangeFirmware
@@ -19,7 +20,6 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.devices import state_files

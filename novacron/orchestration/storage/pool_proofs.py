@@ -15,10 +15,10 @@ import trio
 
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
+from novacron.files.stored import Stored
 from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest, PoolSharing
 from novacron.orchestration.peers import Peers
-from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools

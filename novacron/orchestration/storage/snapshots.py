@@ -9,6 +9,7 @@ from functools import partial
 import trio
 
 from novacron.component import JsonObject
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
@@ -17,7 +18,6 @@ from novacron.orchestration.storage.temporary_snapshots import reader_of
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.entries import with_snapshot_added, without_snapshot
 from novacron.orchestration.vms.trash.store import pools_of_vm
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find

@@ -11,6 +11,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.database.host_records import Put
+from novacron.files.stored import new_id
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
@@ -23,7 +24,6 @@ from novacron.orchestration.storage.trash_countdown import Countdown
 from novacron.orchestration.storage.trash_recovery import FolderRecovery
 from novacron.orchestration.vms.trash.entries import TrashEntry, trash_entries_of_folder
 from novacron.orchestration.vms.trash.store import pools_of_entry
-from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.stored_records import load_records

@@ -7,7 +7,7 @@ from typing import Final
 
 from pydantic import Field
 
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 
 MAX_CLOCK_DRIFT_SECONDS: Final = 30.0
 MIN_INITIAL_SECONDS: Final = 86400.0

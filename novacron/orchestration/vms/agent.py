@@ -9,9 +9,9 @@ from itertools import takewhile
 
 import trio
 
-from novacron import disk_full
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.store import DatabaseFullError
+from novacron.files import disk_full
 from novacron.orchestration.controller import Controller, leave_loop
 from novacron.orchestration.host import Host, unfinished_disks
 from novacron.orchestration.host.fence import Fence

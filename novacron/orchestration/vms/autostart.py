@@ -12,11 +12,11 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Put
 from novacron.errors import NovaCronError
+from novacron.files.stored import Stored
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import VmPower, restarts_after
-from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest

@@ -6,14 +6,14 @@ import secrets
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from novacron.files.stored import new_id
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.vms.device_models import (
     check_boot_disk,
     with_checked_boot_order,
     with_device_models,
 )
-from novacron.stored import new_id
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
 from novacron.vm.devices.cdrom import cdrom_disk

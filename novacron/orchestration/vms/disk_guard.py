@@ -18,11 +18,11 @@ from weakref import WeakSet
 
 import trio
 
-from novacron.disk_reserve import REMEDY, DiskReserve
+from novacron.files.disk_reserve import REMEDY, DiskReserve
 from novacron.observe import Gauge
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 from novacron.units import GIB
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmError

@@ -9,8 +9,8 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
+from novacron.system.unix_sockets import connect
 from novacron.units import MIB
-from novacron.unix_sockets import connect
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.qemu import console_log
 from novacron.vm.qemu.command_line import CONSOLE, SCREEN

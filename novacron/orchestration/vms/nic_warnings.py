@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from novacron.address import join_address
 from novacron.component import JsonObject
+from novacron.parsing.address import join_address
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.networks.trunks import format_trunk, without
 from novacron.vm.spec import Hardware, Nic, Publish, Vm

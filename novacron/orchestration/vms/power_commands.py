@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from novacron.files.stored import Stored
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.vms.disk_guard import DiskGuard
-from novacron.stored import Stored
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmNotFoundError

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import trio
 
+from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
@@ -20,7 +21,6 @@ from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.orchestration.vms.trash.entries import DELETED, trash_entries_of_vm
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
-from novacron.stored import OMITTED_IF_EMPTY
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed

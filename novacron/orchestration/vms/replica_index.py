@@ -10,7 +10,7 @@ from typing import Final
 from pydantic import Field
 
 from novacron.database.host_records import HostRecords
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.devices.firmware import VARIABLES_NAME
 from novacron.vm.spec import Image, Vm

@@ -9,8 +9,8 @@ from pydantic import FiniteFloat
 
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.files.stored import Stored
 from novacron.orchestration.peer_calls import PeerMessage
-from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
 from novacron.vm.spec import Vm
 

@@ -9,8 +9,8 @@ from typing import Final
 
 import trio
 
-from novacron.disk_reserve import DiskReserve
 from novacron.errors import NovaCronError
+from novacron.files.disk_reserve import DiskReserve
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import BackgroundWork, Loop, loop_pass, report_error
 from novacron.orchestration.feature import FeatureServices

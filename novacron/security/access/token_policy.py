@@ -19,7 +19,7 @@ import secrets
 from collections.abc import Iterable
 from typing import Any, Literal
 
-from novacron import documents
+from novacron.files import documents
 from novacron.observe import Counter
 from novacron.record import Record
 from novacron.security.access.resources import UNRESTRICTED, check_patterns

@@ -14,10 +14,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.durable import remove_durably
 from novacron.errors import SecurityError
+from novacron.files import documents
 from novacron.observe import Counter
 from novacron.security.access import token_policy
 from novacron.security.access.resources import UNRESTRICTED, is_restricted

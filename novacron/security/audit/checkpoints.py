@@ -14,8 +14,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
-from novacron import documents
 from novacron.errors import InvalidError, SecurityError
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.audit.files import audit_files, first_seq, last_record, tail
 from novacron.security.audit.record import parse

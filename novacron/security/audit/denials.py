@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from novacron.address import host_of
+from novacron.parsing.address import host_of
 
 WINDOW_SECONDS = 60.0
 """The maximum delay of a summary, and the interval at which budgets reset."""

@@ -14,8 +14,8 @@ import json
 import re
 from typing import Any
 
-from novacron import documents
-from novacron.address import partition_address
+from novacron.files import documents
+from novacron.parsing.address import partition_address
 from novacron.record import Record
 from novacron.security.audit.record import COLUMNS, parse
 

@@ -11,8 +11,8 @@ import contextlib
 import os
 from pathlib import Path
 
-from novacron import documents
 from novacron.durable import write_durably
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.storage import read_record
 

@@ -18,11 +18,11 @@ import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
-from novacron.disk_full import has_been_ready, is_disk_full
-from novacron.disk_reserve import REMEDY, WRITE_RETRIES, make_room
 from novacron.durable import fsync_directory
+from novacron.files import documents
+from novacron.files.disk_full import has_been_ready, is_disk_full
+from novacron.files.disk_reserve import REMEDY, WRITE_RETRIES, make_room
 from novacron.observe import Counter
 from novacron.security.access.policy import FREES_SPACE
 from novacron.security.audit.denials import DenialBudget

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from novacron import documents
+from novacron.files import documents
 from novacron.security.audit.export import Selection
 from novacron.security.audit.files import audit_files, first_seq
 from novacron.security.audit.record import parse

@@ -12,8 +12,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.documents import canonical_json
 from novacron.errors import LocalProtocolError, SecurityError
+from novacron.files.documents import canonical_json
 
 GENESIS = "0" * 64  # ``prev`` of the first record
 MAX_LINE_BYTES = 128 * 1024

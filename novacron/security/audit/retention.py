@@ -10,7 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from novacron import documents
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.audit.files import audit_files, first_seq, last_record, tail
 from novacron.security.audit.record import MAX_LINE_BYTES, parse

@@ -18,8 +18,8 @@ import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
+from novacron.files import documents
 from novacron.security.errors import KeyringError
 from novacron.security.keys.keyring_file import DataKey
 from novacron.security.keys.master import Pkcs11Options

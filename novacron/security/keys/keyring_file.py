@@ -10,7 +10,7 @@ import base64
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron import documents
+from novacron.files import documents
 from novacron.security.errors import KeyringError
 from novacron.security.keys.master import Slot
 from novacron.security.keys.ring_key import RingKey

@@ -23,8 +23,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from novacron import documents
 from novacron.durable import remove_durably
+from novacron.files import documents
 from novacron.log.redaction import mask
 from novacron.security.errors import SecretReferenceError
 from novacron.security.keys.master import MasterKey, Pkcs11Options, Slot, decode_sealed_key

@@ -14,8 +14,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from novacron.durable import dangling_link
+from novacron.parsing.text import as_utf8
 from novacron.security.errors import SecretReferenceError
-from novacron.text import as_utf8
 
 MASTER_KEY_BYTES = 32
 _MAX_SECRET_BYTES = 64 * 1024

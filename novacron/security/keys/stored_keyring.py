@@ -12,10 +12,10 @@ import logging
 import threading
 from collections.abc import Iterator, Mapping
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.durable import remove_durably
 from novacron.errors import NovaCronError
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.errors import KeyringError
 from novacron.security.keys import keyring_file

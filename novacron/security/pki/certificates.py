@@ -15,10 +15,10 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
-from novacron import documents
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
-from novacron.disk_full import is_disk_full
+from novacron.files import documents
+from novacron.files.disk_full import is_disk_full
 from novacron.observe import Counter, Gauge
 from novacron.record import Record
 from novacron.security.errors import (

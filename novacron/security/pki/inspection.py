@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from novacron import documents
+from novacron.files import documents
 from novacron.security.errors import CertificateError, ClockSetBackError
 
 CA_NAME_PREFIX = "NovaCron authority "  # precedes the cluster name in the CA's common name

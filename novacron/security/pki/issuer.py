@@ -12,9 +12,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from cryptography import x509
 
-from novacron import documents
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.errors import (
     CertificateError,

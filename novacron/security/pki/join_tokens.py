@@ -13,10 +13,10 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.environment.identity import UUID
 from novacron.errors import SecurityError
+from novacron.files import documents
 from novacron.observe import Counter
 from novacron.record import Record
 from novacron.security.access.roles import Principal, Role

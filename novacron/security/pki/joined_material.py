@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron import documents
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.errors import CertificateError, CertificateExpiredError, NotAuthorityError
 from novacron.security.keys.references import read_secret_file, register

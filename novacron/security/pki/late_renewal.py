@@ -19,10 +19,10 @@ from typing import Any, Final
 
 from cryptography import x509
 
-from novacron import documents
-from novacron.address import is_address, split_address
 from novacron.durable import remove_durably
 from novacron.errors import NovaCronError
+from novacron.files import documents
+from novacron.parsing.address import is_address, split_address
 from novacron.record import Record
 from novacron.security.errors import CertificateError, RenewalPendingError, RequestRefusedError
 from novacron.security.keys.keyring import Keyring

@@ -11,8 +11,8 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.errors import CertificateError
 from novacron.security.storage import file_lock, read_document, read_record, write_document

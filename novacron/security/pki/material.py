@@ -15,10 +15,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, ClassVar, Literal
 
-from novacron import documents
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.pki.trust_bundle import TrustBundle
 from novacron.security.pki.trust_bundle import read as read_bundle

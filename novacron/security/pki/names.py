@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 import socket
 
-from novacron.address import host_of, is_wildcard
+from novacron.parsing.address import host_of, is_wildcard
 
 MAX_NAMES = 16
 """Subject alternative names per certificate issued to another node."""

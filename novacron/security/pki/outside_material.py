@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from novacron import documents
 from novacron.durable import dangling_link
+from novacron.files import documents
+from novacron.parsing.text import as_utf8
 from novacron.security.errors import CertificateError
 from novacron.security.keys.references import read_secret, secret_path
 from novacron.security.pki.material import Material, MaterialSource
-from novacron.system_calls import memfd_create
-from novacron.text import as_utf8
+from novacron.system.system_calls import memfd_create
 
 
 class ExternalMaterial(MaterialSource):

@@ -14,9 +14,9 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
+from novacron.files import documents
 from novacron.observe import Gauge
 from novacron.record import Record
 from novacron.security.errors import RevocationListError

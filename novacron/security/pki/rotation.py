@@ -22,8 +22,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from novacron import documents
 from novacron.durable import remove_durably
+from novacron.files import documents
 from novacron.record import Record
 from novacron.security.errors import RotationError
 from novacron.security.pki.inspection import as_pem, generate_p256_key, key_hash, load_certificates

@@ -15,7 +15,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from novacron.documents import canonical_json, format_time
+from novacron.files.documents import canonical_json, format_time
 from novacron.record import Record
 from novacron.security.errors import CertificateError, TrustBundleError
 

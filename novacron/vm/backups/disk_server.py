@@ -19,7 +19,7 @@ import trio
 
 import novacron
 from novacron.durable import make_directory
-from novacron.system_calls import memfd_create
+from novacron.system.system_calls import memfd_create
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.messages import damaged_error
 from novacron.vm.backups.serving import DAMAGED

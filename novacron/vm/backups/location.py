@@ -8,8 +8,8 @@ from urllib.parse import unquote
 
 from pydantic import Field
 
+from novacron.files.stored import Stored
 from novacron.record import Record
-from novacron.stored import Stored
 from novacron.vm.errors import VmInvalidError
 
 _HOST: Final = r"(?P<host>[A-Za-z0-9][A-Za-z0-9.-]*|\[[0-9A-Fa-f:]+\])"

@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from novacron.outbound import format_utc
+from novacron.egress.outbound import format_utc
 from novacron.record import Record
 from novacron.vm.backups.messages import undeleted_error
 from novacron.vm.backups.processes import Processes, State

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 from novacron.vm.archive import ImageOrigin
 from novacron.vm.spec import Vm
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from novacron.durable import make_directory
-from novacron.stored import Stored, new_id
+from novacron.files.stored import Stored, new_id
 
 State = Literal["running", "ended", "unknown"]
 CLOCK_STEP_SECONDS: Final = 5.0

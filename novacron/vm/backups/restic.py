@@ -18,7 +18,7 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.system_calls import memfd_create
+from novacron.system.system_calls import memfd_create
 from novacron.units import KIB, MIB
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.locks import Holder, Locks, ResticNode, describe_holders, unlock_advice

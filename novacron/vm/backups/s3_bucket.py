@@ -16,8 +16,8 @@ from typing import Final
 from urllib.parse import quote, urlencode, urlsplit
 from xml.etree import ElementTree
 
-from novacron import outbound, proxies
-from novacron.address import is_loopback
+from novacron.egress import outbound, proxies
+from novacron.parsing.address import is_loopback
 
 TIMEOUT_SECONDS: Final = 20.0
 DEFAULT_REGION: Final = "us-east-1"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron.text import decode
+from novacron.parsing.text import decode
 from novacron.vm.errors import VmInvalidError
 
 

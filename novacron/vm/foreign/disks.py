@@ -10,7 +10,7 @@ from pathlib import Path
 
 import trio
 
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 from novacron.units import MIB
 from novacron.vm.devices.registry import create_files
 from novacron.vm.foreign import manifest

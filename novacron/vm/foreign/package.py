@@ -12,7 +12,7 @@ from itertools import product
 from typing import IO, Protocol
 from urllib.parse import unquote
 
-from novacron.text import decode
+from novacron.parsing.text import decode
 from novacron.units import KIB, MIB
 from novacron.vm.foreign.model import decode_as, import_error
 from novacron.vm.storage.images.formats import packing_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from novacron.text import parse_size, unquote
+from novacron.parsing.text import parse_size, unquote
 from novacron.units import MIB
 from novacron.vm.foreign import meaningless
 from novacron.vm.foreign.elements import BOOLEANS, Element

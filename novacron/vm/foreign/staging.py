@@ -18,7 +18,7 @@ from typing import Any, BinaryIO
 
 import trio
 
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError
 from novacron.vm.foreign import package, packed

@@ -17,7 +17,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.record import Record
-from novacron.unix_sockets import connect
+from novacron.system.unix_sockets import connect
 from novacron.vm.errors import VmError
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest

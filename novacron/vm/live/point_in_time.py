@@ -15,7 +15,7 @@ from typing import Any, Final
 import trio
 
 from novacron.record import Record
-from novacron.unix_sockets import connect
+from novacron.system.unix_sockets import connect
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor

@@ -12,7 +12,7 @@ from typing import Any
 
 import trio
 
-from novacron.unix_sockets import connect_socket
+from novacron.system.unix_sockets import connect_socket
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks import messages
 from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status

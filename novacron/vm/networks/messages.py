@@ -18,7 +18,7 @@ from typing import Any, ClassVar, get_args, get_origin, get_type_hints
 
 from novacron.errors import NovaCronError
 from novacron.record import Record
-from novacron.system_calls import memfd_create
+from novacron.system.system_calls import memfd_create
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 
 UNIT = "novacron-network.service"

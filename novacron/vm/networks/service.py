@@ -22,8 +22,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import novacron
-from novacron import __version__, exits
+from novacron import __version__
 from novacron.errors import NovaCronError
+from novacron.system import exits
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.networks import messages, tap
 from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status

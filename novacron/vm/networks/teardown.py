@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from novacron import exits
+from novacron.system import exits
 from novacron.vm.errors import VmError
 from novacron.vm.networks.kernel.reconciler import Reconciler
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 from novacron.units import KIB, MIB
 from novacron.vm.passthrough.sysfs import HostDevice, Obstacle
 from novacron.vm.qemu.launcher import Launcher

@@ -16,7 +16,7 @@ from typing import Any
 import trio
 
 from novacron.component import JsonObject
-from novacron.system_calls import pidfd_open, pidfd_send_signal
+from novacron.system.system_calls import pidfd_open, pidfd_send_signal
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds

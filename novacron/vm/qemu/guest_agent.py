@@ -22,8 +22,8 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
 from novacron.component import JsonObject
 from novacron.record import Record
+from novacron.system.unix_sockets import connect
 from novacron.units import MIB
-from novacron.unix_sockets import connect
 from novacron.vm.errors import VmConflictError, VmError, VmOutputError, VmUnresponsiveError
 
 TIMEOUT_SECONDS = 5.0

@@ -23,8 +23,8 @@ from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.record import Record
-from novacron.system_calls import memfd_create
-from novacron.unix_sockets import connect_socket
+from novacron.system.system_calls import memfd_create
+from novacron.system.unix_sockets import connect_socket
 from novacron.vm.errors import (
     VmConflictError,
     VmError,

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Final
 
-from novacron.system_calls import memfd_create
+from novacron.system.system_calls import memfd_create
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.spec import Hardware

@@ -8,7 +8,7 @@ from pathlib import Path
 import trio
 
 from novacron.record import Record
-from novacron.system_calls import pidfd_open
+from novacron.system.system_calls import pidfd_open
 
 
 class Process(Record):

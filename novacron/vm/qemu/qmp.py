@@ -13,7 +13,7 @@ from typing import Any
 import trio
 
 from novacron.component import JsonObject
-from novacron.unix_sockets import connect
+from novacron.system.unix_sockets import connect
 from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trio
 
-from novacron.guest_ram import GuestRam
+from novacron.system.guest_ram import GuestRam
 from novacron.units import KIB
 from novacron.vm.errors import VmError, VmNotFoundError
 from novacron.vm.qemu.command_line import RAM_ID

@@ -16,8 +16,8 @@ from typing import Protocol
 import trio
 
 from novacron.durable import fsync_directory
+from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.text import format_size
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
 
 LOCAL = "local"

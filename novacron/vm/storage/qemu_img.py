@@ -19,9 +19,9 @@ from pathlib import Path
 
 import trio
 
+from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.system_calls import pidfd_open, pidfd_send_signal
-from novacron.text import format_size
+from novacron.system.system_calls import pidfd_open, pidfd_send_signal
 from novacron.units import GIB, MIB
 from novacron.vm.errors import (
     VmCapacityError,

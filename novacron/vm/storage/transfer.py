@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Disk, Image, Vm
 from novacron.vm.storage import volumes

@@ -5,8 +5,8 @@ from __future__ import annotations
 import hashlib
 import secrets
 
+from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Image, Vm

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from novacron.cluster.state.component import StateComponent
-from novacron.rates import Buckets
+from novacron.pacing.rates import Buckets
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.cluster import Cluster, shared_cluster

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron import rights
+from novacron.system import rights
 from tests.cli.admin.host import NODE, Host
 
 

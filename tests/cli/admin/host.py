@@ -194,7 +194,7 @@ def _service(connection: socket.socket) -> int:
 
 
 def _serve(top: Path) -> None:
-    from novacron import installation
+    from novacron.system import installation
 
     installation.ADMIN_GROUP = GROUP
     installation.DATA_DIRECTORY = top / "data"

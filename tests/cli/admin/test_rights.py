@@ -9,10 +9,10 @@ import sys
 
 import pytest
 
-from novacron import installation
 from novacron.cli import EXIT_INTERRUPTED
 from novacron.data_directory import DataDirectory
-from novacron.lock import DataDirectoryUnusableError, check_owner
+from novacron.files.lock import DataDirectoryUnusableError, check_owner
+from novacron.system import installation
 from tests.cli.admin.host import MEMBER, NODE, Host
 
 

@@ -7,11 +7,11 @@ import subprocess
 
 import pytest
 
-from novacron import rights
 from novacron.cli.cluster.maintain import checks, host_command, rollout
 from novacron.cli.cluster.maintain import run as run_module
 from novacron.cli.cluster.maintain.errors import HostNameError
 from novacron.cli.cluster.maintain.progress import ProgressFile
+from novacron.system import rights
 from tests.cli.cluster.simulated_cluster import ROUND_SECONDS, Node, SimulatedCluster, Vm
 
 PLACES = {"db": "a", "web": "b", "app": "c"}

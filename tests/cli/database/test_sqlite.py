@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from novacron.database.schema import revisions
-from novacron.lock import DataDirectoryLock
+from novacron.files.lock import DataDirectoryLock
 from novacron.units import NodeId
 from tests.cli.booted import Booted
 from tests.database.copies.support import add_migration

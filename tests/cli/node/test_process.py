@@ -14,7 +14,7 @@ import pytest
 
 from novacron.cli.node import process
 from novacron.data_directory import DataDirectory
-from novacron.lock import DataDirectoryLock
+from novacron.files.lock import DataDirectoryLock
 from tests.integration.node_process import NodeProcess
 
 Run = Callable[..., tuple[int, str, str]]
@@ -81,7 +81,7 @@ def test_a_stop_that_takes_too_long_is_said_and_no_second_signal_forces_it(
     """The stand-in holds the lock as a node does, and ends at the second signal."""
     program = """if True:
         import json, pathlib, signal, sys
-        from novacron.lock import DataDirectoryLock
+        from novacron.files.lock import DataDirectoryLock
         from novacron.data_directory import DataDirectory
         data = DataDirectory(pathlib.Path(sys.argv[1]))
         data.run.mkdir()

@@ -14,9 +14,9 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from novacron.address import split_address
 from novacron.errors import NovaCronError
 from novacron.network.members import Member
+from novacron.parsing.address import split_address
 from novacron.security.errors import (
     CertificateError,
     PeerRejectedError,

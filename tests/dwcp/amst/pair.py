@@ -18,7 +18,7 @@ from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.amst.transfers.transfers import Transfers
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 from tests.dwcp.amst.memory import Faults, MemoryLink, MemoryWire
 from tests.listing import matching
 from tests.network.authority import Certificates

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from datetime import timedelta
 
-from novacron import documents
+from novacron.files import documents
 from tests.integration.failing_node import NODE_ID, Cause, Scene
 from tests.security.issuing import DAY, OutsideAuthority, key_pem, pem, write_private
 

@@ -8,13 +8,13 @@ import trio
 
 from novacron.api.operations import responses
 from novacron.cli.backups.status import as_text
+from novacron.files.stored import new_id
 from novacron.orchestration.backups import creation, targets, verification_runner
 from novacron.orchestration.backups.records import VERIFICATIONS
 from novacron.orchestration.backups.requests import ReadBackupStatus, RestoreBackup, VerifyBackup
 from novacron.orchestration.backups.verification import VerifyTask
 from novacron.orchestration.controller import WHOLE
 from novacron.orchestration.requests import DeleteVm
-from novacron.stored import new_id
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmNotFoundError
 from tests.orchestration.backups.nodes import back_up, do, listed

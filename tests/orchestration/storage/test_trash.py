@@ -5,6 +5,7 @@ import subprocess
 import pytest
 import trio
 
+from novacron.files.stored import new_id
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
@@ -16,7 +17,6 @@ from novacron.orchestration.storage.requests import (
     RestoreSnapshot,
     RestoreTrashEntry,
 )
-from novacron.stored import new_id
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
 from tests.listing import matching
 from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, restore, take, until

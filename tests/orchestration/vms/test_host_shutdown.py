@@ -10,7 +10,7 @@ import trio
 
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.lock import DataDirectoryLock
+from novacron.files.lock import DataDirectoryLock
 from novacron.orchestration.backups.host_shutdown import serve_backup
 from novacron.orchestration.requests import OfVm
 from novacron.orchestration.vms.host_shutdown import dependents, shut_down_guests

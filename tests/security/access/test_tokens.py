@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_durably
+from novacron.files import documents
 from novacron.log.redaction import mask
 from novacron.security import Role, storage
 from novacron.security.access import tokens

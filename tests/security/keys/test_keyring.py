@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
+from novacron.files import documents
 from novacron.security import storage
 from novacron.security.errors import KeyringError, SecretReferenceError, StorageFailedError
 from novacron.security.keys import keyring

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from bench.servers.softhsm import SoftHsm
-from novacron import documents
+from novacron.files import documents
 from novacron.security.errors import KeyModuleUnavailableError, KeyringError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.master import Pkcs11Options

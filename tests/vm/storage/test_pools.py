@@ -12,7 +12,7 @@ import trio
 
 from novacron.data_directory import DataDirectory
 from novacron.environment.identity import encode_identity
-from novacron.text import format_size
+from novacron.parsing.text import format_size
 from novacron.units import GIB, NodeId
 from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError
 from novacron.vm.storage import pools as module

@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote
 
-from novacron import rights
 from novacron.cli.cluster.maintain.errors import MaintenanceConflictError, ProgressFileError
 from novacron.cluster.maintenance import CLAIM_PREFIX
 from novacron.durable import make_directory, remove_durably, write_durably
+from novacron.system import rights
 
 MAX_REASON_LENGTH = 200  # Of a cordon.
 

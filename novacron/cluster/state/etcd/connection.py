@@ -15,7 +15,7 @@ import h11
 import trio
 
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
-from novacron.unix_sockets import connect
+from novacron.system.unix_sockets import connect
 
 CONNECT_TIMEOUT_SECONDS: Final = 2.0
 RECEIVE_BYTES: Final = 256 * 1024

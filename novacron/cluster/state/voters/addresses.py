@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from novacron.address import is_address, join_address, split_address
 from novacron.cluster.state.etcd.member import MemberInfo
 from novacron.cluster.state.messages import MemberConfig, VoterReport, VoterSet
 from novacron.cluster.state.voter_list import VoterList
@@ -17,6 +16,7 @@ from novacron.cluster.state.voters.eligibility import Eligibility
 from novacron.cluster.state.voters.process import EtcdProcess, Proxy
 from novacron.cluster.state.voters.reconciler import MembershipReconciler
 from novacron.errors import NovaCronError
+from novacron.parsing.address import is_address, join_address, split_address
 from novacron.security import Security
 
 if TYPE_CHECKING:

@@ -16,10 +16,10 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
-from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
 from novacron.errors import SecurityError
+from novacron.files import documents
 from novacron.security import Security
 from novacron.security.pki.ledger import Ledger
 

@@ -9,8 +9,8 @@ import socket
 import subprocess
 from typing import Final
 
-from novacron.address import join_address, split_address
 from novacron.cluster.state.voters.process import etcd_missing_error
+from novacron.parsing.address import join_address, split_address
 from novacron.record import Record
 from novacron.security import Security
 

@@ -28,8 +28,8 @@ from novacron.cluster.state.messages import MemberConfig
 from novacron.cluster.state.voters.deny_list import EtcdDenyList
 from novacron.cluster.state.voters.exit_reason import describe_exit
 from novacron.data_directory import DataDirectory
-from novacron.disk_reserve import PIECES, make_room
 from novacron.durable import make_directory, write_durably
+from novacron.files.disk_reserve import PIECES, make_room
 from novacron.record import Record
 from novacron.security import Security
 

@@ -12,7 +12,6 @@ from typing import Final, Protocol
 
 import trio
 
-from novacron.address import host_of
 from novacron.cluster.state.errors import VoterRefusedError
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.etcd.member import MemberInfo as EtcdSeat
@@ -35,6 +34,7 @@ from novacron.cluster.state.voters.core import (
 )
 from novacron.errors import NovaCronError
 from novacron.network import Network
+from novacron.parsing.address import host_of
 
 logger = logging.getLogger("novacron.state")
 

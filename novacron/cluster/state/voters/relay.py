@@ -24,8 +24,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from novacron.address import split_address
 from novacron.errors import NovaCronError
+from novacron.parsing.address import split_address
 from novacron.security import Security
 from novacron.security.pki import inspection
 

@@ -10,9 +10,9 @@ import logging
 from pathlib import Path
 from typing import Final
 
-from novacron.address import host_of, is_address
 from novacron.durable import make_directory, write_durably
 from novacron.network.session import PeerSession
+from novacron.parsing.address import host_of, is_address
 from novacron.protocol.states import Role
 
 logger = logging.getLogger("novacron.dwcp")

@@ -9,11 +9,11 @@ from typing import Final
 import trio
 
 from novacron._native import tcp
-from novacron.address import is_loopback
 from novacron.dwcp.acp import algorithms
 from novacron.dwcp.acp.algorithms import CHOICES, DCTCP, PathClass, Policy
 from novacron.environment.path import PathMeasure
 from novacron.errors import NativeError
+from novacron.parsing.address import is_loopback
 from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp")

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import trio
 
-from novacron.address import is_loopback
 from novacron.config.schema import AcpSettings, AmstSettings
 from novacron.dwcp.amst.links import negotiation
 from novacron.dwcp.amst.links.address_book import AddressBook, data_host, dial_address
@@ -45,6 +44,7 @@ from novacron.errors import DwcpError, NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.network.errors import PeerNotServingError, PeerUnknownError
 from novacron.network.session import PeerSession
+from novacron.parsing.address import is_loopback
 from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp")

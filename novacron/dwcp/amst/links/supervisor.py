@@ -9,7 +9,6 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from novacron.address import join_address
 from novacron.config.schema import AcpSettings, AmstSettings
 from novacron.dwcp.acp.algorithms import DCTCP, SAME_HOST, PathClass
 from novacron.dwcp.acp.pacer import UNKNOWN_RTT_US, Pacer
@@ -29,6 +28,7 @@ from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import LANES, Link, LinkCounters, StreamStatistics
 from novacron.environment.path import NEAR_RTT_US
 from novacron.errors import DwcpError, NovaCronError
+from novacron.parsing.address import join_address
 
 logger = logging.getLogger("novacron.dwcp")
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final, TypeVar
 
-from novacron.address import is_loopback
 from novacron.dwcp import errors
 from novacron.dwcp.amst.links.address_book import data_host
 from novacron.dwcp.amst.transfers.message_compression import MessageCompressor
@@ -15,6 +14,7 @@ from novacron.errors import DwcpError, NetworkError, TransientError
 from novacron.network import Network
 from novacron.network.errors import PeerNotServingError, RequestFailedError
 from novacron.network.session import STATUS_DENIED, STATUS_FAILED, STATUS_UNKNOWN_METHOD
+from novacron.parsing.address import is_loopback
 
 REQUEST_TIMEOUT_SECONDS: Final = 60.0  # allows for a few system calls on a busy disk
 

@@ -23,7 +23,7 @@ from novacron.dwcp.hde.blocks.chunking import load_chunker
 from novacron.dwcp.hde.blocks.library import BlockLibrary
 from novacron.dwcp.hde.messages import MessageCodec
 from novacron.network import Network
-from novacron.retry import RetryPolicy
+from novacron.pacing.retry import RetryPolicy
 
 logger = logging.getLogger("novacron.dwcp.transfers")
 

@@ -38,7 +38,7 @@ from novacron.dwcp.errors import (
 from novacron.dwcp.link import Link
 from novacron.dwcp.messages import Message
 from novacron.errors import NovaCronError
-from novacron.retry import Backoff
+from novacron.pacing.retry import Backoff
 
 if TYPE_CHECKING:
     from novacron.dwcp.amst.transfers.reception import ReceiveAttempt

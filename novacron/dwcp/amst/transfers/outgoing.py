@@ -42,7 +42,7 @@ from novacron.dwcp.errors import (
 from novacron.dwcp.hde.blocks.core import SCHEME
 from novacron.dwcp.link import Link
 from novacron.errors import NetworkError, NovaCronError
-from novacron.retry import Backoff
+from novacron.pacing.retry import Backoff
 
 
 class OutgoingTransfer(Transfer):

@@ -39,7 +39,7 @@ from novacron.dwcp.link import Base, Have, Link, Source, chunk_count
 from novacron.dwcp.rates import split_limit
 from novacron.dwcp.tree import compute_root
 from novacron.errors import NovaCronError
-from novacron.rates import Bucket
+from novacron.pacing.rates import Bucket
 from novacron.record import Record
 
 SMALL_BYTES: Final = 1 << 20

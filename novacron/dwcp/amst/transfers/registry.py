@@ -7,13 +7,13 @@ from typing import Final, TypeVar
 
 import trio
 
-from novacron import spans
 from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.incoming import IncomingTransfer, PulledTransfer
 from novacron.dwcp.amst.transfers.outgoing import OutgoingTransfer
 from novacron.dwcp.amst.transfers.store import MAX_ENDED, UNFINISHED, TransferRecord
 from novacron.dwcp.amst.transfers.transfer import TRANSFERS, Transfer
 from novacron.dwcp.errors import TransferRefusedError, TransferUnknownError
+from novacron.log import spans
 from novacron.observe import Gauge
 
 MIN_PREFIX_DIGITS: Final = 4

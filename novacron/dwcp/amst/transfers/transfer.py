@@ -11,7 +11,6 @@ from typing import Any, ClassVar, Final
 
 import trio
 
-from novacron import spans
 from novacron.dwcp.amst.transfers.client import TransferClient
 from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.counters import TransferCounters
@@ -20,6 +19,7 @@ from novacron.dwcp.amst.transfers.store import ENDED, TransferRecord
 from novacron.dwcp.errors import ObjectRefusedError, TransferCancelledError
 from novacron.dwcp.link import Link
 from novacron.errors import NovaCronError
+from novacron.log import spans
 from novacron.observe import Counter
 
 logger = logging.getLogger("novacron.dwcp.transfers")

@@ -10,8 +10,8 @@ import time
 from typing import Final, Literal
 
 from novacron.component import JsonObject
+from novacron.files.stored import Stored
 from novacron.record import Record
-from novacron.stored import Stored
 from novacron.vm.devices.firmware import firmware_of
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.spec import Disk, Displaced, Hardware, Snapshot, Vm

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
+from novacron.files.stored import new_id
 from novacron.orchestration.vms.trash.entries import displaced_disk, displaced_state
-from novacron.stored import new_id
 from novacron.units import MIB
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.spec import Disk, Displaced, Image, Nic, Vm

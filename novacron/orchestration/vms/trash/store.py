@@ -11,6 +11,7 @@ import trio
 
 from novacron.database.host_records import Put, Remove
 from novacron.errors import NovaCronError
+from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.inventory import images_of
 from novacron.orchestration.vms.trash.entries import (
@@ -24,7 +25,6 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.salvage import salvage
-from novacron.stored import new_id
 from novacron.tasks.references import find
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.devices.registry import writable_disks

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from novacron.system_calls import memfd_create
+from novacron.system.system_calls import memfd_create
 from novacron.vm.backups.serving.storage import NETWORK_TIMEOUT_SECONDS
 
 CHUNK_BYTES: Final = 32768  # the largest read that every server must answer

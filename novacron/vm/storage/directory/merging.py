@@ -15,8 +15,8 @@ from functools import partial
 import trio
 
 from novacron.durable import fsync_directory
+from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.storage import bitmaps, block_nodes, qemu_img

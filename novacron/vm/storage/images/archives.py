@@ -17,8 +17,8 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from typing import BinaryIO, cast
 
+from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.text import format_size
 from novacron.units import GIB, KIB, MIB
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage.images import compression

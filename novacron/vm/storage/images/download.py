@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron import outbound, proxies, urls
+from novacron.egress import outbound, proxies
+from novacron.parsing import urls
+from novacron.parsing.urls import Url
 from novacron.units import MIB
-from novacron.urls import Url
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.storage.images.incoming import (
     SPACE_CHECK_INTERVAL_BYTES,

@@ -14,7 +14,7 @@ import trio
 
 from novacron.dwcp import disk_data
 from novacron.record import Record
-from novacron.system_calls import start_writeback
+from novacron.system.system_calls import start_writeback
 from novacron.units import KIB, MIB
 from novacron.vm.errors import VmCapacityError, VmInvalidError
 from novacron.vm.storage.images import extents

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 
-from novacron.system_calls import start_writeback
+from novacron.system.system_calls import start_writeback
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage.images import archives, conversion, vmdk
 from novacron.vm.storage.images.archives import BY_HAND, ArchiveReader

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import trio
 
+from novacron.parsing.text import decode, format_size
 from novacron.record import Record
-from novacron.text import decode, format_size
 from novacron.units import KIB, MIB
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.storage.images.download import download, parse

@@ -9,7 +9,7 @@ from importlib import import_module
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.stored import new_id
+from novacron.files.stored import new_id
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image
 from novacron.vm.storage.images.checksum import sha256_of, sha512_of

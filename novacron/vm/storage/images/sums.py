@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from novacron.text import as_utf8
+from novacron.parsing.text import as_utf8
 from novacron.vm.errors import VmInvalidError
 
 SHA256_DIGITS = 64

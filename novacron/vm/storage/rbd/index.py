@@ -17,7 +17,7 @@ from typing import Any, Self
 
 from pydantic import Field
 
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.storage.rbd.client import CephClient
 

@@ -15,8 +15,8 @@ import trio
 
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
+from novacron.files.stored import Stored
 from novacron.log.redaction import register_secret
-from novacron.stored import Stored
 from novacron.vm.storage.directory.files import remove_directory_tree
 from novacron.vm.storage.pool import DIRECTORY_MODE
 from novacron.vm.storage.pools import Pools

@@ -7,7 +7,7 @@ from typing import Final
 
 from pydantic import Field
 
-from novacron.stored import Stored
+from novacron.files.stored import Stored
 from novacron.vm.errors import VmInvalidError
 
 _CLIENT_OPTION: Final = re.compile(

@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron import proxies
 from novacron.data_directory import DataDirectory
+from novacron.egress import proxies
 from novacron.vm.errors import VmCapacityError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.storage.images import download as module
 from novacron.vm.storage.images.download import (

@@ -15,7 +15,7 @@ from novacron.dwcp.errors import REFUSALS, LinkLostError, ObjectRefusedError
 from novacron.dwcp.hde.report import EMPTY_REPORT, CompressionReport
 from novacron.dwcp.link import Progress
 from novacron.errors import DwcpError
-from novacron.rates import Bucket
+from novacron.pacing.rates import Bucket
 
 T = TypeVar("T")
 Key: TypeAlias = tuple[int, int]

@@ -14,7 +14,7 @@ from novacron.dwcp.amst.links.v1.base import SMALL_CREDIT_BYTES, Key, V1Transmis
 from novacron.dwcp.amst.links.v1.objects import Piece, SendingObject
 from novacron.dwcp.amst.links.v1.pipes import SendingPipe
 from novacron.dwcp.amst.links.wire import Ack, AckKind, ErrorNumber, Frame, FrameType
-from novacron.rates import Bucket
+from novacron.pacing.rates import Bucket
 from novacron.record import Record
 
 Sending: TypeAlias = SendingObject | SendingPipe

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from io import TextIOWrapper
 
-from novacron import exits
+from novacron.system import exits
 
 
 def open_missing() -> None:

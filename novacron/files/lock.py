@@ -10,7 +10,6 @@ import stat
 from pathlib import Path
 
 from novacron.data_directory import DataDirectory
-from novacron.disk_full import has_been_ready, is_disk_full
 from novacron.durable import (
     DANGLING_LINK_REMEDY,
     check_directory,
@@ -19,7 +18,8 @@ from novacron.durable import (
     make_directory,
 )
 from novacron.errors import BootError, ConflictError, InvalidError
-from novacron.installation import is_service_directory, owner_of
+from novacron.files.disk_full import has_been_ready, is_disk_full
+from novacron.system.installation import is_service_directory, owner_of
 
 
 class DataDirectoryBusyError(BootError, ConflictError):

@@ -17,7 +17,7 @@ import pytest
 
 from novacron.data_directory import DataDirectory
 from novacron.durable import DANGLING_LINK_REMEDY
-from novacron.lock import (
+from novacron.files.lock import (
     DataDirectoryBusyError,
     DataDirectoryLock,
     DataDirectoryUnusableError,
@@ -27,7 +27,7 @@ from novacron.lock import (
 HOLDER = """
 import sys
 from pathlib import Path
-from novacron.lock import DataDirectoryLock
+from novacron.files.lock import DataDirectoryLock
 from novacron.data_directory import DataDirectory
 held = DataDirectoryLock(DataDirectory(Path(sys.argv[1])), "first")
 print("held", flush=True)
@@ -44,7 +44,7 @@ def another_process(data: DataDirectory) -> Iterator[subprocess.Popen[str]]:
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
-        cwd=Path(__file__).parents[1],
+        cwd=Path(__file__).parents[2],
     ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "held\n"

@@ -9,7 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from novacron import outbound, proxies, urls
+from novacron.egress import outbound, proxies
+from novacron.parsing import urls
 from tests.forward_proxy import ForwardProxy, forward_proxy
 
 Servers = dict[str, ForwardProxy]

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.retry import Backoff, RetryPolicy
+from novacron.pacing.retry import Backoff, RetryPolicy
 
 MIDDLE = 0.5  # the random number that makes no jitter
 

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from novacron.system_calls import memfd_create, pidfd_open, pidfd_send_signal
+from novacron.system.system_calls import memfd_create, pidfd_open, pidfd_send_signal
 from tests.architecture.tree import ROOT, python_files
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.sealed import CorruptFileError, read_sealed, seal, unseal, write_sealed
+from novacron.files.sealed import CorruptFileError, read_sealed, seal, unseal, write_sealed
 from tests.boot.damage import damages
 
 BODY = {"checkpoint": "init_start", "started": ["a", "ü"], "n": 1.5, "none": None}

@@ -7,10 +7,10 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 
-from novacron import urls
-from novacron.address import is_loopback, join_address
+from novacron.parsing import urls
+from novacron.parsing.address import is_loopback, join_address
+from novacron.parsing.text import unquote
 from novacron.record import Record
-from novacron.text import unquote
 
 FROM_ENVIRONMENT = "env"  # the proxy setting that defers to the environment variables
 

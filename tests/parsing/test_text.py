@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.text import as_utf8, decode, parse_duration, parse_rate, parse_size, unquote
+from novacron.parsing.text import as_utf8, decode, parse_duration, parse_rate, parse_size, unquote
 
 
 @given(

@@ -14,7 +14,7 @@ import pytest
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import Put
 from novacron.database.store import DatabaseFullError
-from novacron.disk_reserve import DiskReserve, make_room
+from novacron.files.disk_reserve import DiskReserve, make_room
 from novacron.orchestration.host.records import RecordsWithReserve
 from novacron.security.audit.log import AuditLog
 from novacron.security.errors import AuditUnavailableError

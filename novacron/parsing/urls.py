@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from novacron.address import join_address, partition_address, split_address
+from novacron.parsing.address import join_address, partition_address, split_address
 from novacron.record import Record
 
 DEFAULT_PORTS = {"http": 80, "https": 443}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron import address
+from novacron.parsing import address
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,9 @@ import socket
 import ssl
 import time
 
-from novacron import proxies, urls
-from novacron.proxies import Proxy, ProxyError
+from novacron.egress import proxies
+from novacron.egress.proxies import Proxy, ProxyError
+from novacron.parsing import urls
 
 NOT_YET_VALID, EXPIRED = 9, 10  # OpenSSL's verification codes for a certificate's dates
 

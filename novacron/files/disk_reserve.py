@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from novacron.data_directory import DataDirectory
 from novacron.durable import fsync_directory, make_directory
+from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.text import format_size
 from novacron.units import MIB
 
 PIECES: Final = 64

@@ -5,7 +5,7 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.rates import Bucket, Buckets, address_key
+from novacron.pacing.rates import Bucket, Buckets, address_key
 
 
 def test_a_burst_passes_and_the_next_call_is_told_when_to_come_back() -> None:

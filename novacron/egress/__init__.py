@@ -1,0 +1,1 @@
+"""Outbound HTTP connections, and the proxies that they go through."""

@@ -1,0 +1,1 @@
+"""The node's own files: their formats, their lock, and what a full disk leaves of them."""

@@ -1,0 +1,1 @@
+"""How often and how fast: token buckets and back-off. Pure."""

@@ -1,0 +1,1 @@
+"""Values as people type them: addresses, URLs, sizes and durations."""
