@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from novacron.durable import make_directory, write_atomically
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.live_copies import RETRY
 from novacron.orchestration.backups.sources import BackupSources
 from novacron.orchestration.controller import UNLIMITED, Controller
@@ -25,10 +25,10 @@ class BackupAttachments:
     Not the VM's run directory: there, its QEMU could ask for the files of any backup.
     """
 
-    def __init__(self, host: Host, catalog: BackupCatalog, directory: Path) -> None:
+    def __init__(self, host: Host, library: BackupLibrary, directory: Path) -> None:
         self._power = host.power
         self._directory = directory
-        self._sources = BackupSources("attach", catalog, host.hypervisor)
+        self._sources = BackupSources("attach", library, host.hypervisor)
         self._chains: dict[str, BackupChain] = {}
         self.controller = Controller(
             "serve attached backups",

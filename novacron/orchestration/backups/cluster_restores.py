@@ -13,7 +13,7 @@ from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
 from novacron.orchestration.backups import core, restore_plan
-from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
+from novacron.orchestration.backups.library import BackupLibrary, byte_progress
 from novacron.orchestration.backups.network_definitions import create_adapted
 from novacron.orchestration.backups.records import SCHEDULES, Schedule
 from novacron.orchestration.backups.requests import RestoreAllBackups, RestoreBackup
@@ -78,26 +78,26 @@ class _Outcome:
 
 class ClusterRestores:
     def __init__(
-        self, host: Host, catalog: BackupCatalog, networks: NetworkServices, nodes: RestoreNodes
+        self, host: Host, library: BackupLibrary, networks: NetworkServices, nodes: RestoreNodes
     ) -> None:
-        self._catalog = catalog
+        self._library = library
         self._pools = host.pools
         self._tasks = host.tasks
         self._names = host.admission.names
-        self._networks = networks.catalog
+        self._networks = networks.topology
         self._administration = networks.networks
         self._nodes = nodes
         host.tasks.register(RestoreAllTask, self._run, idle=True)
 
     async def restore_all(self, request: RestoreAllBackups, caller: str) -> Task:
-        target = await self._catalog.find_target(request.target)
+        target = await self._library.find_target(request.target)
         self._pools.get(request.pool or LOCAL)
         arguments = RestoreAllTask(request=request)
         return await self._tasks.enqueue(arguments, target.name, caller=caller)
 
     async def _run(self, task: TaskContext, arguments: RestoreAllTask) -> None:
         request = arguments.request
-        repository, index = await self._catalog.open(task, request.target)
+        repository, index = await self._library.open(task, request.target)
         manifests, target = _Manifests(task, repository, index), repository.name
         selection = await self._select(request, index, manifests)
         survey = await self._nodes.survey()
@@ -144,7 +144,7 @@ class ClusterRestores:
                     break
                 if manifest is not None and not cluster:
                     break  # An earlier release names no cluster, and stores no outlines.
-        selection = select(backups, clusters, self._catalog.cluster_id(), request.cluster or "")
+        selection = select(backups, clusters, self._library.cluster_id(), request.cluster or "")
         if not selection.choices:
             known = ", ".join(sorted(one[:8] for one in by_cluster if one))
             raise VmNotFoundError(
@@ -157,18 +157,18 @@ class ClusterRestores:
         return selection
 
     async def _present(self, survey: Survey) -> Present:
-        await self._catalog.cluster.load()
+        await self._library.cluster.load()
         answered = {name for host in survey.hosts for name in host.vms}
         # The records of a lost node's VMs may outlast their claim to their names.
         vms = [
-            vm for vm in self._catalog.vms() if vm.name in answered or await self._is_taken(vm.name)
+            vm for vm in self._library.vms() if vm.name in answered or await self._is_taken(vm.name)
         ]
         return Present(
             vms,
             dict(self._networks.networks),
             [*self._networks.nics.values()],
-            {*self._catalog.schedules},
-            {*self._catalog.targets},
+            {*self._library.schedules},
+            {*self._library.targets},
         )
 
     async def _is_taken(self, name: str) -> bool:
@@ -275,12 +275,12 @@ class ClusterRestores:
             return schedule.model_copy(update={"vms": vms})
 
         stale = [
-            one for one in self._catalog.schedules.values() if new_ids.keys() & (one.vms or {})
+            one for one in self._library.schedules.values() if new_ids.keys() & (one.vms or {})
         ]
         due = dict.fromkeys(one.name for one in stale) | {one.name: one for one in schedules}
         for name, new in due.items():
             try:
-                collections = await self._catalog.cluster.start()
+                collections = await self._library.cluster.start()
                 await collections.update(SCHEDULES, name, partial(relinked, new))
             except NovaCronError as exc:
                 outcome.failures.append(f"schedule {name}: {exc}")

@@ -13,7 +13,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
+from novacron.orchestration.backups.library import BackupLibrary, byte_progress
 from novacron.orchestration.backups.network_definitions import definition_of, definitions_for
 from novacron.orchestration.backups.records import SCHEDULES, BackupStatus
 from novacron.orchestration.backups.requests import CreateBackup
@@ -21,8 +21,8 @@ from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.records import NETWORKS
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.storage.temporary_snapshots import (
     BACKUP_PREFIX,
     BACKUP_TASK,
@@ -54,12 +54,12 @@ class BackupCreation:
     def __init__(
         self,
         host: Host,
-        catalog: BackupCatalog,
+        library: BackupLibrary,
         snapshots: TemporarySnapshots,
         fence: Fence,
-        networks: NetworkCatalog,
+        networks: NetworkTopology,
     ) -> None:
-        self._catalog = catalog
+        self._library = library
         self._inventory = host.inventory
         self._pools = host.pools
         self._tasks = host.tasks
@@ -74,7 +74,7 @@ class BackupCreation:
 
     async def create(self, request: CreateBackup, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)
-        target = await self._catalog.find_target(request.target)
+        target = await self._library.find_target(request.target)
         arguments = BackupTask(vm=vm.id, target=target.name, full=request.full)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller)
 
@@ -86,7 +86,7 @@ class BackupCreation:
             async with lock, self._slots[target]:
                 backup, details = await self._back_up(task, arguments)
         except Exception as exc:
-            self._catalog.update_status(arguments.vm, partial(_record_failure, arguments, str(exc)))
+            self._library.update_status(arguments.vm, partial(_record_failure, arguments, str(exc)))
             raise
 
         def record_success(status: BackupStatus) -> None:
@@ -95,11 +95,11 @@ class BackupCreation:
             if arguments.schedule:
                 status.done[arguments.schedule] = arguments.due_at
 
-        self._catalog.update_status(arguments.vm, record_success)
+        self._library.update_status(arguments.vm, record_success)
         await task.commit(result={"backup": backup_view(target, backup), **details})
 
     async def _back_up(self, task: TaskContext, arguments: BackupTask) -> tuple[Backup, JsonObject]:
-        repository, index = await self._catalog.open(task, arguments.target, arguments.vm)
+        repository, index = await self._library.open(task, arguments.target, arguments.vm)
         # The node that made it may have been lost before it could say so.
         for earlier in index.backups if arguments.schedule else ():
             if (earlier.schedule, earlier.due_at) == (arguments.schedule, arguments.due_at):
@@ -114,14 +114,14 @@ class BackupCreation:
         await task.record_undo(ReleaseSnapshot(id=vm.id, name=snapshot))
         async with self._snapshots.reading(vm, snapshot):
             task.progress(f"creating a snapshot of {vm.name}")
-            prune = partial(writer.prune_bitmaps, set(self._catalog.targets))
+            prune = partial(writer.prune_bitmaps, set(self._library.targets))
             capture = await self._snapshots.create(vm, snapshot, task.task.caller, bitmap, prune)
             # The order of a VM's backups must not depend on small differences between clocks.
             earlier_times = (one.created_at for one in plausible(index.backups, time.time()))
             at = max([time.time(), *(one + 0.002 for one in earlier_times)])
             vm, schedule = capture.vm, (arguments.schedule, arguments.due_at)
             backup = Backup(id, vm.id, vm.name, round(at, 3), {}, *schedule, capture.frozen)
-            backup = backup._replace(cluster=self._catalog.cluster_id())
+            backup = backup._replace(cluster=self._library.cluster_id())
             await writer.store_files(backup, vm, self._inventory.images)
             await self._check_still_owned(vm, snapshot)
         task.progress("storing the manifest")
@@ -146,14 +146,14 @@ class BackupCreation:
     async def _outline(self, target: str) -> ClusterOutline | None:
         """None without a quorum: a restore takes a VM that an outline lacks for deleted."""
         try:
-            collections = await self._catalog.cluster.start()
+            collections = await self._library.cluster.start()
             vms = await collections.read_all(VMS, within=OUTLINE_SECONDS)
             networks = await collections.read_all(NETWORKS, within=OUTLINE_SECONDS)
             schedules = await collections.read_all(SCHEDULES, within=OUTLINE_SECONDS)
         except NovaCronError:
             return None
         return ClusterOutline(
-            vms=self._catalog.vms(vms),
+            vms=self._library.vms(vms),
             networks=[definition_of(one) for _, one in sorted(networks.items())],
             schedules=[one.model_dump(mode="json") for one in schedules.values()],
             target=target,

@@ -11,7 +11,7 @@ from functools import partial
 
 from novacron.files.stored import new_id
 from novacron.orchestration.backups.attachments import BackupAttachments
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.requests import AttachBackup, ReplaceFromBackup
 from novacron.orchestration.backups.restores import run_subtask
 from novacron.orchestration.backups.targets import backup_view
@@ -79,13 +79,13 @@ class BackupDisks:
     def __init__(
         self,
         host: Host,
-        catalog: BackupCatalog,
+        library: BackupLibrary,
         restores: VmRestores,
         trash: TrashStore,
         attachments: BackupAttachments,
     ) -> None:
         self._attachments = attachments
-        self._catalog = catalog
+        self._library = library
         self._inventory = host.inventory
         self._pools = host.pools
         self._tasks = host.tasks
@@ -122,13 +122,13 @@ class BackupDisks:
     async def _enqueue(
         self, kind: type[ReplaceTask], request: ReplaceFromBackup, vm: Vm, caller: str
     ) -> Task:
-        target = await self._catalog.find_target(request.target)
+        target = await self._library.find_target(request.target)
         resolved = {"vm": vm.id, "target": target.name, "source": request.source or vm.name}
         arguments = kind.model_validate(request.model_dump() | resolved)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller)
 
     async def _open(self, task: TaskContext, arguments: ReplaceTask) -> tuple[BackupReader, Vm]:
-        reader = await self._catalog.open_backup(
+        reader = await self._library.open_backup(
             task, arguments.target, arguments.source, arguments.at
         )
         return reader, self._inventory.find_vm(arguments.vm)

@@ -15,7 +15,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.sources import BackupSources
 from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
@@ -40,21 +40,21 @@ RETRY: Final = RetryPolicy(delay=0.5, max_delay=10.0)
 
 _waiting = Gauge(
     "novacron_backup_live_restore_waiting",
-    "1 while the copy of a live restore cannot go on, and the VM still depends on its backup.",
+    "1 while the copy of a live restore is stalled, and the VM still depends on its backup.",
     ("vm",),
 )
 
 
 class LiveCopies:
-    def __init__(self, host: Host, catalog: BackupCatalog, fence: Fence) -> None:
-        self._catalog = catalog
+    def __init__(self, host: Host, library: BackupLibrary, fence: Fence) -> None:
+        self._library = library
         self._inventory = host.inventory
         self._pools = host.pools
         self._tasks = host.tasks
         self._power = host.power
         self._fence = fence
         self._copier = partial(Copier, host.hypervisor, host.pools)
-        self._sources = BackupSources("restore", catalog, host.hypervisor)
+        self._sources = BackupSources("restore", library, host.hypervisor)
         self._positions: dict[str, int] = {}
         self._problems: dict[str, str] = {}
         self._copiers: dict[str, float] = {}
@@ -95,7 +95,7 @@ class LiveCopies:
     ) -> DiskServer:
         """Hold and serve a backup for the VM that was expected."""
         async with self._sources.locked(id):
-            await self._catalog.holds.take("restore", id, vm_name, chains)
+            await self._library.holds.take("restore", id, vm_name, chains)
             return await self._sources.serve(id, vm_name, chains, manifest)
 
     async def prepare_start(self, id: str) -> Vm:

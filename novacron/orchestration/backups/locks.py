@@ -11,7 +11,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import TARGETS
 from novacron.orchestration.backups.requests import UnlockBackupTarget
 from novacron.orchestration.controller import UNLIMITED, Controller
@@ -74,17 +74,17 @@ async def _ask_nodes(peers: Peers, locks: Sequence[Lock]) -> list[Holder]:
 
 
 class TargetLocks:
-    def __init__(self, catalog: BackupCatalog, peers: Peers, tasks: Tasks) -> None:
-        self._catalog = catalog
-        self._node = catalog.restic_node
+    def __init__(self, library: BackupLibrary, peers: Peers, tasks: Tasks) -> None:
+        self._library = library
+        self._node = library.restic_node
         self._tasks = tasks
         self.controller = Controller(
             "clear the locks of ended restic processes",
             self._sweep,
-            keys=lambda: catalog.targets,
-            watches=[catalog.cluster.watch(TARGETS)],
+            keys=lambda: library.targets,
+            watches=[library.cluster.watch(TARGETS)],
             resync=SWEEP_INTERVAL_SECONDS,
-            after=catalog.cluster.wait_started,
+            after=library.cluster.wait_started,
             workers=UNLIMITED,
             retry=RetryPolicy(delay=10.0, max_delay=SWEEP_INTERVAL_SECONDS),
             expected=(VmError,),
@@ -100,13 +100,13 @@ class TargetLocks:
     async def _sweep(self, name: str) -> None:
         """Clear this node's dead locks, for which other clusters and older nodes cannot ask."""
         processes = self._node.processes
-        ended, targets = await trio.to_thread.run_sync(processes.ended), self._catalog.targets
+        ended, targets = await trio.to_thread.run_sync(processes.ended), self._library.targets
         if name not in targets:
             return
         done = [path for path, process in ended.items() if process.target not in targets]
         records = [path for path, process in ended.items() if process.target == name]
         if records:
-            locks = self._catalog.repository(targets[name]).locks
+            locks = self._library.repository(targets[name]).locks
             holders = await locks.holders()
             await locks.remove(one for one in holders if one.state == "ended")
             # A lock that could not be read may be one of these.
@@ -115,16 +115,16 @@ class TargetLocks:
             await trio.to_thread.run_sync(processes.discard, path)
 
     async def unlock(self, request: UnlockBackupTarget, caller: str) -> Task:
-        target = await self._catalog.find_target(request.target)
+        target = await self._library.find_target(request.target)
         return await self._tasks.enqueue(UnlockTask(request=request), target.name, caller=caller)
 
     async def _run_unlock(self, task: TaskContext, arguments: UnlockTask) -> None:
         target, host = (
-            await self._catalog.find_target(arguments.request.target),
+            await self._library.find_target(arguments.request.target),
             arguments.request.host,
         )
         task.progress(f"reading the locks of {target.name}")
-        locks = self._catalog.repository(target, task).locks
+        locks = self._library.repository(target, task).locks
         holders = await locks.holders()
         named = [one for one in holders if host and one.lock.host.lower() == host.lower()]
         what = f"cannot remove the locks of {host} from backup target {target.name}"

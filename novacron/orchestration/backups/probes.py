@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.targets import RESPONSE_SECONDS, responding
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
@@ -45,15 +45,15 @@ class Survey(Record):
 
 
 class TargetProbes:
-    def __init__(self, catalog: BackupCatalog, context: NodeContext) -> None:
-        self._catalog = catalog
+    def __init__(self, library: BackupLibrary, context: NodeContext) -> None:
+        self._library = library
         self._own = context.own
         self._peers = context.peers
         PROBE.serve(context.peers, self._probe)
 
     async def target_names(self) -> list[str]:
-        await self._catalog.cluster.load(LOAD_SECONDS)
-        return sorted(self._catalog.targets)
+        await self._library.cluster.load(LOAD_SECONDS)
+        return sorted(self._library.targets)
 
     async def survey(self, name: str) -> Survey:
         probes: dict[str, Probe] = {}
@@ -73,7 +73,7 @@ class TargetProbes:
 
         holders: list[Holder] = []
         free_bytes = None
-        repository = self._catalog.repository(await self._catalog.find_target(name))
+        repository = self._library.repository(await self._library.find_target(name))
         async with trio.open_nursery() as nursery:
             for node in self._peers.all_nodes():
                 nursery.start_soon(ask, node)
@@ -88,9 +88,9 @@ class TargetProbes:
 
     async def _probe(self, node: str, request: ProbeTarget) -> Probe:
         try:
-            target = await self._catalog.find_target(request.target)
+            target = await self._library.find_target(request.target)
             with responding(target, self._own.name):
-                return Probe(repository=await self._catalog.repository(target).probe())
+                return Probe(repository=await self._library.repository(target).probe())
         except VmError as exc:
             return _failed(exc)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from novacron.files.stored import Stored, new_id
-from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
+from novacron.orchestration.backups.library import BackupLibrary, byte_progress
 from novacron.orchestration.backups.lineage import LINEAGE_FIELDS, is_own, lineage_of
 from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.network_definitions import create_command
@@ -13,7 +13,7 @@ from novacron.orchestration.backups.requests import RestoreBackup
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.images.vm_imports import Adapt, VmImports
-from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
@@ -48,13 +48,13 @@ class BackupRestores:
     def __init__(
         self,
         host: Host,
-        catalog: BackupCatalog,
+        library: BackupLibrary,
         imports: VmImports,
-        networks: NetworkCatalog,
+        networks: NetworkTopology,
         live: LiveRestores,
     ) -> None:
         self._live = live
-        self._catalog = catalog
+        self._library = library
         self._pools = host.pools
         self._tasks = host.tasks
         self._admission = host.admission
@@ -63,7 +63,7 @@ class BackupRestores:
         host.tasks.register(RestoreTask, self._run_restore, idle=True)
 
     async def restore(self, request: RestoreBackup, caller: str) -> Task:
-        await self._catalog.find_target(request.target)
+        await self._library.find_target(request.target)
         self._pools.get(request.pool or LOCAL)
         name = request.name or request.source
         await self._check_name_free(name)
@@ -85,9 +85,9 @@ class BackupRestores:
         request, changes = arguments.request, arguments.changes
         if request.live:
             await self._live.prepare(arguments.id, request)
-        repository, index = await self._catalog.open(task, request.target)
+        repository, index = await self._library.open(task, request.target)
         # A copy overwrites nothing, and the result says whose backup it is.
-        backup = self._catalog.choose(
+        backup = self._library.choose(
             index, request.target, request.source, request.at, or_namesake=True
         )
         reader = await BackupReader.open(repository, index, backup, byte_progress(task))
@@ -113,11 +113,11 @@ class BackupRestores:
             if one["name"] not in self._networks.networks
         ]
         vm, cluster = reader.manifest.vm, reader.backup.cluster
-        if cluster not in ("", self._catalog.cluster_id()):
+        if cluster not in ("", self._library.cluster_id()):
             notes.append(f"the backup was made by another cluster, {cluster[:8]}")
         restored = lineage_of(vm.id, vm.name, vm.model_dump(include=LINEAGE_FIELDS))
-        candidates = self._catalog.match(index, request.source).backups
-        is_gone = all(one.name.lower() != request.source.lower() for one in self._catalog.vms())
+        candidates = self._library.match(index, request.source).backups
+        is_gone = all(one.name.lower() != request.source.lower() for one in self._library.vms())
         if is_gone and not all(is_own(one, restored) for one in candidates):
             notes.append(
                 f"several VMs had the name {vm.name}, and this is the one with the id {vm.id[:8]}; `novacron backup list {vm.name}` shows the backups of all"

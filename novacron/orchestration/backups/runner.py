@@ -15,8 +15,8 @@ import trio
 
 from novacron.observe import Gauge
 from novacron.orchestration.backups import core, findings
-from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.creation import MAX_PARALLEL_BACKUPS, BackupTask
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import Schedule
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.controller import UNLIMITED, WHOLE, Controller
@@ -54,9 +54,9 @@ class RetentionTask(TaskArguments):
 
 class ScheduleRunner:
     def __init__(
-        self, catalog: BackupCatalog, log: VerificationLog, inventory: Inventory, tasks: Tasks
+        self, library: BackupLibrary, log: VerificationLog, inventory: Inventory, tasks: Tasks
     ) -> None:
-        self._catalog = catalog
+        self._library = library
         self._log = log
         self._inventory = inventory
         self._tasks = tasks
@@ -82,7 +82,7 @@ class ScheduleRunner:
         self._retry_at = {key: at for key, at in self._retry_at.items() if at > now}
         # A drain cancels backups; the VM's next node makes up for them.
         if all(task.kind != Drain.KIND for task in self._tasks.unfinished()):
-            for schedule in list(self._catalog.schedules.values()):
+            for schedule in list(self._library.schedules.values()):
                 await self._start_due_work(schedule)
         return POLL_INTERVAL_SECONDS
 
@@ -124,7 +124,7 @@ class ScheduleRunner:
         for vm in self._inventory.vms.values():
             is_here = vm.move is None or vm.move.state == "arrived"
             if is_here and not schedule.paused and schedule.covers(vm.id, vm.tags):
-                done = self._catalog.status(vm.id).done.get(schedule.name, 0.0)
+                done = self._library.status(vm.id).done.get(schedule.name, 0.0)
                 # A clock that was once far ahead must not suspend the schedule.
                 known = (at for at in (done, schedule.since, vm.created_at) if at < now + 86400)
                 if (covered := max(known, default=0.0)) < latest:
@@ -161,12 +161,12 @@ class ScheduleRunner:
             self._retention_due[name] = True
 
     async def _delete_expired(self, task: TaskContext, arguments: RetentionTask) -> None:
-        await self._catalog.cluster.load()
+        await self._library.cluster.load()
         expired = []
-        schedule = self._catalog.schedules.get(arguments.schedule)
+        schedule = self._library.schedules.get(arguments.schedule)
         if schedule and not schedule.paused:
             try:
-                repository, index = await self._catalog.open(task, schedule.target)
+                repository, index = await self._library.open(task, schedule.target)
                 self._log.drop_obsolete(schedule.target, index)
                 # A damaged backup must not displace a whole one.
                 whole = [
@@ -177,7 +177,7 @@ class ScheduleRunner:
                 for id in await self._undamaged_vms(schedule):
                     expired += core.expired(schedule, [one for one in whole if one.vm_id == id])
                 task.progress("deleting expired backups")
-                holds, is_full = self._catalog.holds, arguments.target_is_full
+                holds, is_full = self._library.holds, arguments.target_is_full
                 expired = await holds.unheld(expired)
                 await repository.delete(index, expired, is_full=is_full, held=holds.files)
             except Exception:
@@ -188,21 +188,21 @@ class ScheduleRunner:
 
     async def _undamaged_vms(self, schedule: Schedule) -> list[str]:
         """While a VM's newer backups are in doubt, an expired one may be its only good one."""
-        target = await self._catalog.find_target(schedule.target)
+        target = await self._library.find_target(schedule.target)
         vms = self._inventory.vms
         return [id for id in vms if not findings.standing_damage(self._log.of(target, id))]
 
     def _update_gauges(self) -> None:
         for gauge in (_latest, _failed, _overdue, _not_expired):
             gauge.values.clear()
-        for target in self._catalog.targets:
+        for target in self._library.targets:
             for vm in self._inventory.vms.values():
-                status = self._catalog.status(vm.id)
+                status = self._library.status(vm.id)
                 if target in status.latest:
                     _latest.set(status.latest[target], vm.name, target)
-                if status.failure(target, self._catalog.schedules):
+                if status.failure(target, self._library.schedules):
                     _failed.set(1, vm.name, target)
-        for name, schedule in self._catalog.schedules.items():
+        for name, schedule in self._library.schedules.items():
             if name in self._retention_failed and not schedule.paused:
                 _not_expired.set(1, name)
             for vm, since in self._overdue(schedule):

@@ -12,7 +12,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.backups import core, findings
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import SCHEDULES, Schedule
 from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.backups.verification_log import VerificationLog
@@ -28,20 +28,20 @@ _RETENTION = {"keep_last", "keep_daily", "keep_weekly", "keep_monthly"}
 class BackupSchedules:
     def __init__(
         self,
-        catalog: BackupCatalog,
+        library: BackupLibrary,
         log: VerificationLog,
         inventory: Inventory,
         neighbours: Neighbours,
     ) -> None:
-        self._catalog = catalog
+        self._library = library
         self._log = log
         self._inventory = inventory
         self._neighbours = neighbours
 
     async def list(self) -> JsonObject:
-        await self._catalog.cluster.load()
+        await self._library.cluster.load()
         return {
-            "schedules": [self._view(one) for _, one in sorted(self._catalog.schedules.items())]
+            "schedules": [self._view(one) for _, one in sorted(self._library.schedules.items())]
         }
 
     async def set(self, request: SetBackupSchedule) -> JsonObject:
@@ -54,7 +54,7 @@ class BackupSchedules:
             )
         new = Schedule(
             name=request.name.lower(),
-            target=(await self._catalog.find_target(request.target)).name,
+            target=(await self._library.find_target(request.target)).name,
             vms=None if request.all else await self._find_vms(request.vms),
             tags=tuple(sorted(set(request.tags))),
             at=request.at.zfill(5),
@@ -66,7 +66,7 @@ class BackupSchedules:
             managed_by=request.managed_by,
             **request.model_dump(include=_RETENTION),
         )
-        collections = await self._catalog.cluster.start()
+        collections = await self._library.cluster.start()
         saved = await collections.update(SCHEDULES, new.name, partial(_replacing, new))
         return self._view(saved or new)
 
@@ -79,7 +79,7 @@ class BackupSchedules:
             resumed_at = time.time() if old.paused and not paused else old.resumed_at
             return old.model_copy(update={"paused": paused, "resumed_at": resumed_at})
 
-        saved = await (await self._catalog.cluster.start()).update(SCHEDULES, name.lower(), change)
+        saved = await (await self._library.cluster.start()).update(SCHEDULES, name.lower(), change)
         assert saved is not None
         return self._view(saved)
 
@@ -90,7 +90,7 @@ class BackupSchedules:
             if old is None:
                 raise _not_found(name)
 
-        await (await self._catalog.cluster.start()).update(SCHEDULES, name.lower(), remove)
+        await (await self._library.cluster.start()).update(SCHEDULES, name.lower(), remove)
         return {"deleted": name.lower()}
 
     def _vm_names(self) -> dict[str, str]:
@@ -106,14 +106,14 @@ class BackupSchedules:
 
     def _problem(self, schedule: Schedule, vm_id: str) -> str:
         """From the shared status, so that it also covers a node that is down or too old."""
-        status = self._catalog.status(vm_id)
+        status = self._library.status(vm_id)
         done = status.done.get(schedule.name)
         if schedule.paused:
             return ""
         if done and is_overdue(schedule, done, time.time()):
             return status.errors.get(schedule.target, "its backup is overdue")
-        target = self._catalog.targets.get(schedule.target)
-        failed = target and findings.failure(self._log.of(target, vm_id), self._catalog.schedules)
+        target = self._library.targets.get(schedule.target)
+        failed = target and findings.failure(self._log.of(target, vm_id), self._library.schedules)
         return status.errors.get(
             schedule.target, findings.describe(failed, schedule.target) if failed else ""
         )

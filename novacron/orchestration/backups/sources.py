@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
-from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.holds import HOLDS, Use
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.controller import Controller
 from novacron.vm.backups.disk_server import DiskServer
 from novacron.vm.hypervisor import Hypervisor
@@ -22,16 +22,16 @@ _SOCKETS: Final = {"restore": RESTORE_SOCKET, "attach": ATTACH_SOCKET}
 class BackupSources:
     """The sources of one *use*, by VM id. Whoever serves or releases one holds :meth:`locked`."""
 
-    def __init__(self, use: Use, catalog: BackupCatalog, hypervisor: Hypervisor) -> None:
+    def __init__(self, use: Use, library: BackupLibrary, hypervisor: Hypervisor) -> None:
         self._use = use
-        self._catalog = catalog
+        self._library = library
         self._hypervisor = hypervisor
         self._servers: dict[str, DiskServer] = {}
         self._locks: dict[str, trio.Lock] = {}
 
     def vm_ids(self) -> set[str]:
         """Return the VMs that have something to release."""
-        return {*self._servers, *self._catalog.holds.own_vm_ids(self._use)}
+        return {*self._servers, *self._library.holds.own_vm_ids(self._use)}
 
     @contextlib.asynccontextmanager
     async def locked(self, id: str) -> AsyncIterator[None]:
@@ -53,15 +53,15 @@ class BackupSources:
 
     async def launch(self, id: str, target: str) -> None:
         """Start the VM's server before its files are known. Raises VmError."""
-        await self._server(id).launch((await self._catalog.find_target(target)).location, target)
+        await self._server(id).launch((await self._library.find_target(target)).location, target)
 
     async def serve(
         self, id: str, vm_name: str, chains: Sequence[BackupChain], manifest: str = ""
     ) -> DiskServer:
         """Start the VM's server unless it runs with the target's present keys. Raises VmError."""
         server = self._server(id)
-        self._catalog.holds.keep(self._use, id, vm_name, chains)
-        location = (await self._catalog.find_target(chains[0].target)).location
+        self._library.holds.keep(self._use, id, vm_name, chains)
+        location = (await self._library.find_target(chains[0].target)).location
         if not server.serves(location, chains):
             await server.start(location, chains, manifest)
         return server
@@ -69,12 +69,12 @@ class BackupSources:
     async def release(self, id: str) -> None:
         if (server := self._servers.pop(id, None)) is not None:
             await server.close()
-        self._catalog.holds.release(self._use, id)
+        self._library.holds.release(self._use, id)
 
     async def watch(self, controller: Controller) -> None:
         """Have *controller* list the VMs when the holds are loaded, and end the servers with it."""
         try:
-            await self._catalog.cluster.watch(HOLDS, lambda key: ())(controller)
+            await self._library.cluster.watch(HOLDS, lambda key: ())(controller)
         finally:
             for server in list(self._servers.values()):
                 await server.stop()

@@ -13,8 +13,8 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups import coverage
-from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.coverage import KnownVm, Listing
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import Target
 from novacron.orchestration.backups.requests import ReadBackupStatus
 from novacron.orchestration.backups.targets import backup_view, responding
@@ -32,12 +32,12 @@ NODE_SECONDS: Final = 3.0  # a node that is merely busy must not fail `--check`
 class BackupOverview:
     def __init__(
         self,
-        catalog: BackupCatalog,
+        library: BackupLibrary,
         log: VerificationLog,
         inventory: Inventory,
         neighbours: Neighbours,
     ) -> None:
-        self._catalog = catalog
+        self._library = library
         self._log = log
         self._inventory = inventory
         self._neighbours = neighbours
@@ -47,19 +47,19 @@ class BackupOverview:
 
     async def read(self, request: ReadBackupStatus) -> JsonObject:
         """Raises VmNotFoundError for an unknown VM. A target's failure is part of the response."""
-        await self._catalog.cluster.load()
+        await self._library.cluster.load()
         await self._neighbours.query_all(NODE_SECONDS)
         vms = self._vms()
         if request.source is not None:
             one = find(request.source, vms, lambda vm: vm.name, "VM", "novacron vm list")
             vms = {one.id: one}
         listings = await self._list_targets()
-        now, schedules = time.time(), self._catalog.schedules
+        now, schedules = time.time(), self._library.schedules
         views = [
             coverage.vm_view(
                 vm,
                 schedules,
-                self._catalog.status(vm.id),
+                self._library.status(vm.id),
                 [(one, self._log.of(one.target, vm.id)) for one in listings],
                 now,
             )
@@ -84,7 +84,7 @@ class BackupOverview:
         answering = {own.id, *(one.node.id for one in neighbours if one.state == "answers")}
         vms = {
             id: KnownVm(id, one.name, one.node_name, one.spec.get("tags", ()))
-            for id, one in self._catalog.cluster.view(VMS).items()
+            for id, one in self._library.cluster.view(VMS).items()
             # Also one that is between two nodes, or that its node has lost.
             if one.node not in answering or one.destination or one.missing
         }
@@ -102,7 +102,7 @@ class BackupOverview:
             for one in self._neighbours.cached()
             if one.state != "answers"
         ]
-        if not self._catalog.cluster.is_complete:
+        if not self._library.cluster.is_complete:
             doubts.append("this node has had no quorum since it started, so its records may be old")
         return doubts
 
@@ -113,15 +113,15 @@ class BackupOverview:
             found[target.name] = await self._list(target)
 
         async with trio.open_nursery() as nursery:
-            for target in self._catalog.targets.values():
+            for target in self._library.targets.values():
                 nursery.start_soon(list_one, target)
         return [found[name] for name in sorted(found)]
 
     async def _list(self, target: Target) -> Listing:
-        repository, index, free_bytes = self._catalog.repository(target), None, None
+        repository, index, free_bytes = self._library.repository(target), None, None
         problems, is_cached = [], False
         try:
-            with responding(target, self._catalog.restic_node.name):
+            with responding(target, self._library.restic_node.name):
                 async with self._slots[target.name]:
                     with trio.move_on_after(UNCACHED_SECONDS):
                         index = await repository.uncached_index()
@@ -146,7 +146,7 @@ class BackupOverview:
             backup_view(one.target.name, backup, whole=not one.listed.missing_files(backup))
             for one in listings
             if one.listed
-            for backup in self._catalog.match(one.listed, vm_id).backups
+            for backup in self._library.match(one.listed, vm_id).backups
         ]
         return sorted(views, key=lambda one: one["created_at"])
 

@@ -10,7 +10,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.backups import core
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import SCHEDULES, TARGETS, Target
 from novacron.orchestration.backups.requests import AddBackupTarget, ListBackups, OfBackup
 from novacron.tasks.queue import Task, TaskContext, Tasks
@@ -36,16 +36,16 @@ class PruneTargetTask(TaskArguments):
 
 
 class BackupTargets:
-    def __init__(self, catalog: BackupCatalog, tasks: Tasks) -> None:
-        self._catalog = catalog
+    def __init__(self, library: BackupLibrary, tasks: Tasks) -> None:
+        self._library = library
         self._tasks = tasks
         self._listings = trio.CapacityLimiter(MAX_PARALLEL_LISTINGS)
         tasks.register(DeleteBackupTask, self._run_delete, idle=True)
         tasks.register(PruneTargetTask, self._run_prune, idle=True)
 
     async def list(self) -> JsonObject:
-        await self._catalog.cluster.load()
-        return {"targets": [_target_view(one) for _, one in sorted(self._catalog.targets.items())]}
+        await self._library.cluster.load()
+        return {"targets": [_target_view(one) for _, one in sorted(self._library.targets.items())]}
 
     async def add(self, request: AddBackupTarget) -> JsonObject:
         """Open or create the repository. Adding the same location again updates its secrets."""
@@ -65,67 +65,67 @@ class BackupTargets:
                 )
             return target
 
-        collections = await self._catalog.cluster.start()
+        collections = await self._library.cluster.start()
         known, _ = await collections.read(TARGETS, target.name)
         replace(known)
-        with responding(target, self._catalog.restic_node.name):
+        with responding(target, self._library.restic_node.name):
             # A known target without a repository is probably just not mounted.
-            created = await self._catalog.repository(target).open(create=known is None)
+            created = await self._library.repository(target).open(create=known is None)
         await collections.update(TARGETS, target.name, replace)
         return _target_view(target) | {"created": created}
 
     async def remove(self, name: str) -> JsonObject:
         """Forget a target and its secrets; its backups stay."""
-        name = (await self._catalog.find_target(name)).name
-        collections = await self._catalog.cluster.start()
+        name = (await self._library.find_target(name)).name
+        collections = await self._library.cluster.start()
         for schedule in (await collections.read_all(SCHEDULES)).values():
             if schedule.target == name:
                 raise VmConflictError(
                     f"backup target {name} is in use by schedule {schedule.name}",
                     remedy=f"delete it first: novacron backup schedule {schedule.name} --delete",
                 )
-        await self._catalog.holds.check_unheld(f"cannot remove backup target {name}", target=name)
+        await self._library.holds.check_unheld(f"cannot remove backup target {name}", target=name)
         await collections.update(TARGETS, name, lambda _: None)
         return {"deleted": name}
 
     async def list_backups(self, request: ListBackups) -> JsonObject:
-        target = await self._catalog.find_target(request.target)
-        with responding(target, self._catalog.restic_node.name):
+        target = await self._library.find_target(request.target)
+        with responding(target, self._library.restic_node.name):
             async with self._listings:
-                index = await self._catalog.repository(target).index()
-        found, namesakes = self._catalog.match(index, request.source)
+                index = await self._library.repository(target).index()
+        found, namesakes = self._library.match(index, request.source)
         views = (backup_view(target.name, one, whole=not index.missing_files(one)) for one in found)
         return {"backups": [*views], "namesakes": len(namesakes), "warnings": index.doubts()}
 
     async def delete_backup(self, request: OfBackup, caller: str) -> Task:
-        target = await self._catalog.find_target(request.target)
+        target = await self._library.find_target(request.target)
         arguments = DeleteBackupTask(target=target.name, backup=request.backup)
         return await self._tasks.enqueue(arguments, request.backup, caller=caller)
 
     async def _run_delete(self, task: TaskContext, arguments: DeleteBackupTask) -> None:
-        repository, index = await self._catalog.open(task, arguments.target)
-        found = core.with_id(self._catalog.match(index, None).backups, arguments.backup)
+        repository, index = await self._library.open(task, arguments.target)
+        found = core.with_id(self._library.match(index, None).backups, arguments.backup)
         if len(found) != 1:
             raise VmNotFoundError(
                 f"backup target {repository.name} has {len(found) or 'no'} backups with the id {arguments.backup}",
                 remedy=f"see `novacron backup list --from {repository.name}`",
             )
-        holds = self._catalog.holds
+        holds = self._library.holds
         await holds.check_unheld(f"cannot delete backup {arguments.backup}", backup=found[0].id)
         task.progress("deleting the backup and freeing space")
         await repository.delete(index, found, held=holds.files)
         await task.commit(result={"backup": backup_view(repository.name, found[0])})
 
     async def prune(self, name: str, caller: str) -> Task:
-        target = await self._catalog.find_target(name)
+        target = await self._library.find_target(name)
         return await self._tasks.enqueue(
             PruneTargetTask(target=target.name), target.name, caller=caller
         )
 
     async def _run_prune(self, task: TaskContext, arguments: PruneTargetTask) -> None:
-        repository, index = await self._catalog.open(task, arguments.target)
+        repository, index = await self._library.open(task, arguments.target)
         task.progress("freeing space")
-        await repository.delete(index, (), is_full=True, held=self._catalog.holds.files)
+        await repository.delete(index, (), is_full=True, held=self._library.holds.files)
         await task.commit(result={"free_bytes": await repository.free_bytes()})
 
 

@@ -10,7 +10,7 @@ from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
 from novacron.orchestration.backups import core
-from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
+from novacron.orchestration.backups.library import BackupLibrary, byte_progress
 from novacron.orchestration.backups.requests import VerifyBackup
 from novacron.orchestration.backups.restores import choose_pool
 from novacron.orchestration.backups.targets import backup_view
@@ -50,9 +50,9 @@ class BackupVerification:
     """The throw-away VM has no record, so nothing lists, restarts, replicates or backs it up."""
 
     def __init__(
-        self, host: Host, catalog: BackupCatalog, log: VerificationLog, provisioner: VmProvisioner
+        self, host: Host, library: BackupLibrary, log: VerificationLog, provisioner: VmProvisioner
     ) -> None:
-        self._catalog = catalog
+        self._library = library
         self._log = log
         self._pools = host.pools
         self._tasks = host.tasks
@@ -64,7 +64,7 @@ class BackupVerification:
         host.tasks.register_undo(RemoveTrialVm, self._remove_vm, safe_later=True)
 
     async def verify(self, request: VerifyBackup, caller: str) -> Task:
-        target = await self._catalog.find_target(request.target)
+        target = await self._library.find_target(request.target)
         if request.source is None and (request.boot or request.at is not None):
             raise VmInvalidError("--boot and --at apply to one backup", remedy="name its VM")
         arguments, subject = VerifyTask(id=new_id(), request=request), request.source or target.name
@@ -75,13 +75,13 @@ class BackupVerification:
         if request.source is None:
             await task.commit(result={"backups": await self._check_target(task, request.target)})
             return
-        target = await self._catalog.find_target(request.target)
+        target = await self._library.find_target(request.target)
         attempt = Attempt(request.boot, arguments.schedule, arguments.run_at)
         # A schedule vouches for the VM itself, not for one that it was restored from.
         vm_id = request.source if arguments.schedule else ""
         try:
-            repository, index = await self._catalog.open(task, target.name, vm_id)
-            backup = self._catalog.choose(index, target.name, request.source, request.at)
+            repository, index = await self._library.open(task, target.name, vm_id)
+            backup = self._library.choose(index, target.name, request.source, request.at)
             # It may be that of a later backup, which an intact older one must not cover up.
             if index.unreadable and not core.with_id([backup], request.source):
                 raise repository.damaged(index.unreadable[0])
@@ -101,8 +101,8 @@ class BackupVerification:
         await task.commit(result=result)
 
     async def _check_target(self, task: TaskContext, target: str) -> int:
-        repository, index = await self._catalog.open(task, target)
-        with self._log.reading_all(await self._catalog.find_target(target), index):
+        repository, index = await self._library.open(task, target)
+        with self._log.reading_all(await self._library.find_target(target), index):
             for backup in index.backups:
                 if missing := index.missing_files(backup):
                     raise repository.damaged(

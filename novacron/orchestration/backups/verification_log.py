@@ -10,7 +10,7 @@ from typing import Final
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups import findings
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import (
     VERIFICATIONS,
     Finding,
@@ -35,8 +35,8 @@ class Attempt(Record):
 
 
 class VerificationLog:
-    def __init__(self, catalog: BackupCatalog, events: Events) -> None:
-        self._catalog = catalog
+    def __init__(self, library: BackupLibrary, events: Events) -> None:
+        self._library = library
         self._events = events
         self._own: dict[str, Verifications] = {}
         """What this node has published, which takes until there is a quorum."""
@@ -44,7 +44,7 @@ class VerificationLog:
     def of(self, target: Target, vm_id: str) -> tuple[Finding, ...]:
         """Return the findings on a VM's backups in *target*, oldest first."""
         key = _key(target, vm_id)
-        shared = self._catalog.cluster.view(VERIFICATIONS).get(key)
+        shared = self._library.cluster.view(VERIFICATIONS).get(key)
         return _joined(target, shared, self._own.get(key)).findings
 
     @contextlib.asynccontextmanager
@@ -70,7 +70,7 @@ class VerificationLog:
 
         restic does not say whose data is damaged, so damage puts every VM in doubt.
         """
-        living = {vm.id for vm in self._catalog.vms()}
+        living = {vm.id for vm in self._library.vms()}
         last = {one.vm_id: one for one in plausible(index.backups, time.time())}
 
         def add(outcome: Outcome, error: Exception | None = None) -> None:
@@ -87,14 +87,14 @@ class VerificationLog:
     def add_failure(self, target: Target, vm_id: str, attempt: Attempt, error: Exception) -> None:
         """Record that a schedule's verification did not get as far as a backup."""
         finding = Finding(at=0, outcome="failed", **attempt._asdict())
-        for vm in self._catalog.vms():
+        for vm in self._library.vms():
             if vm.id == vm_id:
                 self._add(target, vm.id, vm.name, finding, "failed", error)
 
     async def _was_deleted(self, target: Target, backup: Backup) -> bool:
         """The files of a backup that expires while it is read go missing too."""
         with contextlib.suppress(NovaCronError):
-            index = await self._catalog.repository(target).index(backup.vm_id)
+            index = await self._library.repository(target).index(backup.vm_id)
             return not index.unreadable and all(one.id != backup.id for one in index.backups)
         return False
 
@@ -116,18 +116,18 @@ class VerificationLog:
         new = finding.model_copy(update={"at": at, "outcome": outcome, "error": why})
         own = Verifications(location=target.location.url, findings=(*earlier, new))
         self._own[key] = own
-        self._catalog.cluster.publish(VERIFICATIONS, key, lambda old: _joined(target, old, own))
+        self._library.cluster.publish(VERIFICATIONS, key, lambda old: _joined(target, old, own))
         self._events.publish(
             "vm", vm_id, vm_name, backup_verification=outcome, target=target.name, why=why
         )
 
     def drop_obsolete(self, target: str, index: Index) -> None:
         """Forget removed targets, and deleted VMs that have no backup left in *target*."""
-        cluster = self._catalog.cluster
-        known = {vm.id for vm in self._catalog.vms()} | {one.vm_id for one in index.backups}
+        cluster = self._library.cluster
+        known = {vm.id for vm in self._library.vms()} | {one.vm_id for one in index.backups}
         for key in {*cluster.view(VERIFICATIONS), *self._own} if cluster.is_complete else ():
             name, _, vm_id = key.partition("/")
-            if name not in self._catalog.targets or (name == target and vm_id not in known):
+            if name not in self._library.targets or (name == target and vm_id not in known):
                 self._own.pop(key, None)
                 cluster.publish(VERIFICATIONS, key, lambda _: None)
 

@@ -10,7 +10,7 @@ import trio
 from novacron.files.stored import new_id
 from novacron.observe import Gauge
 from novacron.orchestration.backups import core, findings
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import Schedule
 from novacron.orchestration.backups.requests import VerifyBackup
 from novacron.orchestration.backups.runner import LABELS, POLL_INTERVAL_SECONDS, RETRY_SECONDS
@@ -36,9 +36,9 @@ _verified = Gauge(
 
 class VerificationRunner:
     def __init__(
-        self, catalog: BackupCatalog, log: VerificationLog, inventory: Inventory, tasks: Tasks
+        self, library: BackupLibrary, log: VerificationLog, inventory: Inventory, tasks: Tasks
     ) -> None:
-        self._catalog = catalog
+        self._library = library
         self._log = log
         self._inventory = inventory
         self._tasks = tasks
@@ -49,7 +49,7 @@ class VerificationRunner:
         self._update_gauges()
         vms = self._inventory.vms
         self._tried_at = {key: at for key, at in self._tried_at.items() if key[1] in vms}
-        for schedule in list(self._catalog.schedules.values()):
+        for schedule in list(self._library.schedules.values()):
             await self._start_next(schedule)
         return POLL_INTERVAL_SECONDS
 
@@ -81,11 +81,11 @@ class VerificationRunner:
             await self._tasks.enqueue(arguments, vm.name, caller=caller)
 
     def _due(self, schedule: Schedule, run_at: float) -> Iterator[Vm]:
-        target = self._catalog.targets.get(schedule.target)
+        target = self._library.targets.get(schedule.target)
         if target is None or schedule.paused or schedule.verify == "never":
             return
         for vm in self._inventory.vms.values():
-            is_backed_up = self._catalog.status(vm.id).done.get(schedule.name, 0.0) >= run_at
+            is_backed_up = self._library.status(vm.id).done.get(schedule.name, 0.0) >= run_at
             if is_backed_up and schedule.covers(vm.id, vm.tags):
                 found = self._log.of(target, vm.id)
                 if findings.verification_due_at(schedule, found, time.time()) <= run_at:
@@ -94,10 +94,10 @@ class VerificationRunner:
     def _update_gauges(self) -> None:
         _failed.values.clear()
         _verified.values.clear()
-        for name, target in self._catalog.targets.items():
+        for name, target in self._library.targets.items():
             for vm in self._inventory.vms.values():
                 found = self._log.of(target, vm.id)
                 if intact := [one.at for one in found if one.outcome == "intact"]:
                     _verified.set(intact[-1], vm.name, name)
-                if findings.failure(found, self._catalog.schedules):
+                if findings.failure(found, self._library.schedules):
                     _failed.set(1, vm.name, name)

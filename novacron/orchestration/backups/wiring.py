@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from novacron.orchestration.backups.attachments import BackupAttachments
-from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.cluster_restores import ClusterRestores
 from novacron.orchestration.backups.creation import BackupCreation
 from novacron.orchestration.backups.disks import BackupDisks
+from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.live_copies import LiveCopies
 from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.locks import TargetLocks, restic_node
@@ -49,34 +49,34 @@ class BackupServices(FeatureServices):
     ) -> None:
         cache = context.data.root / "vm" / "restic-cache"
         node = restic_node(context)
-        catalog = BackupCatalog(
+        library = BackupLibrary(
             context.cluster, host.inventory, nodes.neighbours, cache, node, cluster_id=cluster_id
         )
-        self.locks = TargetLocks(catalog, context.peers, host.tasks)
-        self.probes = TargetProbes(catalog, context)
-        self.targets = BackupTargets(catalog, host.tasks)
+        self.locks = TargetLocks(library, context.peers, host.tasks)
+        self.probes = TargetProbes(library, context)
+        self.targets = BackupTargets(library, host.tasks)
         self.removed_targets = RemovedTargets(host, context.cluster)
-        log = VerificationLog(catalog, host.events)
-        self.overview = BackupOverview(catalog, log, host.inventory, nodes.neighbours)
-        self.schedules = BackupSchedules(catalog, log, host.inventory, nodes.neighbours)
-        self.runner = ScheduleRunner(catalog, log, host.inventory, host.tasks)
-        self.verification_runner = VerificationRunner(catalog, log, host.inventory, host.tasks)
+        log = VerificationLog(library, host.events)
+        self.overview = BackupOverview(library, log, host.inventory, nodes.neighbours)
+        self.schedules = BackupSchedules(library, log, host.inventory, nodes.neighbours)
+        self.runner = ScheduleRunner(library, log, host.inventory, host.tasks)
+        self.verification_runner = VerificationRunner(library, log, host.inventory, host.tasks)
         self.creation = BackupCreation(
-            host, catalog, storage.temporary_snapshots, Fence(context.hooks), networks.catalog
+            host, library, storage.temporary_snapshots, Fence(context.hooks), networks.topology
         )
-        self.live_copies = LiveCopies(host, catalog, Fence(context.hooks))
+        self.live_copies = LiveCopies(host, library, Fence(context.hooks))
         live = LiveRestores(host, self.live_copies)
-        self.restores = BackupRestores(host, catalog, images.imports, networks.catalog, live)
+        self.restores = BackupRestores(host, library, images.imports, networks.topology, live)
         self.cluster_restores = ClusterRestores(
-            host, catalog, networks, RestoreNodes(host, context.peers, nodes)
+            host, library, networks, RestoreNodes(host, context.peers, nodes)
         )
         self.attachments = BackupAttachments(
-            host, catalog, context.data.root / ATTACHMENTS_DIRECTORY
+            host, library, context.data.root / ATTACHMENTS_DIRECTORY
         )
         self.disks = BackupDisks(
-            host, catalog, storage.restores, storage.vms.trash_store, self.attachments
+            host, library, storage.restores, storage.vms.trash_store, self.attachments
         )
-        self.verification = BackupVerification(host, catalog, log, storage.vms.provisioner)
+        self.verification = BackupVerification(host, library, log, storage.vms.provisioner)
 
     async def open(self) -> None:
         await self.attachments.open()

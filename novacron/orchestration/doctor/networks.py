@@ -17,12 +17,12 @@ from novacron.orchestration.doctor.findings import (
     warning,
 )
 from novacron.orchestration.doctor.runner import Check
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.gateways import GatewayOwnership
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.host_watch import HostWatch
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.survey import require_features
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.tunnel_probe import TunnelProbe
 from novacron.vm.errors import VmError
 from novacron.vm.networks.messages import Obstacle
@@ -31,13 +31,13 @@ from novacron.vm.networks.messages import Obstacle
 class GuestNetworkChecks:
     def __init__(
         self,
-        catalog: NetworkCatalog,
+        topology: NetworkTopology,
         host: HostNetworks,
         gateways: GatewayOwnership,
         probe: TunnelProbe,
         watch: HostWatch,
     ) -> None:
-        self._catalog = catalog
+        self._topology = topology
         self._host = host
         self._gateways = gateways
         self._probe = probe
@@ -47,14 +47,14 @@ class GuestNetworkChecks:
         """Return the checks by name; none without a guest network."""
         checks: dict[str, Check] = {
             f"network {name}": partial(self._check_network, network)
-            for name, network in sorted(self._catalog.networks.items())
+            for name, network in sorted(self._topology.networks.items())
         }
         return {"guest-networks": self._check_service, **checks} if checks else {}
 
     async def _check_service(self) -> Finding:
         try:
             status = await self._host.service.status()
-            for network in self._catalog.networks.values():
+            for network in self._topology.networks.values():
                 require_features(status, network)
         except VmError as exc:
             restart = f"systemctl restart {NETWORK_UNIT}"
@@ -123,7 +123,7 @@ class GuestNetworkChecks:
     def _describe(self, network: GuestNetwork) -> str:
         if network.kind == "lan":
             return f"on {network.bridge}"
-        gateway = self._catalog.gateways.get(network.name)
+        gateway = self._topology.gateways.get(network.name)
         where = f"gateway on {gateway.node_name}" if gateway else "choosing a gateway"
         return f"{where}; frames of {network.mtu} bytes reach all connected nodes that have it"
 

@@ -70,7 +70,7 @@ class DoctorServices(FeatureServices):
         if self._networks is None or (networks := self._networks.loaded) is None:
             return {}
         return GuestNetworkChecks(
-            networks.catalog,
+            networks.topology,
             networks.host_networks,
             networks.gateways,
             networks.tunnel_probe,

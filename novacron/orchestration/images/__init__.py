@@ -1,7 +1,7 @@
 """Cluster-wide images. Each node's own records are authoritative for its files.
 
 ``records``     what the cluster state holds
-``catalog``     where the copies of an image are, and which image a reference means
+``locator``     where the copies of an image are, and which image a reference means
 ``names``       gives a new image a name that no other content has
 ``reconciler``  publishes this node's images, adopts those of shared pools, removes deleted ones
 ``uses``        publishes what uses an image on this node

@@ -17,8 +17,8 @@ from novacron.cluster.state.errors import StateError, StateUnavailableError
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
-from novacron.orchestration.images.catalog import Copy, ImageCatalog
 from novacron.orchestration.images.local import ImageInUseError, Images
+from novacron.orchestration.images.locator import Copy, ImageLocator
 from novacron.orchestration.images.reconciler import ImageReconciler
 from novacron.orchestration.images.records import ImageFile
 from novacron.orchestration.images.requests import OfImage
@@ -56,7 +56,7 @@ class ImageDeletion:
         self,
         host: Host,
         local: Images,
-        catalog: ImageCatalog,
+        locator: ImageLocator,
         reconciler: ImageReconciler,
         survey: ImageSurvey,
         peers: Peers,
@@ -64,7 +64,7 @@ class ImageDeletion:
         self._inventory = host.inventory
         self._pools = host.pools
         self._local = local
-        self._catalog = catalog
+        self._locator = locator
         self._reconciler = reconciler
         self._survey = survey
         self._forwarder = survey.forwarder
@@ -75,13 +75,13 @@ class ImageDeletion:
     async def delete_local(self, reference: str, principal: Principal) -> JsonObject:
         """Delete this node's copy of an image; in a shared pool, that deletes it for all nodes."""
         image = self._inventory.image(reference)
-        file = self._catalog.file_record(image)
+        file = self._locator.file_record(image)
         declared = image.pool not in self._pools.given_up and self._pools.get(image.pool).shared
         shared = declared or (file is not None and bool(file.pool_id))
-        await self._catalog.load()
+        await self._locator.load()
         # Even while the cluster state is starting, other nodes may be using a shared file.
-        alone = not (self._catalog.cluster.is_starting and self._peers.all_nodes())
-        if not shared or (self._catalog.cluster.started is None and alone):
+        alone = not (self._locator.cluster.is_starting and self._peers.all_nodes())
+        if not shared or (self._locator.cluster.started is None and alone):
             return await self._local.delete(image.id)
         found = await self._survey.collect(principal)
         if copies := [copy for copy in found.copies if copy.image.id == image.id]:
@@ -92,8 +92,8 @@ class ImageDeletion:
         """Delete an image on all nodes. Raises NovaCronError: unknown, in use, or no quorum."""
         found = await self._survey.collect(principal)
         copies = self._survey.group(reference, found)
-        only_here = all(copy.node == self._catalog.own and not copy.shared for copy in copies)
-        if self._catalog.cluster.started is None and not self._peers.all_nodes():
+        only_here = all(copy.node == self._locator.own and not copy.shared for copy in copies)
+        if self._locator.cluster.started is None and not self._peers.all_nodes():
             return await self._local.delete(copies[0].image.id)
         try:
             await self._delete_copies_if_unused(copies, found, principal)
@@ -106,13 +106,13 @@ class ImageDeletion:
     async def _delete_copies_if_unused(
         self, copies: Sequence[Copy], found: ImageSurveyResult, principal: Principal
     ) -> None:
-        image, own = copies[0].image, self._catalog.own
+        image, own = copies[0].image, self._locator.own
         for copy in copies:
             here = self._inventory.images.get(copy.image.id) if copy.node == own else None
             if here and here.pool not in self._pools.given_up:
                 await self._pools.check(self._pools.get(here.pool))
         try:
-            await self._catalog.read(image.sha256)
+            await self._locator.read(image.sha256)
         except StateError as exc:
             raise StateUnavailableError(
                 f"cannot delete image {image.name} from the cluster",
@@ -126,7 +126,7 @@ class ImageDeletion:
             held = await self._call_each(HOLD, nodes, request)
             silent = [node for node in nodes[1:] if node not in held]
             older = [
-                node for node in silent if not self._catalog.node_has_published_images(node.id)
+                node for node in silent if not self._locator.node_has_published_images(node.id)
             ]
             responded = {node.id for node in held}
             users = [
@@ -141,7 +141,7 @@ class ImageDeletion:
                 if copy.node in older:
                     await self._delete_on_older_release(copy, principal)
             marked = [copy for copy in copies if copy.node not in older]
-            await self._catalog.change(image.sha256, partial(self._mark_deleting, marked))
+            await self._locator.change(image.sha256, partial(self._mark_deleting, marked))
         finally:
             with trio.CancelScope(shield=True):
                 released = await self._call_each(RELEASE, list(held), request)
@@ -151,7 +151,7 @@ class ImageDeletion:
         for image, node, importer, _ in copies:
             file = files.get(image.id) or ImageFile(image=image, importer=importer, nodes={})
             # A node that mounts the pool may have adopted it without a quorum.
-            nodes = file.nodes | {node.id: node.name} | self._catalog.nodes_with_pool(file.pool_id)
+            nodes = file.nodes | {node.id: node.name} | self._locator.nodes_with_pool(file.pool_id)
             files[image.id] = file.with_fields(state="deleting", nodes=nodes)
 
     async def _call_each(
@@ -167,7 +167,7 @@ class ImageDeletion:
         async def call_node(node: Node) -> None:
             """Ask one node to hold or release the images being deleted; store its response."""
             with contextlib.suppress(NovaCronError):
-                if node == self._catalog.own:
+                if node == self._locator.own:
                     serve = (
                         self._hold_images_if_unused
                         if call is HOLD
@@ -223,7 +223,7 @@ class ImageDeletion:
         if users:
             return UsersResponse(users=tuple(users))
         for image in images:
-            self._catalog.held_until[image.id] = trio.current_time() + HOLD_SECONDS
+            self._locator.held_until[image.id] = trio.current_time() + HOLD_SECONDS
         here = [one for one in images if one.id in self._inventory.images]
         backing = [user for image in here for user in await self._local.backing_users(image)]
         return UsersResponse(backing_users=tuple(backing))
@@ -234,7 +234,7 @@ class ImageDeletion:
             users = await self._reconciler.reconcile(request.images[0].sha256, fresh=True)
         finally:
             for image in request.images:
-                self._catalog.held_until.pop(image.id, None)
+                self._locator.held_until.pop(image.id, None)
         return UsersResponse(users=tuple(users))
 
 

@@ -12,8 +12,8 @@ import trio
 
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.orchestration.host import Host
-from novacron.orchestration.images.catalog import Copy, Listed, resolve
 from novacron.orchestration.images.local import Images
+from novacron.orchestration.images.locator import Copy, Listed, resolve
 from novacron.orchestration.images.requests import ImportImage
 from novacron.orchestration.images.service import ClusterImages
 from novacron.orchestration.nodes.status import HeldImage
@@ -89,7 +89,7 @@ class ImageFetcher:
         self._pools = host.pools
         self._images = images
         self._tasks = host.tasks
-        self._catalog = cluster_images.catalog
+        self._locator = cluster_images.locator
         self._reconciler = cluster_images.reconciler
         self._peers = peers
         self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
@@ -132,9 +132,9 @@ class ImageFetcher:
         try:
             return resolve(reference, self._image_copies_of_kind(kind))
         except VmNotFoundError:
-            await self._catalog.load()
+            await self._locator.load()
         # It may not be published yet.
-        copies = self._image_copies_of_kind(kind, await self._catalog.query_hosts())
+        copies = self._image_copies_of_kind(kind, await self._locator.query_hosts())
         try:
             return resolve(reference, copies)
         except VmNotFoundError as unknown:
@@ -146,7 +146,7 @@ class ImageFetcher:
         return resolve(image.id, copies)
 
     def _image_copies_of_kind(self, kind: str, listed: Listed | None = None) -> list[Copy]:
-        return [copy for copy in self._catalog.copies(listed) if copy.image.kind == kind]
+        return [copy for copy in self._locator.copies(listed) if copy.image.kind == kind]
 
     async def locate(self, request: CreateVm) -> tuple[CreateVm, Sequence[Source]]:
         """Resolve a new VM's images to local ids, or to hashes with the sources to fetch from.
@@ -167,7 +167,7 @@ class ImageFetcher:
     async def _best_local_copy(self, copies: Sequence[Copy], pool: str) -> Image | None:
         meant, known = copies[0].image, self._inventory.images
         ids = {copy.image.id for copy in copies}
-        if any(self._catalog.is_held_for_deletion(copy.image) for copy in copies):
+        if any(self._locator.is_held_for_deletion(copy.image) for copy in copies):
             raise VmConflictError(
                 f"cannot use image {meant.name}",
                 why="the image is being deleted",
@@ -189,13 +189,13 @@ class ImageFetcher:
                 one.id in absent,
                 one.id not in ids,
                 one.pool != pool,
-                not self._catalog.pool_id(one),
+                not self._locator.pool_id(one),
             ),
             default=None,
         )
 
     async def _find_node_with_image(self, image: Image) -> Source:
-        for node, images in (await self._catalog.query_hosts()).items():
+        for node, images in (await self._locator.query_hosts()).items():
             for one in images:
                 if (one.sha256, one.kind) == (image.sha256, image.kind):
                     return Source(node, _image_report_entry(one)._replace(name=image.name))
@@ -249,7 +249,7 @@ class ImageFetcher:
     async def _offer_image_stream(self, node: str, request: ImageRequest) -> ImageResponse:
         sha256 = request.sha256
         image = next((one for one in self._inventory.images.values() if one.sha256 == sha256), None)
-        if image is None or self._catalog.is_held_for_deletion(image):
+        if image is None or self._locator.is_held_for_deletion(image):
             raise VmNotFoundError("the image is no longer on this node")
         data = None
         if request.takes_extents:

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING
 
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.images.catalog import (
+from novacron.orchestration.images.locator import (
     COMMIT_ATTEMPTS,
     Copy,
-    ImageCatalog,
+    ImageLocator,
     Listed,
     concurrent_change_error,
 )
@@ -41,9 +41,9 @@ log = logging.getLogger("novacron.orchestration")
 class ClusterImageNames:
     """Implements :class:`novacron.orchestration.images.local.ImageNames`."""
 
-    def __init__(self, inventory: Inventory, catalog: ImageCatalog) -> None:
+    def __init__(self, inventory: Inventory, locator: ImageLocator) -> None:
         self._inventory = inventory
-        self._catalog = catalog
+        self._locator = locator
 
     def check(self, name: str, pool: str) -> None:
         """Raise VmConflictError if an image imported on this node has this name."""
@@ -69,24 +69,24 @@ class ClusterImageNames:
     async def _is_confirmed_ready(self, image: Image) -> bool:
         """Return whether the cluster state confirms that *image* is not being deleted."""
         try:
-            file = (await self._catalog.read(image.sha256)).files.get(image.id)
+            file = (await self._locator.read(image.sha256)).files.get(image.id)
         except StateError:
             return False
         return (
             file is not None
             and file.state == "ready"
-            and not self._catalog.is_held_for_deletion(image)
+            and not self._locator.is_held_for_deletion(image)
         )
 
     def _was_imported_elsewhere(self, image: Image, pool: str) -> bool:
-        file = self._catalog.file_record(image)
-        return image.pool == pool and file is not None and file.importer != self._catalog.own.name
+        file = self._locator.file_record(image)
+        return image.pool == pool and file is not None and file.importer != self._locator.own.name
 
     @contextlib.asynccontextmanager
     async def claimed(self, image: Image, *, exact: bool) -> AsyncIterator[Image]:
         """Reserve the image's name cluster-wide while the block stores the image."""
-        collections = await self._catalog.load()
-        listed = await self._catalog.query_hosts()
+        collections = await self._locator.load()
+        listed = await self._locator.query_hosts()
         try:
             for number in count(1):
                 name = image.name if number == 1 else f"{image.name[:58]}-{number}"
@@ -95,7 +95,7 @@ class ClusterImageNames:
                     if exact:
                         raise conflict
                     continue
-                self._catalog.arriving[image.id] = named
+                self._locator.arriving[image.id] = named
                 rivals, collections = await self._claim(collections, named, listed)
                 if not rivals:
                     break
@@ -103,12 +103,12 @@ class ClusterImageNames:
                     raise _name_taken_in_cluster_error(rivals)
             yield named
         finally:
-            self._catalog.arriving.pop(image.id, None)
-            self._catalog.mark_outdated(image.sha256)
+            self._locator.arriving.pop(image.id, None)
+            self._locator.mark_outdated(image.sha256)
 
     def _local_conflict(self, image: Image) -> VmConflictError | None:
         """Return an error if another local image has the name of *image*."""
-        for known in (*self._inventory.images.values(), *self._catalog.arriving.values()):
+        for known in (*self._inventory.images.values(), *self._locator.arriving.values()):
             if known.name.lower() == image.name.lower() and known.id != image.id:
                 return _name_taken_locally_error(known)
         return None
@@ -122,7 +122,7 @@ class ClusterImageNames:
                 return await self._commit_name_claim(collections, image, listed), collections
             except StateError as exc:
                 log.warning("cannot reserve the image name %s in the cluster: %s", image.name, exc)
-        return _conflicting_copies(image, self._catalog.copies(listed, importing=True)), None
+        return _conflicting_copies(image, self._locator.copies(listed, importing=True)), None
 
     async def _commit_name_claim(
         self, collections: Collections, image: Image, listed: Listed
@@ -136,16 +136,16 @@ class ClusterImageNames:
             # Images that an upgrade has published have no record in the collection of names.
             hashes = {sha256 for sha256, one in view.items() if key in one.image_names()}
             hashes |= {claim.sha256} if claim else set()
-            current = {one: await self._catalog.read(one) for one in hashes - {image.sha256}}
+            current = {one: await self._locator.read(one) for one in hashes - {image.sha256}}
             if current:
                 # Query after reading the records: an import that finished since the last query is
                 # "ready" there, and would count as deleted because its node did not list it.
-                listed = await self._catalog.query_hosts()
+                listed = await self._locator.query_hosts()
             contents = ChainMap({image.sha256: content}, current, dict(view))
-            copies = self._catalog.copies(listed, contents=contents, importing=True)
+            copies = self._locator.copies(listed, contents=contents, importing=True)
             if rivals := _conflicting_copies(image, copies):
                 return rivals
-            file = self._catalog.new_file(image).with_fields(state="importing")
+            file = self._locator.new_file(image).with_fields(state="importing")
             content = content.model_copy(update={"files": content.files | {image.id: file}})
             if await collections.commit(
                 [IMAGE_NAMES.expect(key, claimed_at), IMAGES.expect(image.sha256, stored_at)],

@@ -15,8 +15,8 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.local import ImageInUseError, Images
+from novacron.orchestration.images.locator import ImageLocator
 from novacron.orchestration.images.records import (
     IMAGES,
     POOLS,
@@ -40,27 +40,27 @@ class ImageReconciler:
         inventory: Inventory,
         pools: Pools,
         local: Images,
-        catalog: ImageCatalog,
+        locator: ImageLocator,
         uses: ImageUses,
     ) -> None:
         self._uses = uses
         self._inventory = inventory
         self._pools = pools
         self._local = local
-        self._catalog = catalog
+        self._locator = locator
         self._lock = trio.Lock()
         self._adopting = trio.Lock()
 
     def publish_mounted_pools(self) -> None:
         """Publish this node's pools. From then on, other nodes rely on its published images."""
-        own = self._catalog.own
+        own = self._locator.own
         pools = tuple(
             MountedPool(name=pool.name, id=self._pools.status(pool).id, shared=pool.shared)
             for pool in self._pools.all()
         )
         record = NodePools(node_name=own.name, pools=pools)
-        if self._catalog.cluster.view(POOLS).get(own.id) != record:
-            self._catalog.cluster.publish(POOLS, own.id, lambda old: record)
+        if self._locator.cluster.view(POOLS).get(own.id) != record:
+            self._locator.cluster.publish(POOLS, own.id, lambda old: record)
 
     async def reconcile(self, sha256: str, *, fresh: bool = False) -> list[str]:
         """Reconcile one image; return the users that made this node cancel its deletion.
@@ -68,16 +68,16 @@ class ImageReconciler:
         *fresh* bypasses the local replica. Raises NovaCronError without a quorum or a pool.
         """
         async with self._lock:
-            content = self._catalog.cluster.view(IMAGES).get(sha256) or ImageContent()
+            content = self._locator.cluster.view(IMAGES).get(sha256) or ImageContent()
             if fresh or any(file.state == "deleting" for file in content.files.values()):
-                content = await self._catalog.read(sha256)
+                content = await self._locator.read(sha256)
             for file in content.files.values():
                 if file.state == "ready":
                     await self._adopt_shared_image(file)
             files = dict(content.files)
             self._add_own_copies_to_record(sha256, files)
             if files != content.files:
-                content = await self._catalog.change(
+                content = await self._locator.change(
                     sha256, partial(self._add_own_copies_to_record, sha256)
                 )
             users: list[str] = []
@@ -88,13 +88,13 @@ class ImageReconciler:
 
     def _add_own_copies_to_record(self, sha256: str, files: dict[str, ImageFile]) -> None:
         """List this node as a holder of its image files with this checksum."""
-        own = self._catalog.own
+        own = self._locator.own
         for image in self._inventory.images.values():
             if image.sha256 != sha256:
                 continue
-            file = files.get(image.id) or self._catalog.new_file(image)
+            file = files.get(image.id) or self._locator.new_file(image)
             if file.state != "deleting":
-                pool_id = self._catalog.pool_id(image)
+                pool_id = self._locator.pool_id(image)
                 # Nodes with different configurations must not overwrite each other forever.
                 if file.nodes.keys() != {own.id}:
                     pool_id = file.pool_id or pool_id
@@ -105,14 +105,14 @@ class ImageReconciler:
                 continue
             # A node that has lost its records adopts a shared image again.
             stale = file.state == "importing" or (file.state == "ready" and not file.pool_id)
-            if stale and id not in self._catalog.arriving:
+            if stale and id not in self._locator.arriving:
                 self._remove_own_copy_from_record(id, files)
 
     def _remove_own_copy_from_record(self, id: str, files: dict[str, ImageFile]) -> None:
-        """Remove this node from the holders of an image file in the cluster's catalog."""
+        """Remove this node from the holders of an image file in the cluster's record."""
         if file := files.get(id):
             nodes = {
-                node: name for node, name in file.nodes.items() if node != self._catalog.own.id
+                node: name for node, name in file.nodes.items() if node != self._locator.own.id
             }
             # The record of a deleted shared file stays until some node has removed the file.
             if nodes or (file.pool_id and file.state == "deleting"):
@@ -124,16 +124,16 @@ class ImageReconciler:
         """Adopt another node's image without copying it, if this node shares its pool."""
         if id in self._inventory.images or not any(pool.shared for pool in self._pools.all()):
             return
-        content = self._catalog.cluster.view(IMAGES).get(sha256) or ImageContent()
+        content = self._locator.cluster.view(IMAGES).get(sha256) or ImageContent()
         if id not in content.files:
             with contextlib.suppress(StateError):
-                content = await self._catalog.read(sha256)
+                content = await self._locator.read(sha256)
         if (file := content.files.get(id)) and file.state != "deleting":
             await self._adopt_shared_image(file)
 
     async def _adopt_shared_image(self, file: ImageFile) -> None:
         """Register locally an image that another node stored in a shared pool mounted here."""
-        id, arriving = file.image.id, self._catalog.arriving
+        id, arriving = file.image.id, self._locator.arriving
         if not file.pool_id or id in self._inventory.images:
             return
         pool = await self._find_mounted_pool(file.pool_id)
@@ -160,11 +160,11 @@ class ImageReconciler:
             # The importing node may have just initialised the pool.
             if pool.shared and self._pools.status(pool).state == "new":
                 await self._pools.refresh(pool)
-        found = self._catalog.shared_pool(pool_id)
+        found = self._locator.shared_pool(pool_id)
         return None if found is None or self._pools.absence_error([found.name]) else found
 
     async def _release_deleted_image(self, file: ImageFile) -> list[str]:
-        own, id, sha256 = self._catalog.own.id, file.image.id, file.image.sha256
+        own, id, sha256 = self._locator.own.id, file.image.id, file.image.sha256
         image = self._inventory.images.get(id)
         try:
             if image is not None and not file.pool_id:
@@ -175,18 +175,18 @@ class ImageReconciler:
                 # A VM was taken over after this node had released the image.
                 raise ImageInUseError.from_users(file.image.name, users)
             if own in file.nodes:
-                left = await self._catalog.change(
+                left = await self._locator.change(
                     sha256, partial(self._remove_own_copy_from_record, id)
                 )
                 if id not in left.files:
                     return []
                 file = left.files[id]
-            released = self._catalog.members().isdisjoint(file.nodes)
+            released = self._locator.members().isdisjoint(file.nodes)
             if file.state == "deleting" and file.pool_id and released:
                 await self._remove(file)
         except ImageInUseError as exc:
             log.warning("image deletion cancelled: %s", exc.what)
-            await self._catalog.change(sha256, partial(self._cancel_deletion, id))
+            await self._locator.change(sha256, partial(self._cancel_deletion, id))
             return list(exc.users)
         return []
 
@@ -194,7 +194,7 @@ class ImageReconciler:
         """Delete a shared image file that all members have released, unless it is still in use."""
 
         def drop_file_record(files: dict[str, ImageFile]) -> None:
-            """Remove the deleted image file from the cluster's catalog record."""
+            """Remove the deleted image file from the cluster's record."""
             files.pop(file.image.id, None)
 
         if pool := await self._find_mounted_pool(file.pool_id):
@@ -204,9 +204,9 @@ class ImageReconciler:
                 if users := users or list(await self._local.backing_users(image)):
                     raise ImageInUseError.from_users(image.name, users)
                 await store.remove(pool, image.id)
-            await self._catalog.change(image.sha256, drop_file_record)
+            await self._locator.change(image.sha256, drop_file_record)
 
     def _cancel_deletion(self, id: str, files: dict[str, ImageFile]) -> None:
         if file := files.get(id):
-            own = self._catalog.own
+            own = self._locator.own
             files[id] = file.with_fields(state="ready", nodes=file.nodes | {own.id: own.name})

@@ -11,9 +11,9 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.inventory import images_of
-from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.deletion import ImageDeletion
 from novacron.orchestration.images.local import Images
+from novacron.orchestration.images.locator import ImageLocator
 from novacron.orchestration.images.reconciler import ImageReconciler
 from novacron.orchestration.images.records import IMAGES
 from novacron.orchestration.images.survey import ImageSurvey
@@ -36,35 +36,35 @@ class ClusterImages:
         self,
         host: Host,
         local: Images,
-        catalog: ImageCatalog,
+        locator: ImageLocator,
         uses: ImageUses,
         forwarder: Forwarder,
         peers: Peers,
     ) -> None:
         self._inventory = host.inventory
         self.uses = uses
-        self.catalog = catalog
-        self.reconciler = ImageReconciler(host.inventory, host.pools, local, catalog, uses)
-        self.survey = ImageSurvey(host.inventory, catalog, uses, forwarder)
-        self.deletion = ImageDeletion(host, local, catalog, self.reconciler, self.survey, peers)
+        self.locator = locator
+        self.reconciler = ImageReconciler(host.inventory, host.pools, local, locator, uses)
+        self.survey = ImageSurvey(host.inventory, locator, uses, forwarder)
+        self.deletion = ImageDeletion(host, local, locator, self.reconciler, self.survey, peers)
         self.controller = Controller(
             "publish images",
             self._reconcile,
             keys=self._all_keys,
             watches=[
-                catalog.cluster.watch(IMAGES),
+                locator.cluster.watch(IMAGES),
                 watch_events(host.events, "vm,image", self._checksums_of),
                 watch_signal(host.pools.wait_changed),
             ],
-            after=catalog.cluster.wait_synchronized,
+            after=locator.cluster.wait_synchronized,
             retry=RETRY,
             expected=(StateError,),
         )
-        catalog.on_outdated.append(self.controller.enqueue)
+        locator.on_outdated.append(self.controller.enqueue)
 
     def _all_keys(self) -> list[str]:
         local = (image.sha256 for image in self._inventory.images.values())
-        return [*self.catalog.cluster.view(IMAGES), *local, MOUNTED_POOLS]
+        return [*self.locator.cluster.view(IMAGES), *local, MOUNTED_POOLS]
 
     def _checksums_of(self, event: Event) -> Iterator[str]:
         """Yield the checksums of the images that an event about a VM or an image concerns."""
@@ -78,7 +78,7 @@ class ClusterImages:
         else:
             absent = {event.subject}
         if absent:
-            contents = self.catalog.cluster.view(IMAGES).items()
+            contents = self.locator.cluster.view(IMAGES).items()
             yield from (key for key, one in contents if not absent.isdisjoint(one.files))
 
     async def _reconcile(self, key: str) -> None:
@@ -99,5 +99,5 @@ class ClusterImages:
 
     def pool_nodes(self, pool_id: str | None) -> list[str]:
         """Return the names of the nodes, including this one, that mount the pool *pool_id*."""
-        own = self.catalog.own
-        return sorted((self.catalog.nodes_with_pool(pool_id or "") | {own.id: own.name}).values())
+        own = self.locator.own
+        return sorted((self.locator.nodes_with_pool(pool_id or "") | {own.id: own.name}).values())

@@ -8,9 +8,9 @@ from pydantic import ValidationError
 
 from novacron.component import JsonObject
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.images.catalog import (
+from novacron.orchestration.images.locator import (
     Copy,
-    ImageCatalog,
+    ImageLocator,
     group_copies,
     resolve,
     unique_reference,
@@ -50,16 +50,16 @@ class ImageSurveyResult(Record):
 
 class ImageSurvey:
     def __init__(
-        self, inventory: Inventory, catalog: ImageCatalog, uses: ImageUses, forwarder: Forwarder
+        self, inventory: Inventory, locator: ImageLocator, uses: ImageUses, forwarder: Forwarder
     ) -> None:
         self._inventory = inventory
-        self._catalog = catalog
+        self._locator = locator
         self._uses = uses
         self.forwarder = forwarder
 
     async def collect(self, principal: Principal) -> ImageSurveyResult:
         """Query all nodes for their images and the images' users."""
-        await self._catalog.load()
+        await self._locator.load()
         listed: dict[Node, list[Image]] = {}
         users: dict[str, set[ImageUser]] = {}
         for node, response in await self.forwarder.broadcast("image.list", ListImages(), principal):
@@ -79,7 +79,7 @@ class ImageSurvey:
                 if not user.is_vm or (use.node, id) not in known:
                     users.setdefault(id, set()).add(user)
         answered = {node.id for node in listed}
-        silent = self._catalog.members() - answered - {self._catalog.own.id}
+        silent = self._locator.members() - answered - {self._locator.own.id}
         for uses, lost in (
             (self._uses.recoverable(), True),
             (self._uses.of_unreachable(silent), False),
@@ -88,7 +88,7 @@ class ImageSurvey:
                 user = ImageUser(use.user, Node(use.node, use.node_name), recoverable=lost)
                 for id in use.images:
                     users.setdefault(id, set()).add(user)
-        return ImageSurveyResult(self._catalog.copies(listed), users, answered)
+        return ImageSurveyResult(self._locator.copies(listed), users, answered)
 
     def group(self, reference: str, found: ImageSurveyResult) -> list[Copy]:
         """Return all copies of the image *reference*. Raises VmNotFoundError, VmInvalidError."""
@@ -118,7 +118,7 @@ class ImageSurvey:
         return self._image_group_as_json(self.group(reference, found), found)
 
     def _image_group_as_json(self, group: Sequence[Copy], found: ImageSurveyResult) -> JsonObject:
-        users, members = found.users_of_copies(group), self._catalog.members()
+        users, members = found.users_of_copies(group), self._locator.members()
         files: dict[str, JsonObject] = {}
         for copy in group:
             empty = {

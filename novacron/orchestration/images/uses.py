@@ -15,7 +15,7 @@ from typing import Final, Protocol
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory, images_of
-from novacron.orchestration.images.catalog import ImageCatalog
+from novacron.orchestration.images.locator import ImageLocator
 from novacron.orchestration.images.records import IMAGE_USES, ImageUse
 from novacron.orchestration.vms.trash.entries import trash_entries_of_folder
 from novacron.orchestration.vms.trash.store import TrashStore
@@ -44,33 +44,33 @@ class ImageUses:
         inventory: Inventory,
         trash: TrashStore,
         replicas: ReplicaImages,
-        catalog: ImageCatalog,
+        locator: ImageLocator,
         events: Events,
     ) -> None:
         self._inventory = inventory
         self._trash = trash
         self._replicas = replicas
-        self._catalog = catalog
+        self._locator = locator
         self._published: dict[str, ImageUse] = {}
         self.controller = Controller(
             "publish the uses of images",
             self._reconcile,
             keys=self._all_record_keys,
             watches=[
-                catalog.cluster.watch(IMAGE_USES, self._key_if_deleted),
+                locator.cluster.watch(IMAGE_USES, self._key_if_deleted),
                 watch_events(events, "vm", lambda event: self._key_if_changed(VM, event.subject)),
             ],
-            after=catalog.cluster.wait_started,
+            after=locator.cluster.wait_started,
         )
         trash.on_change.append(partial(self._on_change, TRASH))
         replicas.on_change.append(partial(self._on_change, REPLICA))
 
     def all_uses(self) -> dict[str, ImageUse]:
         """Return all image uses by key: this node's current ones, and others' as published."""
-        own, members = self._catalog.own.id, self._catalog.members()
+        own, members = self._locator.own.id, self._locator.members()
         others = {
             key: use
-            for key, use in self._catalog.cluster.view(IMAGE_USES).items()
+            for key, use in self._locator.cluster.view(IMAGE_USES).items()
             if use.node != own and use.node in members
         }
         return others | {
@@ -79,7 +79,7 @@ class ImageUses:
 
     def recoverable(self) -> list[ImageUse]:
         """Return the image uses of VMs that no node hosts, but ``vm recover`` can restore."""
-        members = self._catalog.members()
+        members = self._locator.members()
         return self._uses_from_vm_catalog(
             lambda record: record.missing or record.node not in members
         )
@@ -95,7 +95,7 @@ class ImageUses:
 
     def _uses_from_vm_catalog(self, matches: Callable[[VmRecord], bool]) -> list[ImageUse]:
         found = []
-        for record in self._catalog.cluster.view(VMS).values():
+        for record in self._locator.cluster.view(VMS).values():
             if matches(record) and not record.obstacle:
                 # Search the text, which also works for the spec of a later release.
                 images = tuple(_ID.findall(json.dumps(record.spec)))
@@ -119,7 +119,7 @@ class ImageUses:
 
     def _record_key(self, kind: str, id: str) -> str:
         """Return the cluster state key for the images a VM, trash folder or replica uses."""
-        return f"{kind}/{id}" if kind == VM else f"{kind}/{id}/{self._catalog.own.id}"
+        return f"{kind}/{id}" if kind == VM else f"{kind}/{id}/{self._locator.own.id}"
 
     def _build_use_record(self, key: str) -> ImageUse | None:
         kind, id, *_ = key.split("/")
@@ -135,11 +135,11 @@ class ImageUses:
             ids = {one.id for one in self._inventory.images.values() if one.sha256 in hashes}
         if not (images := tuple(sorted(filter(None, ids)))):
             return None
-        own = self._catalog.own
+        own = self._locator.own
         return ImageUse(user=user, node=own.id, node_name=own.name, images=images)
 
     def _all_record_keys(self) -> set[str]:
-        view, own = self._catalog.cluster.view(IMAGE_USES), self._catalog.own.id
+        view, own = self._locator.cluster.view(IMAGE_USES), self._locator.own.id
         published = (key for key, use in view.items() if use.node == own)
         return {*self._local_record_keys(), *self._published, *published}
 
@@ -154,12 +154,12 @@ class ImageUses:
 
     def _key_if_deleted(self, key: str) -> list[str]:
         # The other end of a migration or fail-over overwrote this node's record, then deleted it.
-        deleted = key in self._published and key not in self._catalog.cluster.view(IMAGE_USES)
+        deleted = key in self._published and key not in self._locator.cluster.view(IMAGE_USES)
         return [key] if deleted else []
 
     async def _reconcile(self, key: str) -> None:
         """Publish which images a VM, trash folder or replica uses, or withdraw that."""
-        cluster, use = self._catalog.cluster, self._build_use_record(key)
+        cluster, use = self._locator.cluster, self._build_use_record(key)
         # A publication that is pending must be replaced, even if the view agrees with *use*.
         unchanged = self._published.get(key) in (None, use)
         if use is None:
@@ -173,5 +173,5 @@ class ImageUses:
         self, use: ImageUse | None, old: ImageUse | None
     ) -> ImageUse | None:
         """Return the image use to publish; never delete a record that another node wrote."""
-        foreign = old is not None and old.node != self._catalog.own.id
+        foreign = old is not None and old.node != self._locator.own.id
         return old if use is None and foreign else use

@@ -11,10 +11,10 @@ from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.cdroms import Cdroms
 from novacron.orchestration.images.fetcher import ImageFetcher
 from novacron.orchestration.images.local import FetchTask, Images
+from novacron.orchestration.images.locator import ImageLocator
 from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.images.service import ClusterImages
 from novacron.orchestration.images.uses import ImageUses
@@ -34,13 +34,13 @@ class ImageServices(FeatureServices):
         def other_users(image: Image) -> list[str]:
             return vms.replica_index.users(image) + vms.trash_store.image_users(image)
 
-        catalog = self.catalog = ImageCatalog(
+        locator = self.locator = ImageLocator(
             host.inventory, host.pools, peers, nodes.neighbours, context.cluster
         )
-        names = ClusterImageNames(host.inventory, catalog)
+        names = ClusterImageNames(host.inventory, locator)
         self.images = Images(host, other_users, names, Path(catalog_file) if catalog_file else None)
-        uses = ImageUses(host.inventory, vms.trash_store, vms.replica_index, catalog, host.events)
-        self.cluster = ClusterImages(host, self.images, catalog, uses, nodes.forwarder, peers)
+        uses = ImageUses(host.inventory, vms.trash_store, vms.replica_index, locator, host.events)
+        self.cluster = ClusterImages(host, self.images, locator, uses, nodes.forwarder, peers)
         self.fetcher = ImageFetcher(host, self.images, self.cluster, peers)
         self.cdroms = Cdroms(host, vms.overlays, self.fetcher)
         self.imports = VmImports(host, names, Reservations(context.hooks))

@@ -8,8 +8,8 @@ import trio
 
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.networks.addresses import addresses_of, why_misfit
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import NicLedger, address_key, port_key
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.parsing.address import join_address
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Nic, Publish, Vm
@@ -22,26 +22,26 @@ POLL_SECONDS: Final = 0.1
 class NetworkAvailability:
     """Decides from the replica, so that an existing VM starts without a quorum."""
 
-    def __init__(self, catalog: NetworkCatalog) -> None:
-        self._catalog = catalog
-        self._ledger = NicLedger(catalog)
+    def __init__(self, topology: NetworkTopology) -> None:
+        self._topology = topology
+        self._ledger = NicLedger(topology)
 
     def ready_networks(self) -> list[str]:
         """Return the names of the networks to which this node can attach a NIC."""
-        own = self._catalog.nodes.get(self._catalog.own_id)
+        own = self._topology.nodes.get(self._topology.own_id)
         ready = set(own.ready if own else ())
-        return sorted(name for name, one in self._catalog.networks.items() if one.id in ready)
+        return sorted(name for name, one in self._topology.networks.items() if one.id in ready)
 
     async def check(self, vm: Vm, what: str, *, arriving: bool) -> None:
         """Like :meth:`check_now`, but give this node time to learn of a network and set it up."""
         if not (names := networks_of(vm)):
             return
-        if arriving and not self._catalog.cluster.is_in_cluster:
+        if arriving and not self._topology.cluster.is_in_cluster:
             # It has no network, and a refusal must not start the cluster state.
             self.check_now(vm, what, arriving=True)
         with trio.move_on_after(REPORT_SECONDS):
-            collections = await self._catalog.cluster.start()
-            if not names <= self._catalog.networks.keys():
+            collections = await self._topology.cluster.start()
+            if not names <= self._topology.networks.keys():
                 await collections.synchronized.wait()
             while True:
                 if not (arriving and any(map(self._is_being_set_up, names))):
@@ -55,13 +55,13 @@ class NetworkAvailability:
         A VM that is already here just tries: this node's record may date from its previous boot.
         """
         for name in sorted(networks_of(vm)):
-            if name not in self._catalog.networks and not self._catalog.cluster.is_complete:
+            if name not in self._topology.networks and not self._topology.cluster.is_complete:
                 raise VmUnavailableError(
                     what,
                     why=f"this node has no record of network {name}, and has not reached a quorum since it started",
                     remedy="check the voters with `novacron cluster status`",
                 )
-            if name not in self._catalog.networks:
+            if name not in self._topology.networks:
                 raise VmNotFoundError(
                     what,
                     why=f"the VM's network {name} does not exist",
@@ -96,18 +96,18 @@ class NetworkAvailability:
                 )
 
     def _why_unusable(self, vm: Vm, nic: Nic) -> str:
-        record = self._catalog.nics.get(nic.mac.lower())
+        record = self._topology.nics.get(nic.mac.lower())
         if record is not None and record.vm_id != vm.id:
             return f"the MAC address {nic.mac} is in use by {record.vm_name}"
         for address in addresses_of(nic):
             if holder := self._ledger.holder(address_key(nic.network, address), address, vm.id):
                 return f"the address {address} is in use by {holder.vm_name}"
-        return why_misfit(nic, self._catalog.find(nic.network or ""))
+        return why_misfit(nic, self._topology.find(nic.network or ""))
 
     def _problem(self, name: str) -> str:
-        own = self._catalog.nodes.get(self._catalog.own_id)
+        own = self._topology.nodes.get(self._topology.own_id)
         return own.problems.get(name, "") if own else ""
 
     def _is_being_set_up(self, name: str) -> bool:
-        known = name in self._catalog.networks
+        known = name in self._topology.networks
         return known and name not in self.ready_networks() and not self._problem(name)

@@ -10,7 +10,6 @@ import trio
 from novacron.component import JsonObject
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.firewall_rules import (
     open_ports,
     parse_subnet,
@@ -22,6 +21,7 @@ from novacron.orchestration.networks.firewall_rules import (
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.ledger import NicLedger
 from novacron.orchestration.networks.port_settings import PortSettings
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.requests import OfVm
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
@@ -48,17 +48,17 @@ class Firewalls:
     def __init__(
         self,
         inventory: Inventory,
-        catalog: NetworkCatalog,
+        topology: NetworkTopology,
         settings: PortSettings,
         host: HostNetworks,
         hooks: Hooks,
     ) -> None:
         self._inventory = inventory
-        self._catalog = catalog
+        self._topology = topology
         self._settings = settings
         self._host = host
         self._hooks = hooks
-        self._vms = VmFilters(catalog, inventory)
+        self._vms = VmFilters(topology, inventory)
 
     async def read(self, request: OfVm) -> JsonObject:
         if managed_nics(self._inventory.find_vm(request.vm)):
@@ -126,10 +126,10 @@ class Firewalls:
 
     async def _peer_fields(self, text: str) -> dict[str, str]:
         """Return the fields of a rule for the peer *text*. Raises VmError."""
-        await self._catalog.cluster.load()
+        await self._topology.cluster.load()
         kind, colon, name = (part.strip() for part in text.partition(":"))
         if colon and kind.lower() in ("network", "net"):
-            network = self._catalog.find(name)
+            network = self._topology.find(name)
             if not network.subnets:
                 raise VmInvalidError(
                     f"cannot use network {network.name} as a peer",
@@ -156,7 +156,7 @@ class Firewalls:
             return {vm.id: vm.name for vm in local if any(n.ipv4 or n.ipv6 for n in vm.nics)}
         return {
             nic.vm_id: nic.vm_name
-            for nic in self._catalog.nics.values()
+            for nic in self._topology.nics.values()
             if nic.addresses and reference.lower() in (nic.vm_name.lower(), nic.vm_id)
         }
 
@@ -171,14 +171,14 @@ class Firewalls:
             )
         for id, name in found.items():
             return {"peer_vm": id, "peer_vm_name": name}
-        names = {nic.vm_name.lower() for nic in self._catalog.nics.values()}
+        names = {nic.vm_name.lower() for nic in self._topology.nics.values()}
         if self._inventory.vms_named(reference) or reference.lower() in names:
             raise VmInvalidError(
                 what,
                 why="that VM has no reserved address: it is in no private network, and in no lan with --ip",
                 remedy="give its address or subnet instead",
             )
-        is_network = reference.lower() in self._catalog.networks
+        is_network = reference.lower() in self._topology.networks
         raise VmNotFoundError(
             what,
             why="no VM of that name has an address in a guest network",
@@ -191,11 +191,11 @@ class Firewalls:
         from novacron.orchestration.networks.effective_firewall import Directory
         from novacron.orchestration.networks.firewall_view import firewall_view
 
-        catalog = self._catalog
-        names = {nic.vm_id: nic.vm_name for nic in catalog.nics.values()}
+        topology = self._topology
+        names = {nic.vm_id: nic.vm_name for nic in topology.nics.values()}
         names |= {id: one.name for id, one in self._inventory.vms.items()}
-        reservations, vms = NicLedger(catalog).in_force(), self._vms.all()
-        directory = Directory(catalog.networks, reservations, catalog.nodes.values(), vms)
+        reservations, vms = NicLedger(topology).in_force(), self._vms.all()
+        directory = Directory(topology.networks, reservations, topology.nodes.values(), vms)
         view = firewall_view(vm, directory, names)
         return view | {"notes": [*view["notes"], *self._why_not_enforced(vm)]}
 
@@ -210,7 +210,7 @@ class Firewalls:
         releases = self._hooks.peer_releases.loaded
         if releases is not None and any(needs_checkpoints(vm.firewall, nic) for nic in vm.nics):
             older = {p.id for p in releases() if p.spec_version < SPEC_VERSION_WITH_CHECKPOINTS}
-            for name, owner in sorted(self._catalog.gateways.items()):
+            for name, owner in sorted(self._topology.gateways.items()):
                 if owner.node in older:
                     yield f"clients that the gateway of {name} hides behind its own or NAT's address are NOT recognised until {owner.node_name} is upgraded"
 
@@ -218,7 +218,7 @@ class Firewalls:
         """Return whether another node's gateway reads a firewall that *vm* no longer has."""
         from novacron.orchestration.networks.checkpoints import needs_checkpoints
 
-        if all(one.node == self._catalog.own_id for one in self._catalog.gateways.values()):
+        if all(one.node == self._topology.own_id for one in self._topology.gateways.values()):
             return False
         listed = self._vms.listed(vm.id)
         shared = listed.firewall if listed else None

@@ -25,9 +25,9 @@ import trio
 from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, HeartbeatMonitor
 from novacron.cluster.fence.heartbeat import Heartbeat, parse_lease_seconds
 from novacron.cluster.state.store import Entry, Expect, Put, Revision, StateStore
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, GatewayRecord
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmError
 
@@ -57,13 +57,13 @@ class GatewayLease:
     def __init__(
         self,
         state: ClusterStateService,
-        catalog: NetworkCatalog,
+        topology: NetworkTopology,
         host: HostNetworks,
         seconds: Callable[[], float],
         now: Callable[[], float],
     ) -> None:
         self._state = state
-        self._catalog = catalog
+        self._topology = topology
         self._host = host
         self.seconds = seconds
         self._now = now
@@ -87,7 +87,7 @@ class GatewayLease:
     @property
     def is_needed(self) -> bool:
         """Whether this node has to send heartbeats."""
-        owners = self._catalog.gateways.values()
+        owners = self._topology.gateways.values()
         is_owner = any(one.node == self._host.own.id for one in owners)
         return bool(self._needs_heartbeat or self.owned or is_owner or self._standby())
 
@@ -178,7 +178,7 @@ class GatewayLease:
         await self._host.service.renew_gateways(
             {
                 network.id: self._deadline if name in active else 0.0
-                for name, network in self._catalog.networks.items()
+                for name, network in self._topology.networks.items()
                 if network.kind == "private"
             }
         )

@@ -21,7 +21,6 @@ from novacron.errors import NovaCronError
 from novacron.observe import Gauge
 from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.networks import gateway_core
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.gateway_lease import (
     DEPUTIES_SUFFIX,
     HEARTBEAT_PREFIX,
@@ -32,6 +31,7 @@ from novacron.orchestration.networks.gateway_lease import (
 from novacron.orchestration.networks.handover import GatewayHandover
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, NETWORKS, NODES, GuestNetwork
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.tasks.events import Events
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class GatewayOwnership:
 
     def __init__(
         self,
-        catalog: NetworkCatalog,
+        topology: NetworkTopology,
         host: HostNetworks,
         events: Events,
         is_cordoned: Callable[[], bool],
@@ -73,14 +73,14 @@ class GatewayOwnership:
         now: Callable[[], float] = boot_time,
     ) -> None:
         self._own = host.own
-        self._catalog = catalog
+        self._topology = topology
         self._host = host
         self._peers = host.peers
         self._events = events
         self._is_cordoned = is_cordoned
         self._why_no_failover = why_no_failover
         self._now = now
-        self.handover = GatewayHandover(catalog, host, host.peers, self._wake)
+        self.handover = GatewayHandover(topology, host, host.peers, self._wake)
         self._lease: GatewayLease | None = None
         self._is_stopping = False
         self._has_left = False
@@ -111,11 +111,11 @@ class GatewayOwnership:
         """Hold this node's gateways and claim vacant ones, from the first guest network on."""
         self._is_stopping = self._has_left = False  # Its component may have been restarted.
         await self._host.wait_in_use()
-        await self._catalog.cluster.run_with_service(self._hold_gateways)
+        await self._topology.cluster.run_with_service(self._hold_gateways)
 
     async def _hold_gateways(self, state: ClusterStateService) -> None:
         lease = GatewayLease(
-            state, self._catalog, self._host, lambda: self._lease_seconds(state), self._now
+            state, self._topology, self._host, lambda: self._lease_seconds(state), self._now
         )
         self._lease = lease
         self.handover.start(lease)
@@ -123,7 +123,7 @@ class GatewayOwnership:
         changes = [(one, self._wake) for one in (NETWORKS, NODES, GATEWAYS)]
         async with trio.open_nursery() as nursery:
             await nursery.start(
-                self._catalog.cluster.follow, [(GATEWAYS, self._publish_event), *changes]
+                self._topology.cluster.follow, [(GATEWAYS, self._publish_event), *changes]
             )
             nursery.start_soon(self._renew_forever, state, lease)
             nursery.start_soon(self._supervise_forever, state, lease, nursery)
@@ -161,14 +161,14 @@ class GatewayOwnership:
         )
 
     def _private_networks(self) -> dict[str, GuestNetwork]:
-        return {name: one for name, one in self._catalog.networks.items() if one.kind == "private"}
+        return {name: one for name, one in self._topology.networks.items() if one.kind == "private"}
 
     def _wake(self, key: str = "") -> None:
         for event in self._wakeups:
             event.set()
 
     def _publish_event(self, network: str) -> None:
-        if (owner := self._catalog.gateways.get(network)) is not None:
+        if (owner := self._topology.gateways.get(network)) is not None:
             log.info("%s is the gateway of network %s", owner.node_name, network)
             self._events.publish("node", owner.node, owner.node_name, gateway_of=network)
 
@@ -227,19 +227,19 @@ class GatewayOwnership:
         self, state: ClusterStateService, lease: GatewayLease, monitor: OwnerMonitor
     ) -> float:
         """Claim the gateways that are this node's turn; return the seconds until the next check."""
-        others = {one.node for one in self._catalog.gateways.values()} - {self._own.id}
+        others = {one.node for one in self._topology.gateways.values()} - {self._own.id}
         await monitor.poll(others)
         if others:
             self._quorum_at = self._now()
         lost = {id for id in others if self._has_lapsed(state, monitor, id)}
-        owners = {name: one.node for name, one in self._catalog.gateways.items()}
+        owners = {name: one.node for name, one in self._topology.gateways.items()}
         vacant = {
             name: network
             for name, network in self._private_networks().items()
             if name not in owners or owners[name] in lost
         }
         nodes = {id: one for id, one in self._host.peer_records().items() if id not in lost}
-        if own := self._catalog.nodes.get(self._own.id):
+        if own := self._topology.nodes.get(self._own.id):
             nodes[self._own.id] = own
         delays = gateway_core.claim_delays(self._own.id, vacant.values(), nodes, owners)
         now = self._now()
@@ -296,10 +296,10 @@ class GatewayOwnership:
 
     async def _delete_leftovers(self, state: ClusterStateService) -> None:
         """Delete the gateway records of deleted networks, and the heartbeats of removed nodes."""
-        for name in self._catalog.gateways.keys() - self._catalog.networks.keys():
+        for name in self._topology.gateways.keys() - self._topology.networks.keys():
             expected, changes = [NETWORKS.expect(name, None)], [GATEWAYS.delete(name)]
             await state.collections.commit(expected, changes, within=HEARTBEAT_SECONDS)
-        owners = {one.node for one in self._catalog.gateways.values()}
+        owners = {one.node for one in self._topology.gateways.values()}
         for id in state.network.members.removed.keys() - owners - self._forgotten:
             for key in (id, id + DEPUTIES_SUFFIX):
                 await state.store.delete(HEARTBEAT_PREFIX + key, within=HEARTBEAT_SECONDS)
@@ -330,7 +330,7 @@ class GatewayOwnership:
             MISSING.set(float(name in self.missing), name)
 
     def _why_missing(self, network: str, lease: GatewayLease, monitor: OwnerMonitor) -> str:
-        owner = self._catalog.gateways.get(network)
+        owner = self._topology.gateways.get(network)
         has_quorum = self._now() - self._quorum_at < LEASE_SECONDS
         if owner is None:
             return "no node that has the network has become its gateway"
@@ -342,6 +342,6 @@ class GatewayOwnership:
             return f"this node cannot reach a quorum; without one, the gateway on {owner.node_name} stops"
         if monitor.has_been_silent(owner.node, min(seconds, SHUTDOWN_LEASE_SECONDS)):
             return f"{owner.node_name} does not respond"
-        node = self._catalog.nodes.get(owner.node)
+        node = self._topology.nodes.get(owner.node)
         why = node.gateway_problems.get(network) or node.problems.get(network, "") if node else ""
         return why and f"on {owner.node_name}: {why}"

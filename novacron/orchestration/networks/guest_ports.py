@@ -11,7 +11,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.peers import Node, Peers, call_handler, unwrap_response
 from novacron.units import MIB
 from novacron.vm.errors import VmInvalidError, VmUnavailableError, VmUnresponsiveError
@@ -32,10 +32,10 @@ _BROKEN: Final = (trio.BrokenResourceError, trio.ClosedResourceError)
 
 class GuestPorts:
     def __init__(
-        self, own: Node, catalog: NetworkCatalog, hypervisor: Hypervisor, peers: Peers
+        self, own: Node, topology: NetworkTopology, hypervisor: Hypervisor, peers: Peers
     ) -> None:
         self._own = own
-        self._catalog = catalog
+        self._topology = topology
         self._hypervisor = hypervisor
         self._peers = peers
 
@@ -74,7 +74,7 @@ class GuestPorts:
         )
 
     async def _connect_via_gateway(self, vm: Vm, nic: Nic, port: int) -> _Stream:
-        gateway = self._catalog.gateways.get(nic.network or "")
+        gateway = self._topology.gateways.get(nic.network or "")
         what = f"cannot connect to port {port} of {vm.name}"
         remedy = f"see `novacron network show {nic.network}`"
         if gateway is None:
@@ -101,8 +101,8 @@ class GuestPorts:
 
     async def _dial(self, mac: str, port: int) -> trio.SocketStream:
         """Connect to a reserved address of the NIC *mac*; a caller cannot name any other."""
-        nic = self._catalog.nics.get(mac)
-        network = self._catalog.networks.get(nic.network or "") if nic else None
+        nic = self._topology.nics.get(mac)
+        network = self._topology.networks.get(nic.network or "") if nic else None
         if nic is None or network is None or network.kind != "private":
             raise VmUnresponsiveError(
                 f"cannot connect to the NIC {mac}",

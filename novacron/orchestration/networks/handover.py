@@ -18,10 +18,10 @@ from novacron.cluster.state.errors import StateError
 from novacron.component import JsonObject
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.networks import gateway_core
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.gateway_lease import GatewayLease
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, NETWORKS, GuestNetwork
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
@@ -65,10 +65,10 @@ class GatewayHandover:
     """Both ends of a planned hand-over. *wake* makes this node renew its lease soon."""
 
     def __init__(
-        self, catalog: NetworkCatalog, host: HostNetworks, peers: Peers, wake: Callable[[], None]
+        self, topology: NetworkTopology, host: HostNetworks, peers: Peers, wake: Callable[[], None]
     ) -> None:
         self._own = host.own
-        self._catalog = catalog
+        self._topology = topology
         self._host = host
         self._peers = peers
         self._wake = wake
@@ -89,7 +89,7 @@ class GatewayHandover:
 
     async def request(self, name: str, reference: str) -> None:
         """Have the owner of network *name*'s gateway hand it to the node *reference*."""
-        network = self._catalog.find(name)
+        network = self._topology.find(name)
         if network.kind != "private":
             raise VmInvalidError(
                 f"network {network.name} has no gateway node",
@@ -98,7 +98,7 @@ class GatewayHandover:
             )
         is_own = reference.lower() in (self._own.id, self._own.name.lower())
         target = self._own if is_own else await self._peers.find_node(reference)
-        owner, _ = await (await self._catalog.cluster.start()).read(GATEWAYS, network.name)
+        owner, _ = await (await self._topology.cluster.start()).read(GATEWAYS, network.name)
         if owner is None:
             raise VmConflictError(
                 f"network {network.name} has no gateway to hand over",
@@ -117,11 +117,11 @@ class GatewayHandover:
                     why=str(exc),
                     remedy=f"start that node; if it is lost for good: novacron node remove {owner.node_name}",
                 ) from exc
-            await (await self._catalog.cluster.start()).read(GATEWAYS, network.name)
+            await (await self._topology.cluster.start()).read(GATEWAYS, network.name)
 
     async def _hand_over_on_request(self, caller: str, request: _HandOver) -> Empty:
         if request.node != self._own.id:
-            network = self._catalog.find(request.network)
+            network = self._topology.find(request.network)
             await self._hand_over(network, Node(request.node, request.node_name))
         return Empty()
 
@@ -130,7 +130,7 @@ class GatewayHandover:
         if not self._peers.all_nodes():
             return []
         await self._host.load_records()
-        networks, owners = self._catalog.networks, self._catalog.gateways
+        networks, owners = self._topology.networks, self._topology.gateways
         names = sorted(owners.keys() & networks.keys())
         return [networks[name] for name in names if owners[name].node == self._own.id]
 
@@ -164,7 +164,7 @@ class GatewayHandover:
             except NovaCronError as exc:
                 refusals.append(f"{target.name}: {exc}")
                 with contextlib.suppress(NovaCronError):
-                    owner, _ = await (await self._catalog.cluster.start()).read(
+                    owner, _ = await (await self._topology.cluster.start()).read(
                         GATEWAYS, network.name
                     )
                     if owner is not None and owner.node != self._own.id:
@@ -173,7 +173,7 @@ class GatewayHandover:
 
     async def shed(self, name: str) -> None:
         """Hand a failing gateway to a node that is not known to fail too, if there is one."""
-        network, nodes = self._catalog.find(name), self._host.peer_records()
+        network, nodes = self._topology.find(name), self._host.peer_records()
         if self._lock.locked():
             return
         for target in self._targets(network, None, []):
@@ -185,15 +185,15 @@ class GatewayHandover:
     def deputies(self, names: Collection[str]) -> dict[int, str]:
         """Return, by network id, the id of the node that should replace each of these gateways."""
         chosen: dict[int, str] = {}
-        for name in sorted(self._catalog.networks.keys() & names):
-            network = self._catalog.networks[name]
+        for name in sorted(self._topology.networks.keys() & names):
+            network = self._topology.networks[name]
             if targets := self._targets(network, None, list(chosen.values())):
                 chosen[network.id] = targets[0].id
         return chosen
 
     def _targets(self, network: GuestNetwork, to: Node | None, planned: list[str]) -> list[Node]:
         nodes, connected = self._host.peer_records(), self._peers.round_trips()
-        owners = [*(one.node for one in self._catalog.gateways.values()), *planned]
+        owners = [*(one.node for one in self._topology.gateways.values()), *planned]
         ranked = gateway_core.rank_candidates(network, nodes, owners)
         ranked.sort(key=lambda id: (to is None or id != to.id, id not in connected))
         return [Node(id, nodes[id].name) for id in ranked]
@@ -236,7 +236,7 @@ class GatewayHandover:
             await _despite_stalls(lease.renew)
             if trio.current_time() >= give_up + STALL_SECONDS:
                 break
-        owner, _ = await (await self._catalog.cluster.start()).read(GATEWAYS, name)
+        owner, _ = await (await self._topology.cluster.start()).read(GATEWAYS, name)
         if owner is None or owner.node != target.id:
             raise _owner_changed_error(name)
 
@@ -262,7 +262,7 @@ class GatewayHandover:
     async def _prepare(self, caller: str, request: _OfGateway) -> Empty:
         name = request.network
         # The owner may have just edited the network.
-        await (await self._catalog.cluster.start()).read(NETWORKS, name)
+        await (await self._topology.cluster.start()).read(NETWORKS, name)
         await self._host.sync()
         if self.shuts_down or name not in self._host.ready:
             raise VmConflictError(
@@ -288,7 +288,7 @@ class GatewayHandover:
                 why="the previous gateway runs another release",
                 remedy="run the same release on both nodes; `novacron doctor` compares them",
             ) from exc
-        network = self._catalog.find(request.network)
+        network = self._topology.find(request.network)
         await self._host.service.import_connections(network.id, connections)
         return Empty()
 

@@ -14,7 +14,6 @@ from novacron.observe import Gauge
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import NicLedger
 from novacron.orchestration.networks.local_nics import LocalNic, LocalNics
 from novacron.orchestration.networks.records import (
@@ -26,6 +25,7 @@ from novacron.orchestration.networks.records import (
     NodeRecord,
 )
 from novacron.orchestration.networks.survey import NodeSurvey, Surveyor
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmError, VmUnavailableError
@@ -64,7 +64,7 @@ class HostNetworks:
         self,
         own: Node,
         service: NetworkService,
-        catalog: NetworkCatalog,
+        topology: NetworkTopology,
         inventory: Inventory,
         nics: LocalNics,
         peers: Peers,
@@ -72,8 +72,8 @@ class HostNetworks:
         self.own = own
         self.service = service
         self.nics = nics
-        self._vm_filters = VmFilters(catalog, inventory)
-        self._catalog = catalog
+        self._vm_filters = VmFilters(topology, inventory)
+        self._topology = topology
         self._inventory = inventory
         self.peers = peers
         self._surveyor = Surveyor(own, service, peers, self._find_underlay)
@@ -110,11 +110,11 @@ class HostNetworks:
     async def wait_in_use(self) -> ClusterStateService:
         """Wait until the cluster has a guest network, and return the cluster state."""
         await self._in_use.wait()
-        return await self._catalog.cluster.wait_started()
+        return await self._topology.cluster.wait_started()
 
     async def run(self) -> None:
         """Apply every change of the records, the members and the local VMs."""
-        cluster = self._catalog.cluster
+        cluster = self._topology.cluster
         state = await cluster.wait_started()
         changes = [(one, self._note_change) for one in (NETWORKS, NICS, NODES, GATEWAYS)]
         async with trio.open_nursery() as nursery:
@@ -146,7 +146,7 @@ class HostNetworks:
     def _has_work(self) -> bool:
         """Return whether there is a network, or one was deleted and may still be on the host."""
         had_networks = self._applied is not None and bool(self._applied.networks)
-        return bool(self._catalog.networks) or had_networks or self.own.id in self._catalog.nodes
+        return bool(self._topology.networks) or had_networks or self.own.id in self._topology.nodes
 
     async def _follow_members(self, state: ClusterStateService) -> None:
         members = state.network.members
@@ -175,7 +175,7 @@ class HostNetworks:
     async def load_records(self) -> None:
         """Wait for the saved replica; a state component that has failed never loads it."""
         with trio.move_on_after(LOAD_SECONDS):
-            await self._catalog.cluster.load()
+            await self._topology.cluster.load()
 
     async def sync(self, *, refresh: bool = False) -> None:
         """Apply the current records and local VMs now. Raises VmError.
@@ -219,7 +219,7 @@ class HostNetworks:
     async def _find_network(self, name: str) -> GuestNetwork:
         await self.load_records()
         state = self._state
-        if name not in self._catalog.networks and state is not None:
+        if name not in self._topology.networks and state is not None:
             try:
                 # The replica may lag behind a new network, or may have been lost.
                 await state.collections.read(NETWORKS, name, within=LOOKUP_SECONDS)
@@ -227,43 +227,43 @@ class HostNetworks:
                     await state.collections.synchronized.wait()
             except StateError as exc:
                 raise _records_missing_error() from exc
-        return self._catalog.find(name)
+        return self._topology.find(name)
 
     async def wait_applied(self, name: str) -> None:
         """Wait, for a limited time, until the nodes have network *name* and it has a gateway."""
         with trio.move_on_after(APPLIED_WAIT_SECONDS):
             with contextlib.suppress(VmError):
                 await self.sync()
-            if name not in self._catalog.networks:
+            if name not in self._topology.networks:
                 return
-            surveys = await self.survey(self._catalog.networks[name])
+            surveys = await self.survey(self._topology.networks[name])
             awaited = [one.node.id for one in surveys if one.reachable]
             while not self._is_applied(name, awaited):  # noqa: ASYNC110
                 await trio.sleep(POLL_SECONDS)
-            owner = self._catalog.gateways.get(name)
+            owner = self._topology.gateways.get(name)
             if owner is not None and owner.node in awaited and self.wait_gateway_active:
                 await self.wait_gateway_active(name, owner.node)
 
     def _is_applied(self, name: str, node_ids: Collection[str]) -> bool:
-        network = self._catalog.networks.get(name)
+        network = self._topology.networks.get(name)
         if network is None:
             return True
-        nodes = [self._catalog.nodes.get(id) for id in node_ids]
+        nodes = [self._topology.nodes.get(id) for id in node_ids]
         ready = [node for node in nodes if node and network.id in node.ready]
         if not all(node and (node in ready or name in node.problems) for node in nodes):
             return False
-        return network.kind == "lan" or not ready or name in self._catalog.gateways
+        return network.kind == "lan" or not ready or name in self._topology.gateways
 
     async def describe_gateways(self, names: Collection[str]) -> None:
         """Describe these gateways besides the replica's; each works only with a lease."""
         self._gateways = frozenset(names)
         applied = self._applied.private_networks() if self._applied else []
         described = {network.name for network in applied if network.gateway}
-        if (self._gateways & self._catalog.networks.keys()) - described:
+        if (self._gateways & self._topology.networks.keys()) - described:
             await self._apply()
 
     def _own_gateways(self) -> set[str]:
-        owners = self._catalog.gateways
+        owners = self._topology.gateways
         return {name for name in owners if owners[name].node == self.own.id} | self._gateways
 
     def set_availability(self, *, cordoned: bool, shuts_down: bool) -> None:
@@ -287,13 +287,13 @@ class HostNetworks:
 
     @property
     def _state(self) -> ClusterStateService | None:
-        return self._catalog.cluster.service
+        return self._topology.cluster.service
 
     def peer_records(self) -> dict[str, NodeRecord]:
         """Return the records of the other nodes that are still members, by node id."""
         state = self._state
         gone = {*state.network.members.removed, *state.network.members.revoked} if state else set()
-        nodes = self._catalog.nodes
+        nodes = self._topology.nodes
         return {id: nodes[id] for id in nodes if id != self.own.id and id not in gone}
 
     async def _find_underlay(self) -> Underlay:
@@ -318,7 +318,7 @@ class HostNetworks:
                 try:
                     await self._send_description(nics, refresh=refresh)
                 except VmError as exc:
-                    self._set_outcome((), dict.fromkeys(self._catalog.networks, str(exc)))
+                    self._set_outcome((), dict.fromkeys(self._topology.networks, str(exc)))
                     raise
             except BaseException:
                 self._applied = None
@@ -329,7 +329,7 @@ class HostNetworks:
 
     def _require_records(self, nics: Collection[LocalNic]) -> None:
         """Refuse to mistake a replica that is missing or behind for deleted networks."""
-        state, networks = self._state, self._catalog.networks
+        state, networks = self._state, self._topology.networks
         self.networks_in_use = {one.nic.network for one in nics if one.in_use}
         if state is None or not (
             state.collections.synchronized.is_set()
@@ -340,7 +340,7 @@ class HostNetworks:
     async def _send_description(self, nics: Collection[LocalNic], *, refresh: bool) -> None:
         from novacron.orchestration.networks.host_description import describe_host
 
-        if self._catalog.networks and (refresh or self._status is None):
+        if self._topology.networks and (refresh or self._status is None):
             self._status = await self.service.status()
         underlay = self._underlay
         if refresh or underlay is None or underlay.problem:
@@ -350,16 +350,16 @@ class HostNetworks:
                 found = underlay._replace(problem=found.problem)
             underlay = self._underlay = found
         self._require_records(nics)
-        networks, gateways = dict(self._catalog.networks), self._own_gateways()
+        networks, gateways = dict(self._topology.networks), self._own_gateways()
         description, problems, faults = describe_host(
             networks,
-            NicLedger(self._catalog).in_force(),
+            NicLedger(self._topology).in_force(),
             self.peer_records(),
-            self._catalog.gateways,
+            self._topology.gateways,
             nics,
             gateways,
             underlay.source if networks else None,
-            nodes=self._catalog.nodes.values(),
+            nodes=self._topology.nodes.values(),
             vms=self._vm_filters.all(),
         )
         for fault in set(faults) - self._faults:
@@ -402,7 +402,7 @@ class HostNetworks:
         failures: Mapping[int, VmError],
     ) -> None:
         """Sort the service's *failures* into those of a network and those of its gateway only."""
-        before = self._catalog.nodes.get(self.own.id)
+        before = self._topology.nodes.get(self.own.id)
         # A failed gateway is remembered, or it would be handed back and forth; an edit may cure it.
         self._failed_gateways = {
             name: network
@@ -434,10 +434,10 @@ class HostNetworks:
         self._publish_node_record()
 
     def _publish_node_record(self) -> None:
-        state, networks, status = self._state, self._catalog.networks, self._status
+        state, networks, status = self._state, self._topology.networks, self._status
         if state is None or not self._has_tried:
             return
-        record, stored, underlay = None, self._catalog.nodes.get(self.own.id), self._underlay
+        record, stored, underlay = None, self._topology.nodes.get(self.own.id), self._underlay
         # The record outlives the last network until that is off the host, also across a restart.
         if networks or self._applied is None or self._applied.networks:
             # What cannot be examined now stays as published, since the tunnels still work.
@@ -466,7 +466,7 @@ class HostNetworks:
         state = self._state
         if state is not None:
             removed = state.network.members.removed
-            for id in removed.keys() & self._catalog.nodes.keys():
+            for id in removed.keys() & self._topology.nodes.keys():
 
                 def unless_back(old: NodeRecord | None, id: str = id) -> NodeRecord | None:
                     return None if id in removed else old

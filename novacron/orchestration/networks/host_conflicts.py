@@ -11,7 +11,6 @@ from typing import Final
 
 import trio
 
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.listeners import (
     HostPort,
     ports_of_others,
@@ -19,18 +18,19 @@ from novacron.orchestration.networks.listeners import (
 )
 from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.records import GuestNetwork
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.vm.networks.messages import Obstacle
 
 MAX_NAMED_PORTS: Final = 3
 
 
 async def find_conflicts(
-    network: GuestNetwork, catalog: NetworkCatalog, nics: LocalNics, *, is_gateway: bool
+    network: GuestNetwork, topology: NetworkTopology, nics: LocalNics, *, is_gateway: bool
 ) -> list[Obstacle]:
     """Raises VmUnavailableError."""
     if network.kind != "private":
         return []
-    ports = published_everywhere(network.name, catalog)
+    ports = published_everywhere(network.name, topology)
     used = await ports_of_others(ports, nics)
     of_addresses = await trio.to_thread.run_sync(lambda: [*_of_addresses(network)])
     return [*_of_ports(used, ports, is_gateway), *of_addresses]

@@ -14,10 +14,10 @@ import trio
 from novacron.observe import Gauge
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import loop_pass
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.host_conflicts import find_conflicts
 from novacron.orchestration.networks.records import GuestNetwork
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.tunnel_probe import TunnelProbe
 from novacron.record import Record
 from novacron.vm.errors import VmError
@@ -58,13 +58,13 @@ class HostWatch:
 
     def __init__(
         self,
-        catalog: NetworkCatalog,
+        topology: NetworkTopology,
         host: HostNetworks,
         tunnels: TunnelProbe,
         bridges: Sequence[str],
         is_gateway: Callable[[str], bool],
     ) -> None:
-        self._catalog = catalog
+        self._topology = topology
         self._host = host
         self._tunnels = tunnels
         self._bridges = bridges
@@ -91,10 +91,10 @@ class HostWatch:
         subjects: dict[str, Callable[[], Awaitable[list[Obstacle]]]] = {
             f"bridge {name}": partial(self._of_bridge, name, report) for name in self._bridges
         }
-        for name, network in self._catalog.networks.items():
+        for name, network in self._topology.networks.items():
             subjects[f"network {name}"] = partial(self._of_network, network, report)
         self._results = {key: one for key, one in self._results.items() if key[0] in subjects}
-        ids = {network.id for network in self._catalog.networks.values()}
+        ids = {network.id for network in self._topology.networks.values()}
         self._conflicts = {id: one for id, one in self._conflicts.items() if id in ids}
         found = {subject: self.obstacles.get(subject, []) for subject in subjects}
         for subject, find in subjects.items():
@@ -150,7 +150,9 @@ class HostWatch:
 
     async def _find_conflicts(self, network: GuestNetwork) -> list[Obstacle]:
         is_gateway = self._is_gateway(network.name)
-        found = await find_conflicts(network, self._catalog, self._host.nics, is_gateway=is_gateway)
+        found = await find_conflicts(
+            network, self._topology, self._host.nics, is_gateway=is_gateway
+        )
         self._conflicts[network.id] = found, trio.current_time() + RETRY_SECONDS
         return found
 

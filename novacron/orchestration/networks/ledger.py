@@ -10,7 +10,6 @@ import trio
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import MAX_CHANGES, Delete, Expect, Put, Revision
 from novacron.orchestration.networks.addresses import addresses_of
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.records import (
     CLAIMS,
     GUARDS,
@@ -21,6 +20,7 @@ from novacron.orchestration.networks.records import (
     GuestNetwork,
     NicRecord,
 )
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.parsing.address import join_address
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic, Publish, Vm
@@ -92,8 +92,8 @@ def has_default_route(nics: Iterable[Nic], networks: Mapping[str, GuestNetwork])
 class NicLedger:
     """The reservations of all NICs in the cluster."""
 
-    def __init__(self, catalog: NetworkCatalog) -> None:
-        self._catalog = catalog
+    def __init__(self, topology: NetworkTopology) -> None:
+        self._topology = topology
 
     def record_of(self, vm: Vm, nic: Nic) -> NicRecord:
         """Build the record of *nic*, which is one of the VM's NICs or will be appended."""
@@ -105,16 +105,16 @@ class NicLedger:
             network=nic.network,
             addresses=addresses_of(nic),
             publish=nic.publish if nic.kind == "private" else (),
-            default_route=not has_default_route(earlier, self._catalog.networks),
-            node=self._catalog.own_id,
+            default_route=not has_default_route(earlier, self._topology.networks),
+            node=self._topology.own_id,
             generation=vm.current_generation(),
         )
 
     def holder(self, key: str, address: str, except_vm: str = "") -> NicRecord | None:
         """Return the NIC that has an address or a port according to the replica."""
-        claim = self._catalog.claims.get(key)
+        claim = self._topology.claims.get(key)
         for theirs, mac in claim.holders.items() if claim else ():
-            record = self._catalog.nics.get(mac)
+            record = self._topology.nics.get(mac)
             if listen_addresses_overlap(address, theirs) and _holds(record, key, theirs, except_vm):
                 return record
         return None
@@ -124,7 +124,7 @@ class NicLedger:
 
         `cluster restore` brings back records whose addresses have since gone to other NICs.
         """
-        return {mac: self._without_lost_claims(one) for mac, one in self._catalog.nics.items()}
+        return {mac: self._without_lost_claims(one) for mac, one in self._topology.nics.items()}
 
     def _without_lost_claims(self, record: NicRecord) -> NicRecord:
         lost = {one for one in _claims_of(record) if self.holder(*one) not in (None, record)}
@@ -138,8 +138,8 @@ class NicLedger:
 
     def is_written(self, mac: str, record: NicRecord) -> bool:
         """Return whether the replica has *record* with all its claims."""
-        claims = self._catalog.claims
-        return self._catalog.nics.get(mac) == record and all(
+        claims = self._topology.claims
+        return self._topology.nics.get(mac) == record and all(
             key in claims and claims[key].holders.get(address) == mac
             for key, address in _claims_of(record)
         )
@@ -152,10 +152,10 @@ class NicLedger:
         *network_revision* is that of the network against which a new record was checked.
         Raises TakenError, NetworkChangedError or StateError.
         """
-        collections = await self._catalog.cluster.start()
+        collections = await self._topology.cluster.start()
         for attempt in range(MAX_ATTEMPTS):
             # What the replica lacks is most likely free, and the commit verifies that.
-            guess = attempt == 0 and network_revision is not None and mac not in self._catalog.nics
+            guess = attempt == 0 and network_revision is not None and mac not in self._topology.nics
             old, revision = (None, None) if guess else await collections.read(NICS, mac)
             new = change(old)
             if new is old:
@@ -191,14 +191,14 @@ class NicLedger:
         *,
         guess: bool,
     ) -> None:
-        collections = await self._catalog.cluster.start()
+        collections = await self._topology.cluster.start()
         had, wanted = _claims_of(old), _claims_of(new)
         added = {key for key, _ in wanted - had}
         needed = {key for key, _ in wanted}
         for key in [*sorted(needed), *sorted({key for key, _ in had} - needed)]:
             if key not in needed and len(changes) >= MAX_CHANGES:
                 return  # A claim that is left behind binds nobody.
-            unknown = guess and key not in self._catalog.claims
+            unknown = guess and key not in self._topology.claims
             claim, revision = (None, None) if unknown else await collections.read(CLAIMS, key)
             before = claim.holders if claim else {}
             holders = {address: one for address, one in before.items() if one != mac}

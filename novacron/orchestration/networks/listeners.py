@@ -12,9 +12,9 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import WILDCARDS
 from novacron.orchestration.networks.local_nics import LocalNics
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 
@@ -73,11 +73,11 @@ class Listeners:
         return _Ports(ports=tuple(await ports_of_others(request.ports, self._nics)))
 
 
-def published_everywhere(network: str, catalog: NetworkCatalog) -> dict[HostPort, str]:
+def published_everywhere(network: str, topology: NetworkTopology) -> dict[HostPort, str]:
     """Return the ports that a gateway takes on all addresses of its host, with their VMs' names."""
     return {
         (port.protocol, port.host_port): nic.vm_name
-        for nic in catalog.nics.values()
+        for nic in topology.nics.values()
         if nic.network == network
         for port in nic.publish
         if port.host_address in WILDCARDS

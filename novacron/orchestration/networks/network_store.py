@@ -9,7 +9,6 @@ import trio
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Delete, Put
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import nics_guard
 from novacron.orchestration.networks.records import (
     GATEWAYS,
@@ -20,6 +19,7 @@ from novacron.orchestration.networks.records import (
     GuestNetwork,
     NicRecord,
 )
+from novacron.orchestration.networks.topology import NetworkTopology
 
 DEADLINE_SECONDS: Final = 30.0
 _ALL_NETWORKS: Final = "networks"
@@ -29,13 +29,13 @@ Change = Callable[[Mapping[str, GuestNetwork], Sequence[NicRecord]], GuestNetwor
 
 
 async def change_network(
-    catalog: NetworkCatalog, name: str, change: Change, *, with_nics: bool = False
+    topology: NetworkTopology, name: str, change: Change, *, with_nics: bool = False
 ) -> None:
     """Atomically replace or delete one network. A new default displaces the previous one.
 
     *with_nics*: the decision depends on the network's NICs, so none may be reserved meanwhile.
     """
-    collections = await catalog.cluster.start()
+    collections = await topology.cluster.start()
     deadline = trio.current_time() + DEADLINE_SECONDS
     while trio.current_time() < deadline:
         # Each guard is read before the records that it guards.

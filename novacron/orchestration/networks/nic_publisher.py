@@ -21,7 +21,6 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import why_misfit
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import (
     NetworkChangedError,
     NicLedger,
@@ -29,6 +28,7 @@ from novacron.orchestration.networks.ledger import (
     taken_error,
 )
 from novacron.orchestration.networks.records import NETWORKS, NICS, NicRecord
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmConflictError
@@ -44,9 +44,9 @@ CONCURRENT_WRITES: Final = 8
 
 class NicPublisher:
     def __init__(
-        self, catalog: NetworkCatalog, ledger: NicLedger, inventory: Inventory, tasks: Tasks
+        self, topology: NetworkTopology, ledger: NicLedger, inventory: Inventory, tasks: Tasks
     ) -> None:
-        self._catalog = catalog
+        self._topology = topology
         self._ledger = ledger
         self._inventory = inventory
         self._tasks = tasks
@@ -62,7 +62,7 @@ class NicPublisher:
         """MACs to look at again when another record changes."""
         self._conflicts: dict[str, str] = {}
         self._removed_nodes: set[str] = set()
-        cluster = catalog.cluster
+        cluster = topology.cluster
         self.controller = Controller(
             "maintain the reservations of NICs",
             self._reconcile,
@@ -102,7 +102,7 @@ class NicPublisher:
 
     async def release(self, macs: Iterable[str], is_obsolete: Callable[[NicRecord], bool]) -> None:
         """Delete records now if there is a quorum, and otherwise in the background."""
-        macs = [mac for mac in macs if mac in self._catalog.nics]
+        macs = [mac for mac in macs if mac in self._topology.nics]
         for mac in macs:
             self._promised.pop(mac, None)
         self.controller.enqueue(*macs)
@@ -135,16 +135,16 @@ class NicPublisher:
             self.controller.enqueue(*due)
 
     def _all_macs(self) -> Iterator[str]:
-        self._removed_nodes = set(filter(self._is_removed, self._catalog.cluster.view(MEMBERS)))
+        self._removed_nodes = set(filter(self._is_removed, self._topology.cluster.view(MEMBERS)))
         yield from (mac for vm in self._inventory.vms.values() for mac in reserved_macs(vm))
-        yield from (mac for mac, one in self._catalog.nics.items() if self._maintains(one))
+        yield from (mac for mac, one in self._topology.nics.items() if self._maintains(one))
 
     def _is_removed(self, node: str) -> bool:
-        member = self._catalog.cluster.view(MEMBERS).get(node)
+        member = self._topology.cluster.view(MEMBERS).get(node)
         return member is not None and member.removed and member.by_operator
 
     def _maintains(self, record: NicRecord) -> bool:
-        return record.node == self._catalog.own_id or record.node in self._removed_nodes
+        return record.node == self._topology.own_id or record.node in self._removed_nodes
 
     def _on_vm_change(self, before: Vm | None, after: Vm | None) -> None:
         if before is not None:
@@ -164,14 +164,14 @@ class NicPublisher:
 
     def _on_record_change(self, mac: str) -> Iterator[str]:
         yield from self._waiting
-        record = self._catalog.nics.get(mac)
+        record = self._topology.nics.get(mac)
         if mac in self.local or (record is not None and self._maintains(record)):
             yield mac
 
     def _on_catalog_change(self, vm_id: str) -> Iterator[str]:
         yield from self._waiting
-        if vm_id not in self._catalog.vms:
-            yield from (mac for mac, one in self._catalog.nics.items() if one.vm_id == vm_id)
+        if vm_id not in self._topology.vms:
+            yield from (mac for mac, one in self._topology.nics.items() if one.vm_id == vm_id)
 
     def _on_network_change(self, name: str) -> Iterator[str]:
         for vm in self._inventory.vms.values():
@@ -183,7 +183,7 @@ class NicPublisher:
             self._removed_nodes.discard(node)
         elif node not in self._removed_nodes:
             self._removed_nodes.add(node)
-            yield from (mac for mac, one in self._catalog.nics.items() if one.node == node)
+            yield from (mac for mac, one in self._topology.nics.items() if one.node == node)
 
     async def _reconcile(self, mac: str) -> float | None:
         """Publish or release one record; return a delay while an operation may need it."""
@@ -193,7 +193,7 @@ class NicPublisher:
         async with self.lock(mac):
             if mac in self._holds:
                 return None
-            record = self._catalog.nics.get(mac)
+            record = self._topology.nics.get(mac)
             owners = [self._inventory.vms[id] for id in sorted(self.local.get(mac, ()))]
             owners = [vm for vm in owners if mac in reserved_macs(vm)]
             vm = next((vm for vm in owners if record and record.vm_id == vm.id), None)
@@ -220,7 +220,7 @@ class NicPublisher:
                 return wanted
             if old.vm_id != vm.id:
                 raise taken_error(vm.name, mac, "MAC address", old.vm_name)
-            listed = self._catalog.vms.get(vm.id)
+            listed = self._topology.vms.get(vm.id)
             listed_here = listed is not None and listed.node == wanted.node
             if old.node != wanted.node and (wanted.generation, listed_here) <= (
                 old.generation,
@@ -233,7 +233,7 @@ class NicPublisher:
         try:
             revision = None
             if nic.network is not None:
-                collections = await self._catalog.cluster.start()
+                collections = await self._topology.cluster.start()
                 network, revision = await collections.read(NETWORKS, nic.network)
                 why = why_misfit(nic, network) if network else f"network {nic.network} is missing"
                 if why:
@@ -275,10 +275,10 @@ class NicPublisher:
         successor = None
         if (destination := self._destinations.get(mac)) is not None:
             successor = record.model_copy(update={"node": destination})
-        elif id not in self._inventory.vms or record.node != self._catalog.own_id:
-            listed = self._catalog.vms.get(id)
+        elif id not in self._inventory.vms or record.node != self._topology.own_id:
+            listed = self._topology.vms.get(id)
             if listed is None:
-                listed, _ = await (await self._catalog.cluster.start()).read(VMS, id)
+                listed, _ = await (await self._topology.cluster.start()).read(VMS, id)
             if listed is not None and (
                 listed.generation <= record.generation
                 or any(nic["mac"].lower() == mac for nic in listed.spec.get("nics", ()))

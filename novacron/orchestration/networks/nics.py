@@ -15,10 +15,10 @@ from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.networks.addresses import check_trunk, static_addressing
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import has_default_route
 from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.reservations import NicReservations
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.requests import NewNic
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.views import nic_view
@@ -70,7 +70,7 @@ class Nics:
         self,
         host: Host,
         overlays: Overlays,
-        catalog: NetworkCatalog,
+        topology: NetworkTopology,
         reservations: NicReservations,
         settings: PortSettings,
         view: Callable[[str], Awaitable[JsonObject]],
@@ -82,7 +82,7 @@ class Nics:
         self._tasks = host.tasks
         self._power = host.power
         self._overlays = overlays
-        self._catalog = catalog
+        self._topology = topology
         self._reservations = reservations
         self._settings = settings
         self._view = view
@@ -191,7 +191,7 @@ class Nics:
 
     def _without_nic(self, vm: Vm, removed: Nic) -> Vm:
         """Return *vm* without a NIC. A later NIC with a static address may inherit its route."""
-        networks = self._catalog.networks
+        networks = self._topology.networks
         nics: list[Nic] = []
         for nic in vm.nics:
             if nic.id == removed.id:
@@ -233,7 +233,7 @@ class Nics:
                 )
             changed = nic.model_copy(update=changes)
             if changed.trunk:
-                check_trunk(changed, self._catalog.find(nic.network or ""), what, nic.trunk)
+                check_trunk(changed, self._topology.find(nic.network or ""), what, nic.trunk)
             return _with_nics(vm, (changed if one is nic else one for one in vm.nics))
 
         if request.ips is None and request.mac is None:
@@ -263,7 +263,7 @@ class Nics:
         if vm.id in self._power.guests:
             raise VmConflictError(
                 what,
-                why="the VM is running, and its guest would go on using the old ones",
+                why="the VM is running, and its guest would keep using the old ones",
                 remedy=f"novacron vm stop {vm.name}",
             )
         if nic not in vm.nics or self._tasks.busy(vm.id):

@@ -7,10 +7,10 @@ from ipaddress import ip_address
 from typing import Final
 
 from novacron.orchestration.networks.addresses import parse_address
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import WILDCARDS, listen_addresses_overlap, port_key
 from novacron.orchestration.networks.listeners import HostPort, Listeners
 from novacron.orchestration.networks.records import GuestNetwork
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.parsing.address import join_address
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Nic, Publish, Vm
@@ -25,7 +25,7 @@ async def checked_ports(
     vm: Vm,
     nic: Nic,
     network: GuestNetwork,
-    catalog: NetworkCatalog,
+    topology: NetworkTopology,
     listeners: Listeners,
     held: Collection[Publish] = (),
 ) -> tuple[Publish, ...]:
@@ -49,9 +49,9 @@ async def checked_ports(
         check_listen_address(port, network, what)
         if any(port == one.model_copy(update={"guest_port": port.guest_port}) for one in held):
             continue
-        if user := _user_of_port(port, vm, catalog):
+        if user := _user_of_port(port, vm, topology):
             raise _in_use_error(port, vm, network, user)
-        if port.host_address in WILDCARDS and not _is_forwarded_by_own_qemu(port, vm, catalog):
+        if port.host_address in WILDCARDS and not _is_forwarded_by_own_qemu(port, vm, topology):
             on_hosts[port.protocol, port.host_port] = port
     if used := await listeners.nodes_using(on_hosts):
         first, nodes = min(used.items())
@@ -92,7 +92,7 @@ def check_listen_address(port: Publish, network: GuestNetwork, what: str) -> Non
     raise VmInvalidError(what, why=why, remedy=f"use --publish {' or '.join(examples)}")
 
 
-def _user_of_port(port: Publish, vm: Vm, catalog: NetworkCatalog) -> str:
+def _user_of_port(port: Publish, vm: Vm, topology: NetworkTopology) -> str:
     """Return what, by the records, publishing *port* would cut off from its clients, if anything."""
     from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_PORT
 
@@ -103,7 +103,7 @@ def _user_of_port(port: Publish, vm: Vm, catalog: NetworkCatalog) -> str:
         return ""
     if (port.protocol, port.host_port) == ("tcp", SSH_PORT):
         return "SSH on the hosts"
-    for id, record in catalog.vms.items():
+    for id, record in topology.vms.items():
         for nic in record.spec.get("nics", ()) if id != vm.id else ():
             for theirs in map(Publish.model_validate, nic["publish"]):
                 forwarded = nic["kind"] == "user" and not theirs.host_address.startswith("127.")
@@ -112,9 +112,9 @@ def _user_of_port(port: Publish, vm: Vm, catalog: NetworkCatalog) -> str:
     return ""
 
 
-def _is_forwarded_by_own_qemu(port: Publish, vm: Vm, catalog: NetworkCatalog) -> bool:
+def _is_forwarded_by_own_qemu(port: Publish, vm: Vm, topology: NetworkTopology) -> bool:
     """It does so until the VM's next start."""
-    stored = catalog.vms.get(vm.id)
+    stored = topology.vms.get(vm.id)
     return stored is not None and any(
         _ports_overlap(port, one) for one in stored.vm().published_ports()
     )

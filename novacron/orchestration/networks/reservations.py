@@ -29,7 +29,6 @@ from novacron.orchestration.networks.addresses import (
     why_misfit,
     why_unusable,
 )
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import (
     NetworkChangedError,
     NicLedger,
@@ -43,6 +42,7 @@ from novacron.orchestration.networks.listeners import Listeners
 from novacron.orchestration.networks.nic_publisher import NicPublisher
 from novacron.orchestration.networks.published_ports import checked_ports
 from novacron.orchestration.networks.records import NETWORKS, NICS, GuestNetwork, NicRecord
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.orchestration.vms.blueprint import new_mac, with_published_ports
 from novacron.record import Record
@@ -75,13 +75,13 @@ class NicReservations:
     """The NIC reservations of this node's VMs."""
 
     def __init__(
-        self, catalog: NetworkCatalog, inventory: Inventory, tasks: Tasks, listeners: Listeners
+        self, topology: NetworkTopology, inventory: Inventory, tasks: Tasks, listeners: Listeners
     ) -> None:
-        self._catalog = catalog
+        self._topology = topology
         self.listeners = listeners
         self._inventory = inventory
-        self.ledger = NicLedger(catalog)
-        self.publisher = NicPublisher(catalog, self.ledger, inventory, tasks)
+        self.ledger = NicLedger(topology)
+        self.publisher = NicPublisher(topology, self.ledger, inventory, tasks)
         self._in_flight: set[str] = set()
         """The keys of the addresses that this node is committing."""
         self._next_offset: dict[tuple[int, int], int] = {}
@@ -90,8 +90,8 @@ class NicReservations:
     async def with_default_network(self, request: CreateVm) -> CreateVm:
         """Return *request* with a NIC in the default network, if it asks for no other."""
         with trio.move_on_after(LOAD_SECONDS):
-            await self._catalog.cluster.load()
-        defaults = [one for one in self._catalog.networks.values() if one.default]
+            await self._topology.cluster.load()
+        defaults = [one for one in self._topology.networks.values() if one.default]
         if request.nics or request.bridge or not defaults:
             return request
         # Restoring a backup may bring an earlier default back.
@@ -104,7 +104,7 @@ class NicReservations:
             await self.plan(Vm(name=request.name, memory_bytes=request.memory_bytes), request)
 
     def has_private_network(self, request: CreateVm) -> bool:
-        networks = (self._catalog.networks.get(one.network.lower()) for one in request.nics)
+        networks = (self._topology.networks.get(one.network.lower()) for one in request.nics)
         return any(one is not None and one.kind == "private" for one in networks)
 
     async def plan(self, vm: Vm, request: CreateVm) -> Vm:
@@ -128,8 +128,8 @@ class NicReservations:
         vm = vm.model_copy(update={"nics": with_published_ports(vm.nics, ports)})
         for nic in vm.nics:
             if nic.kind == "private":
-                network = self._catalog.find(nic.network or "")
-                await checked_ports(vm, nic, network, self._catalog, self.listeners)
+                network = self._topology.find(nic.network or "")
+                await checked_ports(vm, nic, network, self._topology, self.listeners)
         return vm
 
     @contextlib.asynccontextmanager
@@ -190,7 +190,7 @@ class NicReservations:
         no port, or with *exactly* TakenError is raised. Raises VmError or StateError.
         """
         with trio.move_on_after(LOAD_SECONDS):
-            await self._catalog.cluster.load()
+            await self._topology.cluster.load()
         current = self._inventory.vms.get(vm.id)
         has = {_identity(nic) for nic in current.nics} if current else set()
         for now in current.nics if current and not exactly else ():
@@ -229,7 +229,7 @@ class NicReservations:
         mac = nic.mac.lower()
 
         def is_obsolete(record: NicRecord) -> bool:
-            own = record.node == self._catalog.own_id or record.vm_id in self._inventory.vms
+            own = record.node == self._topology.own_id or record.vm_id in self._inventory.vms
             return own and record.vm_id not in self.publisher.local.get(mac, ())
 
         await self.publisher.release([mac] if nic.kind != "user" else [], is_obsolete)
@@ -238,7 +238,7 @@ class NicReservations:
         """Release the NICs of a VM that was deleted here, unless it lives on elsewhere."""
         if vm.move is not None and vm.move.state != "arrived":
             return
-        own_id, generation = self._catalog.own_id, vm.current_generation()
+        own_id, generation = self._topology.own_id, vm.current_generation()
         await self.publisher.release(
             [nic.mac.lower() for nic in vm.nics if nic.network],
             lambda old: old.vm_id == vm.id and (old.node == own_id or old.generation < generation),
@@ -246,7 +246,7 @@ class NicReservations:
 
     async def release_forgotten(self, vm_id: str) -> None:
         """Release the NICs of a VM that an operator has declared lost."""
-        macs = [mac for mac, one in self._catalog.nics.items() if one.vm_id == vm_id]
+        macs = [mac for mac, one in self._topology.nics.items() if one.vm_id == vm_id]
         await self.publisher.release(macs, lambda old: old.vm_id == vm_id)
 
     async def find_network(self, name: str, *, latest: bool = False) -> GuestNetwork:
@@ -254,12 +254,12 @@ class NicReservations:
 
         *latest*: with the changes that have not reached it either, if there is a quorum.
         """
-        await self._catalog.cluster.load()
-        if (latest or name.lower() not in self._catalog.networks) and self._catalog.own_id:
+        await self._topology.cluster.load()
+        if (latest or name.lower() not in self._topology.networks) and self._topology.own_id:
             with contextlib.suppress(StateUnavailableError):
-                collections = await self._catalog.cluster.start()
+                collections = await self._topology.cluster.start()
                 await collections.read(NETWORKS, name.lower(), within=LOAD_SECONDS)
-        return self._catalog.find(name)
+        return self._topology.find(name)
 
     async def draft_nic(self, vm: Vm, request: NewNic) -> Nic:
         """Validate a request for another NIC, and build it without assigned addresses."""
@@ -324,19 +324,19 @@ class NicReservations:
 
     async def _check_address_free(self, vm: Vm, network: GuestNetwork, address: str) -> None:
         """Raise TakenError early. The replica may be behind, so it only tells whom to look up."""
-        claim = self._catalog.claims.get(address_key(network.name, address))
+        claim = self._topology.claims.get(address_key(network.name, address))
         for mac in list(claim.holders.values()) if claim else ():
             await self.publisher.settle([mac])
-            collections = await self._catalog.cluster.start()
+            collections = await self._topology.cluster.start()
             holder, _ = await collections.read(NICS, mac, within=QUORUM_SECONDS)
             if holder is not None and holder.vm_id != vm.id and address in holder.addresses:
                 raise taken_error(vm.name, address, "address", holder.vm_name)
 
     def _why_unusable(self, address: str, network: GuestNetwork) -> str:
-        for other in self._catalog.networks.values():
+        for other in self._topology.networks.values():
             if address in other.outside_addresses:
                 return f"{address} is the outside address of network {other.name}"
-        for node in self._catalog.nodes.values():
+        for node in self._topology.nodes.values():
             if address == node.address:
                 return f"{address} is the address of node {node.name}"
         return why_unusable(ip_address(address), network)
@@ -345,7 +345,7 @@ class NicReservations:
         """Return a NIC's number of queues; without vhost-net one thread would serve them all."""
         from novacron.vm.networks.description import MAX_QUEUES
 
-        nodes = [one for one in self._catalog.nodes.values() if network.id in one.ready]
+        nodes = [one for one in self._topology.nodes.values() if network.id in one.ready]
         return min(vm.cpus, MAX_QUEUES) if nodes and all(one.vhost_net for one in nodes) else 1
 
     @contextlib.asynccontextmanager
@@ -402,13 +402,13 @@ class NicReservations:
     ) -> tuple[Publish, ...]:
         """Return the ports to reserve. An imported VM loses those that it cannot have here."""
         if draft.fixed_addresses:
-            return await checked_ports(vm, draft.nic, network, self._catalog, self.listeners)
+            return await checked_ports(vm, draft.nic, network, self._topology, self.listeners)
         found: list[Publish] = []
         for port in draft.nic.publish if network.kind == "private" else ():
             with contextlib.suppress(VmConflictError, VmInvalidError):
                 trial = draft.nic.model_copy(update={"publish": (*found, port)})
                 checked = await checked_ports(
-                    vm, trial, network, self._catalog, self.listeners, found
+                    vm, trial, network, self._topology, self.listeners, found
                 )
                 if port_label(checked[-1]) not in lost:
                     found.append(checked[-1])
@@ -417,7 +417,7 @@ class NicReservations:
     async def _read_network(self, vm: Vm, name: str) -> tuple[GuestNetwork, Revision | None]:
         await self.find_network(name)
         try:
-            collections = await self._catalog.cluster.start()
+            collections = await self._topology.cluster.start()
             network, revision = await collections.read(NETWORKS, name, within=QUORUM_SECONDS)
         except StateUnavailableError as exc:
             raise StateUnavailableError(
@@ -448,7 +448,7 @@ class NicReservations:
             )
             if not own:
                 return holder.name
-        record = self._catalog.nics.get(mac)
+        record = self._topology.nics.get(mac)
         return record.vm_name if record and record.vm_id != vm.id else ""
 
     def _with_free_addresses(
@@ -477,8 +477,8 @@ class NicReservations:
                 key = address_key(network.name, address)
                 if key in self._in_flight or address in lost or address in network.gateways:
                     return True
-                claim = self._catalog.claims.get(key)
-                return claim is not None and claim.holders.get(address) in self._catalog.nics
+                claim = self._topology.claims.get(key)
+                return claim is not None and claim.holders.get(address) in self._topology.nics
 
             start = self._next_offset.get((network.id, subnet.version), 0)
             # After losing to another node, which searches the same way, get out of its path.
@@ -502,7 +502,7 @@ class NicReservations:
                 remedy=f"see `novacron network show {network.name}`",
             )
         earlier = vm.nics[: [one.id for one in vm.nics].index(nic.id)]
-        routes = not has_default_route(earlier, self._catalog.networks)
+        routes = not has_default_route(earlier, self._topology.networks)
         static = static_addressing(fitted, network, default_route=routes)
         mtu = nic.mtu if draft.fixed_addresses else network.mtu
         return fitted.model_copy(update={"static": static, "mtu": mtu})
@@ -527,7 +527,7 @@ class NicReservations:
         """Reserve the ports of *nic* in addition to those that it has in *vm*."""
         held = next(one for one in vm.nics if one.id == nic.id).publish
         network, revision = await self._read_network(vm, nic.network or "")
-        ports = await checked_ports(vm, nic, network, self._catalog, self.listeners, held)
+        ports = await checked_ports(vm, nic, network, self._topology, self.listeners, held)
 
         def with_both(old: NicRecord | None) -> NicRecord:
             if old is not None and old.vm_id != vm.id:

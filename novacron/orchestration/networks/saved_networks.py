@@ -15,8 +15,8 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.orchestration.controller import WHOLE, Controller
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.watches import whole
 from novacron.pacing.retry import RetryPolicy
 from novacron.vm.errors import VmConflictError
@@ -29,8 +29,10 @@ _KIND: Final = "network"
 
 
 class SavedNetworks:
-    def __init__(self, catalog: NetworkCatalog, inventory: Inventory, records: HostRecords) -> None:
-        self._catalog = catalog
+    def __init__(
+        self, topology: NetworkTopology, inventory: Inventory, records: HostRecords
+    ) -> None:
+        self._topology = topology
         self._inventory = inventory
         self._records = records
         self._saved: dict[str, GuestNetwork] = {}
@@ -39,7 +41,7 @@ class SavedNetworks:
         self.controller = Controller(
             "save the networks of VMs",
             self._reconcile,
-            watches=[catalog.cluster.watch(NETWORKS, whole)],
+            watches=[topology.cluster.watch(NETWORKS, whole)],
             retry=RetryPolicy(delay=RETRY_SECONDS, factor=1),
             expected=(StateError,),
         )
@@ -51,10 +53,10 @@ class SavedNetworks:
             if not self._needed():
                 return
             await self._load()
-            await self._catalog.cluster.start()
+            await self._topology.cluster.start()
             self._is_loaded = True
         await self._save()
-        if self._catalog.cluster.is_synchronized:
+        if self._topology.cluster.is_synchronized:
             await self._restore_missing()
 
     async def _load(self) -> None:
@@ -75,7 +77,7 @@ class SavedNetworks:
         return {name for vm in self._inventory.vms.values() for name in networks_of(vm)}
 
     async def _save(self) -> None:
-        known = {**self._saved, **self._catalog.networks}
+        known = {**self._saved, **self._topology.networks}
         wanted = {name: known[name] for name in self._needed() if name in known}
         if wanted != self._saved:
             await self._records.apply(
@@ -85,11 +87,11 @@ class SavedNetworks:
             self._saved = wanted
 
     async def _restore_missing(self) -> None:
-        for name in sorted(self._saved.keys() - self._catalog.networks.keys()):
+        for name in sorted(self._saved.keys() - self._topology.networks.keys()):
             from novacron.orchestration.networks.network_store import change_network
 
             try:
-                await change_network(self._catalog, name, partial(self._restored, name))
+                await change_network(self._topology, name, partial(self._restored, name))
             except VmConflictError as exc:
                 if self._refusals.get(name) != exc.why:
                     log.error("%s: %s", exc.what, exc.why)

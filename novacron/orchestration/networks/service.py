@@ -16,13 +16,13 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks import definition, host_fit
 from novacron.orchestration.networks.addresses import blocked_vlans
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import address_key
 from novacron.orchestration.networks.listeners import published_everywhere
 from novacron.orchestration.networks.network_store import change_network
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.survey import NodeSurvey
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node
 from novacron.parsing.address import host_of
@@ -55,16 +55,16 @@ class NetworkAdministration:
     def __init__(
         self,
         context: NodeContext,
-        catalog: NetworkCatalog,
+        topology: NetworkTopology,
         inventory: Inventory,
         reservations: NicReservations,
         hosts: Hosts,
         gateways: Gateways,
     ) -> None:
         self._own = context.own
-        self._catalog = catalog
+        self._topology = topology
         self._inventory = inventory
-        self._vm_filters = VmFilters(catalog, inventory)
+        self._vm_filters = VmFilters(topology, inventory)
         self._reservations = reservations
         self._peers = context.peers
         self._hosts = hosts
@@ -79,7 +79,7 @@ class NetworkAdministration:
             definition.check_new(network, networks.values(), what)
             return network.model_copy(update={"id": definition.new_id(networks.values())})
 
-        await change_network(self._catalog, network.name, add)
+        await change_network(self._topology, network.name, add)
         await self._hosts.wait_applied(network.name)
         return await self.view(network.name)
 
@@ -100,7 +100,7 @@ class NetworkAdministration:
         before = await self._reservations.find_network(request.network)
         name, what = before.name, f"cannot change network {before.name}"
         after = definition.edited(before, request)
-        definition.check_outside_addresses(after, _others(self._catalog.networks, name), what)
+        definition.check_outside_addresses(after, _others(self._topology.networks, name), what)
         added = [one for one in after.outside_addresses if one not in before.outside_addresses]
         await self._check_outside_addresses(added, what)
         if added:
@@ -128,7 +128,7 @@ class NetworkAdministration:
             return new
 
         with_nics = request.outside_addresses is not None
-        await change_network(self._catalog, name, apply, with_nics=with_nics)
+        await change_network(self._topology, name, apply, with_nics=with_nics)
         if node is not None:
             await self._gateways.hand_over(name, node.name)
         await self._hosts.wait_applied(name)
@@ -161,7 +161,7 @@ class NetworkAdministration:
                     remedy=f"remove those rules; `novacron vm firewall {min(users)}` lists them",
                 )
 
-        await change_network(self._catalog, name, remove, with_nics=True)
+        await change_network(self._topology, name, remove, with_nics=True)
         return {"name": name}
 
     async def view(self, name: str) -> JsonObject:
@@ -175,15 +175,15 @@ class NetworkAdministration:
                 "publish": [port.model_dump() for port in nic.publish],
                 "blocked_vlans": blocked.get(mac) or None,
             }
-            for mac, nic in sorted(self._catalog.nics.items(), key=lambda one: one[1].vm_name)
+            for mac, nic in sorted(self._topology.nics.items(), key=lambda one: one[1].vm_name)
             if nic.network == network.name
         ]
         return self._describe(network, len(nics)) | {"nics": nics}
 
     async def list(self) -> JsonObject:
-        await self._catalog.cluster.load()
-        counts = Counter(nic.network for nic in self._catalog.nics.values())
-        networks = sorted(self._catalog.networks.items())
+        await self._topology.cluster.load()
+        counts = Counter(nic.network for nic in self._topology.nics.values())
+        networks = sorted(self._topology.networks.items())
         return {"networks": [self._describe(one, counts[name]) for name, one in networks]}
 
     def _blocked_vlans(self, network: GuestNetwork) -> dict[str, str]:
@@ -198,7 +198,7 @@ class NetworkAdministration:
 
     def _describe(self, network: GuestNetwork, nic_count: int) -> JsonObject:
         private = network.kind == "private"
-        gateway = self._catalog.gateways.get(network.name) if private else None
+        gateway = self._topology.gateways.get(network.name) if private else None
         nodes = sorted(self._nodes(), key=lambda node: node.name)
         return network.model_dump(mode="json", include=set(GuestNetwork.model_fields)) | {
             "domain": f"{network.name}.{DNS_SUFFIX}" if private else None,
@@ -216,7 +216,7 @@ class NetworkAdministration:
     def _describe_node(self, network: GuestNetwork, node: Node) -> JsonObject:
         if why := self._why_lacking(network, node):
             return {"name": node.name, "ready": False, "why": why}
-        record = self._catalog.nodes[node.id]
+        record = self._topology.nodes[node.id]
         failure = record.gateway_problems.get(network.name, "")
         why = failure and f"cannot be the gateway: {failure}"
         return {
@@ -229,7 +229,7 @@ class NetworkAdministration:
         return [self._own, *self._peers.all_nodes()]
 
     def _why_lacking(self, network: GuestNetwork, node: Node) -> str:
-        record = self._catalog.nodes.get(node.id)
+        record = self._topology.nodes.get(node.id)
         if node != self._own and node.id not in self._peers.round_trips():
             return "node is unreachable"
         if record is None:
@@ -260,7 +260,7 @@ class NetworkAdministration:
 
     async def _check_ports_free(self, name: str, node: Node, what: str) -> None:
         """Refuse a move that nothing forces, if it would take a port from a program on *node*."""
-        owner, ports = self._catalog.gateways.get(name), published_everywhere(name, self._catalog)
+        owner, ports = self._topology.gateways.get(name), published_everywhere(name, self._topology)
         if owner is not None and owner.node == node.id:
             return
         if used := await self._reservations.listeners.used_on(node, ports):
@@ -273,25 +273,25 @@ class NetworkAdministration:
 
     async def _current_networks(self) -> Collection[GuestNetwork]:
         """Return all networks without starting the cluster state, which a refusal must not do."""
-        await self._catalog.cluster.load()
-        if self._catalog.own_id:
+        await self._topology.cluster.load()
+        if self._topology.own_id:
             with contextlib.suppress(StateUnavailableError):
-                collections = await self._catalog.cluster.start()
+                collections = await self._topology.cluster.start()
                 return (await collections.read_all(NETWORKS, within=READ_SECONDS)).values()
-        return [*self._catalog.networks.values()]
+        return [*self._topology.networks.values()]
 
     async def _check_outside_addresses(self, addresses: Sequence[str], what: str) -> None:
         if not addresses:
             return
         own = await trio.to_thread.run_sync(host_fit.host_addresses)
-        users = {one.address or "": f"node {one.name}" for one in self._catalog.nodes.values()}
-        if self._catalog.own_id:
-            members = (await self._catalog.cluster.start()).view(MEMBERS).values()
+        users = {one.address or "": f"node {one.name}" for one in self._topology.nodes.values()}
+        if self._topology.own_id:
+            members = (await self._topology.cluster.start()).view(MEMBERS).values()
             users |= {
                 host_of(one.address): f"node {one.name}" for one in members if not one.removed
             }
         for address in addresses:
-            for name, network in self._catalog.networks.items():
+            for name, network in self._topology.networks.items():
                 if holder := self._reservations.ledger.holder(address_key(name, address), address):
                     users[address] = holder.vm_name
                 elif address in network.outside_addresses:
@@ -305,7 +305,7 @@ class NetworkAdministration:
             for vm in local.values()
             if vm.firewall and any(rule.peer_network == name for rule in vm.firewall.rules)
         ]
-        for id, record in self._catalog.vms.items():
+        for id, record in self._topology.vms.items():
             rules = (record.spec.get("firewall") or {}).get("rules", ())
             if record.node != self._own.id and id not in local:
                 found += [record.name for rule in rules if rule.get("peer_network") == name]

@@ -10,9 +10,9 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GuestNetwork
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers
 from novacron.vm.errors import VmUnresponsiveError
@@ -37,8 +37,8 @@ ECHO: Final = PeerCall("network.echo", _Echo, Empty)
 
 
 class TunnelProbe:
-    def __init__(self, catalog: NetworkCatalog, host: HostNetworks, peers: Peers) -> None:
-        self._catalog = catalog
+    def __init__(self, topology: NetworkTopology, host: HostNetworks, peers: Peers) -> None:
+        self._topology = topology
         self._host = host
         self._peers = peers
         ECHO.serve(peers, self._call_until_answered)
@@ -87,7 +87,7 @@ class TunnelProbe:
         return failures
 
     async def _call_until_answered(self, caller: str, request: _Echo) -> Empty:
-        network = self._catalog.find(request.network)
+        network = self._topology.find(request.network)
         async with self._open_port(network) as (tap, mac):
             frame = bytes.fromhex(request.mac) + mac + _ETHER_TYPE + bytes(network.mtu)
             for _ in range(round(ECHO_SECONDS / SEND_INTERVAL_SECONDS)):

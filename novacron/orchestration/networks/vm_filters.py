@@ -13,7 +13,7 @@ from pydantic import ValidationError
 
 from novacron.files.stored import Stored
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.vm.spec import Firewall, Nic
 
 
@@ -25,14 +25,14 @@ class VmFilter(Stored):
 
 
 class VmFilters:
-    def __init__(self, catalog: NetworkCatalog, inventory: Inventory) -> None:
-        self._catalog = catalog
+    def __init__(self, topology: NetworkTopology, inventory: Inventory) -> None:
+        self._topology = topology
         self._inventory = inventory
         self._parsed: dict[str, tuple[dict[str, Any], VmFilter | None]] = {}
 
     def all(self) -> dict[str, VmFilter]:
         """Return them by the VM's id. This node's own VMs are ahead of the catalog."""
-        self._parsed = {id: self._parse(id) for id in self._catalog.vms}
+        self._parsed = {id: self._parse(id) for id in self._topology.vms}
         listed = {id: parsed for id, (_, parsed) in self._parsed.items() if parsed is not None}
         return listed | {
             id: VmFilter.model_construct(nics=vm.nics, firewall=vm.firewall)
@@ -48,7 +48,7 @@ class VmFilters:
         return self._fields(id) != (self._parsed[id][0] if id in self._parsed else {})
 
     def _fields(self, id: str) -> dict[str, Any]:
-        record = self._catalog.vms.get(id)
+        record = self._topology.vms.get(id)
         if record is None or all(nic.get("kind") == "user" for nic in record.spec.get("nics", ())):
             return {}
         return {name: record.spec.get(name) for name in VmFilter.model_fields}

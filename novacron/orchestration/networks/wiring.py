@@ -11,7 +11,6 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.networks.availability import NetworkAvailability
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.firewall import Firewalls
 from novacron.orchestration.networks.gateways import GatewayOwnership
 from novacron.orchestration.networks.guest_ports import GuestPorts
@@ -24,6 +23,7 @@ from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.saved_networks import SavedNetworks
 from novacron.orchestration.networks.service import NetworkAdministration
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.tunnel_probe import TunnelProbe
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.networks.host_service import NetworkService
@@ -32,35 +32,35 @@ from novacron.vm.networks.host_service import NetworkService
 class NetworkServices(FeatureServices):
     def __init__(self, host: Host, context: NodeContext, vms: VmServices) -> None:
         inventory, own, peers = host.inventory, context.own, context.peers
-        catalog = self.catalog = NetworkCatalog(context.cluster)
-        self.availability = NetworkAvailability(catalog)
+        topology = self.topology = NetworkTopology(context.cluster)
+        self.availability = NetworkAvailability(topology)
         local_nics = LocalNics(inventory, host.hypervisor, host.power)
         listeners = Listeners(own, peers, local_nics)
-        self.reservations = NicReservations(catalog, inventory, host.tasks, listeners)
-        self.saved_networks = SavedNetworks(catalog, inventory, host.records)
+        self.reservations = NicReservations(topology, inventory, host.tasks, listeners)
+        self.saved_networks = SavedNetworks(topology, inventory, host.records)
         service = NetworkService(context.vm_settings, context.data)
-        self.host_networks = HostNetworks(own, service, catalog, inventory, local_nics, peers)
-        self.guest_ports = GuestPorts(own, catalog, host.hypervisor, peers)
-        self.tunnel_probe = TunnelProbe(catalog, self.host_networks, peers)
+        self.host_networks = HostNetworks(own, service, topology, inventory, local_nics, peers)
+        self.guest_ports = GuestPorts(own, topology, host.hypervisor, peers)
+        self.tunnel_probe = TunnelProbe(topology, self.host_networks, peers)
         self.gateways = GatewayOwnership(
-            catalog,
+            topology,
             self.host_networks,
             host.events,
             lambda: host.admission.view([])["cordoned"],
             why_no_failover,
         )
         self.host_watch = HostWatch(
-            catalog,
+            topology,
             self.host_networks,
             self.tunnel_probe,
             context.vm_settings.bridges,
             self.gateways.serves,
         )
         ports = PortSettings(host, Fence(context.hooks), self.host_networks.sync)
-        self.firewalls = Firewalls(inventory, catalog, ports, self.host_networks, context.hooks)
-        self.nics = Nics(host, vms.overlays, catalog, self.reservations, ports, vms.vms.view)
+        self.firewalls = Firewalls(inventory, topology, ports, self.host_networks, context.hooks)
+        self.nics = Nics(host, vms.overlays, topology, self.reservations, ports, vms.vms.view)
         self.networks = NetworkAdministration(
-            context, catalog, inventory, self.reservations, self.host_networks, self.gateways
+            context, topology, inventory, self.reservations, self.host_networks, self.gateways
         )
 
     def background_work(self) -> Sequence[BackgroundWork]:

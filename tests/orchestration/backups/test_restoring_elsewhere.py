@@ -50,7 +50,7 @@ async def delete(members, *names):
         await delete_vm(members[0], name)
     other = members[1].parts
     await other.neighbours.query_all()
-    await until(lambda: not {vm.name for vm in other.backups.creation._catalog.vms()} & {*names})
+    await until(lambda: not {vm.name for vm in other.backups.creation._library.vms()} & {*names})
 
 
 async def through_backup(a, b):
@@ -255,7 +255,7 @@ async def test_a_deleted_vm_waits_for_a_living_one_that_another_node_cannot_rest
 
 async def test_a_node_without_a_quorum_calls_no_vm_deleted(members, a, b, monkeypatch):
     for parts in (a, b):
-        parts.backups.creation._catalog.cluster_id = lambda: "c0ffee"
+        parts.backups.creation._library.cluster_id = lambda: "c0ffee"
     await create(a, "trial", start=False)
     await back_up(a, "trial")
     await delete(members, "trial")
@@ -265,7 +265,7 @@ async def test_a_node_without_a_quorum_calls_no_vm_deleted(members, a, b, monkey
     with monkeypatch.context() as patch:
         patch.setattr(members[1], "has_quorum", False)
         patch.setattr(creation, "OUTLINE_SECONDS", 0.1)
-        patch.setattr(b.backups.creation._catalog, "vms", lambda *_: [])  # Its views are stale.
+        patch.setattr(b.backups.creation._library, "vms", lambda *_: [])  # Its views are stale.
         await back_up(b, "kept")
     await delete(members, "db")
 

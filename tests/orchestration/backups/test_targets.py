@@ -20,8 +20,8 @@ UNLOCK_HOST = UnlockBackupTarget(target="vault", host=socket.gethostname())
 
 
 async def vault_of(parts):
-    catalog = parts.backups.locks._catalog
-    return catalog.repository(await catalog.find_target("vault"))
+    library = parts.backups.locks._library
+    return library.repository(await library.find_target("vault"))
 
 
 async def finding(parts):

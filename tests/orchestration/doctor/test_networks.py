@@ -35,10 +35,10 @@ class Doctors:
         for node in world.nodes:
             node.service.open_port = lambda mac, queues, node=node: self._open_port(node)
             node.service.status = self._read_status
-            tunnels = TunnelProbe(node.catalog, node.host, node)
+            tunnels = TunnelProbe(node.topology, node.host, node)
             self.watches[node] = watch_of(node, tunnels)
             self.checks[node] = GuestNetworkChecks(
-                node.catalog, node.host, node.gateways, tunnels, self.watches[node]
+                node.topology, node.host, node.gateways, tunnels, self.watches[node]
             )
 
     async def _read_status(self):

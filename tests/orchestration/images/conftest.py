@@ -49,7 +49,7 @@ class Site:
         self.engines[name] = [self._state] if quorum else []
         parts = await self._nursery.start(self._run, name, older)
         if quorum and not older:
-            await until(lambda: name in parts.image_catalog.cluster.view(POOLS))
+            await until(lambda: name in parts.image_locator.cluster.view(POOLS))
         return parts
 
     async def stop(self, name):

@@ -30,13 +30,13 @@ async def delete_vm(parts, name):
 
 
 def states(parts):
-    contents = parts.image_catalog.cluster.view(IMAGES).values()
+    contents = parts.image_locator.cluster.view(IMAGES).values()
     return [file.state for content in contents for file in content.files.values()]
 
 
 def holders(parts):
     """A node publishes an image only after it has adopted it."""
-    contents = parts.image_catalog.cluster.view(IMAGES).values()
+    contents = parts.image_locator.cluster.view(IMAGES).values()
     return {node for content in contents for file in content.files.values() for node in file.nodes}
 
 
@@ -62,7 +62,7 @@ async def test_a_shared_image_is_used_in_place_and_outlives_its_importer(open_si
         await delete_vm(c, "box-2")
         await deleted(b, "setup")
         assert (files(b, "team"), b.inventory.images, c.inventory.images) == ([], {}, {})
-        views = [b.image_catalog.cluster.view(one) for one in (IMAGES, IMAGE_NAMES, IMAGE_USES)]
+        views = [b.image_locator.cluster.view(one) for one in (IMAGES, IMAGE_NAMES, IMAGE_USES)]
         await until(lambda: not any(views))
 
 
@@ -74,7 +74,7 @@ async def test_a_node_that_is_down_keeps_its_uses_and_deletes_its_copy_later(ope
             await imported(a, name, name.encode())
             await created(b, name, image=name)
         await delete_vm(b, "unused")
-        uses = a.image_catalog.cluster.view(IMAGE_USES)
+        uses = a.image_locator.cluster.view(IMAGE_USES)
         await until(lambda: len(uses) == 1 and states(a) == ["ready"] * 4)
         await site.stop("b")
         assert (await listed(a))["used"]["nodes"] == ["a", "b"]
@@ -166,16 +166,16 @@ async def test_a_name_means_one_content_also_when_two_nodes_take_it_at_once(open
 async def test_an_import_that_ends_after_the_nodes_were_asked_keeps_its_name(open_site):
     async with open_site() as site:
         a, b = await site.start("a"), await site.start("b")
-        ask_hosts = b.image_catalog.query_hosts
+        ask_hosts = b.image_locator.query_hosts
 
         async def overtaken():
-            b.image_catalog.query_hosts = ask_hosts
+            b.image_locator.query_hosts = ask_hosts
             before = await ask_hosts()
             await imported(a, "base")
             await until(lambda: states(b) == ["ready"])
             return before
 
-        b.image_catalog.query_hosts = overtaken
+        b.image_locator.query_hosts = overtaken
         task = await b.tasks.wait_ended((await start_import(b, "base", b"2")).id)
         assert task.error["code"] == "vm.conflict"
         assert re.search(r"different content .* a$", task.error["why"])
@@ -284,14 +284,14 @@ async def test_an_import_is_not_answered_with_an_image_that_is_being_deleted(ope
 
 
 async def test_a_shared_image_is_not_deleted_before_the_state_runs(open_site, monkeypatch):
-    monkeypatch.setattr("novacron.orchestration.images.catalog.STATE_TIMEOUT_SECONDS", 0.01)
+    monkeypatch.setattr("novacron.orchestration.images.locator.STATE_TIMEOUT_SECONDS", 0.01)
     async with open_site() as site:
         a, _ = await site.start("a", older=True), await site.start("b")
         await imported(a, "setup", kind="iso", pool="team")
         state = SimpleNamespace(
             service=trio.sleep_forever, started_service=None, is_standalone=False
         )
-        a.image_catalog.cluster = ClusterRecords(state)
+        a.image_locator.cluster = ClusterRecords(state)
         with pytest.raises(StateUnavailableError, match="needs a quorum"):
             await a.cluster_images.deletion.delete_local("setup", ANN)
         assert len(files(a, "team")) == 1

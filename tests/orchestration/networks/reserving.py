@@ -50,7 +50,7 @@ class Hosts:
 def attach(member, hosts):
     """Let a member that has just booted administer networks on *hosts*, which have no kernel."""
     parts = member.parts
-    member.records = parts.network_catalog
+    member.records = parts.network_topology
     member.networks = parts.networks
     parts.networks._hosts, parts.networks._gateways = hosts, None
 

@@ -16,11 +16,11 @@ from novacron.cluster.state.errors import StateUnavailableError, StateUnknownErr
 from novacron.cluster.state.store import Change, Listing, Put, StateStore
 from novacron.errors import NetworkError
 from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.gateways import GatewayOwnership
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.underlay import Underlay
 from novacron.orchestration.peers import Node, call_handler, unwrap_response
 from novacron.tasks.events import Events
@@ -270,14 +270,14 @@ class SimulatedNode:
             wait_started=lambda: given(state),
             collections=lambda: given(self.records),
         )
-        self.catalog, self.events = NetworkCatalog(ClusterRecords(component)), Events()
+        self.topology, self.events = NetworkTopology(ClusterRecords(component)), Events()
         self.inventory = SimpleNamespace(vms=self.vms, observers=[])
         hypervisor = SimpleNamespace(hardware=lambda vm: given(self.running_hardware[vm.id]))
         nics = LocalNics(self.inventory, hypervisor, SimpleNamespace(guests=self.guests))
         own = Node(self.id, self.id)
-        self.host = Host(own, self.service, self.catalog, self.inventory, nics, self)
+        self.host = Host(own, self.service, self.topology, self.inventory, nics, self)
         self.gateways = GatewayOwnership(
-            self.catalog,
+            self.topology,
             self.host,
             self.events,
             lambda: self.cordoned,

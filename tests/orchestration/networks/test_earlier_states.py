@@ -6,10 +6,10 @@ import pytest
 
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.networks import availability, listeners
-from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import NICS
 from novacron.orchestration.networks.requests import AddNic, EditFirewall
+from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.requests import EditVm, OfVm
 from novacron.orchestration.storage.requests import CloneVm
 from novacron.vm.cloud_init.seed import instance_id
@@ -131,7 +131,7 @@ async def test_a_network_is_called_missing_only_if_that_is_known():
     vm = Vm(name="web", memory_bytes=2**26, nics=(nic,))
     # It cannot be started, as a refusal on a standalone node must not do.
     state = SimpleNamespace(is_standalone=True, started_service=None)
-    networks = availability.NetworkAvailability(NetworkCatalog(ClusterRecords(state)))
+    networks = availability.NetworkAvailability(NetworkTopology(ClusterRecords(state)))
     with pytest.raises(VmNotFoundError):
         await networks.check(vm, "cannot import web", arriving=True)
     state.is_standalone = False

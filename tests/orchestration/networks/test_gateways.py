@@ -220,7 +220,7 @@ def test_a_handover_that_any_node_requests_carries_the_connections():
         await third.gateways.hand_over("NET1", target.id)
         assert world.gateway() is target
         assert target.service.connections == connections
-        assert third.catalog.gateways["net1"].node == target.id
+        assert third.topology.gateways["net1"].node == target.id
         owner.gateways.handover.shuts_down = True
         with pytest.raises(VmConflictError, match="shutting down"):
             await third.gateways.hand_over("net1", owner.id)

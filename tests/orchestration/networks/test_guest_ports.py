@@ -30,19 +30,19 @@ async def lab(nursery):
     async def hardware(vm):
         return vm
 
-    catalog = SimpleNamespace(
+    topology = SimpleNamespace(
         networks={"net1": private_network(gateways=("127.0.0.2",))},
         nics={NIC.mac: NicRecord(vm_id="", vm_name="web", network="net1", addresses=(NIC.ipv4,))},
         gateways={"net1": GatewayRecord(node="b", node_name="b", since=0)},
     )
     board, hypervisor = Switchboard(), SimpleNamespace(hardware=hardware)
-    nodes = {id: GuestPorts(Node(id, id), catalog, hypervisor, board.node(id)) for id in "ab"}
+    nodes = {id: GuestPorts(Node(id, id), topology, hypervisor, board.node(id)) for id in "ab"}
     nursery.start_soon(nodes["b"].serve)
     listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
     await nursery.start(trio.serve_listeners, reverse, listeners)
     await trio.testing.wait_all_tasks_blocked()
     port = listeners[0].socket.getsockname()[1]
-    return SimpleNamespace(catalog=catalog, board=board, nodes=nodes, port=port)
+    return SimpleNamespace(topology=topology, board=board, nodes=nodes, port=port)
 
 
 @pytest.mark.parametrize("node", "ab")
@@ -55,13 +55,13 @@ async def test_any_node_reaches_the_guest_with_half_close(lab, node):
 
 async def test_only_a_reserved_address_is_dialled_and_only_through_a_gateway(lab):
     connect = lab.nodes["a"].connect
-    lab.catalog.nics.clear()
+    lab.topology.nics.clear()
     with pytest.raises(VmUnresponsiveError, match="no private address"):
         await connect(WEB, GUEST, lab.port)
     lab.board.broken = True
     with pytest.raises(VmUnresponsiveError, match="gateway b does not respond"):
         await connect(WEB, GUEST, lab.port)
-    lab.catalog.gateways.clear()
+    lab.topology.gateways.clear()
     with pytest.raises(VmUnavailableError, match="no gateway"):
         await connect(WEB, GUEST, lab.port)
 

@@ -63,7 +63,7 @@ def test_a_changed_firewall_is_probed_once_and_raises_an_alert_until_it_is_opene
         assert (service.probes, alert.name) == (1, "NovaCronGuestsCutOff")
         assert alert.summary == "network net1 on n: ufw drops DHCP"
         assert "ufw allow" in alert.annotations["description"]
-        assert "ufw drops DHCP" in other.catalog.nodes[node.id].obstacles["net1"]
+        assert "ufw drops DHCP" in other.topology.nodes[node.id].obstacles["net1"]
 
         service.host_report, service.path = HostReport("half open", False, {}), PathReport()
         tunnels.failure = Obstacle("network.tunnel", "frames are lost", "open the port")
@@ -71,7 +71,7 @@ def test_a_changed_firewall_is_probed_once_and_raises_an_alert_until_it_is_opene
         assert [one.labels["code"] for one in alerts()] == ["network.tunnel"]
         tunnels.failure = None  # by a change on the other host
         await trio.sleep(60)
-        assert (alerts(), other.catalog.nodes[node.id].obstacles) == ([], {})
+        assert (alerts(), other.topology.nodes[node.id].obstacles) == ([], {})
 
 
 @pytest.mark.parametrize("hindered", [0, 1])
@@ -92,11 +92,11 @@ async def test_ports_routes_and_addresses_that_a_host_gets_later_are_found():
     ports = [PUBLISHED, PUBLISHED | {"host_address": "192.0.2.50", "host_port": 443}]
     nic = NicRecord(vm_id="1", vm_name="web", network=network.name, publish=ports)
 
-    catalog, no_vms = SimpleNamespace(nics={"": nic}), SimpleNamespace(vms={})
+    topology, no_vms = SimpleNamespace(nics={"": nic}), SimpleNamespace(vms={})
 
     async def codes():
         found = await find_conflicts(
-            network, catalog, LocalNics(no_vms, None, None), is_gateway=True
+            network, topology, LocalNics(no_vms, None, None), is_gateway=True
         )
         return [one.code for one in found]
 
@@ -137,9 +137,9 @@ async def test_the_port_on_which_a_vms_own_qemu_still_listens_is_no_conflict(
         SimpleNamespace(guests={vm.id} if runs else ()),
     )
     record = NicRecord(vm_id=vm.id, vm_name="web", network=network.name, publish=[PUBLISHED])
-    catalog = SimpleNamespace(nics={private.mac: record})
+    topology = SimpleNamespace(nics={private.mac: record})
     with socket.create_server(("0.0.0.0", 8443)):
-        found = await find_conflicts(network, catalog, nics, is_gateway=True)
+        found = await find_conflicts(network, topology, nics, is_gateway=True)
     assert [one.code for one in found] == ["network.port_in_use"] * conflicts
 
 

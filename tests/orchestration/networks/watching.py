@@ -10,11 +10,11 @@ BLOCKED = PathReport(obstacle=Obstacle("path.blocked", "ufw drops DHCP", "admit 
 def without_conflicts(monkeypatch):
     """They are looked for in threads, which would let the virtual clock run on."""
 
-    async def find_none(network, catalog, nics, *, is_gateway):
+    async def find_none(network, topology, nics, *, is_gateway):
         return []
 
     monkeypatch.setattr(host_watch, "find_conflicts", find_none)
 
 
 def watch_of(node, tunnels):
-    return HostWatch(node.catalog, node.host, tunnels, (), node.gateways.serves)
+    return HostWatch(node.topology, node.host, tunnels, (), node.gateways.serves)

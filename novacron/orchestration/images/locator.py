@@ -1,4 +1,4 @@
-"""The image catalog: locates the copies of each image and resolves image references."""
+"""Locates the copies of each image in the cluster, and resolves image references."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Copy(Record):
     shared: bool
 
 
-class ImageCatalog:
+class ImageLocator:
     """The cluster's images, read from the local replica of the state, so it needs no quorum.
 
     Attributes:
@@ -117,7 +117,7 @@ class ImageCatalog:
         return next((pool for pool in self._pools.all() if pool.name == name and pool.shared), None)
 
     def file_record(self, image: Image) -> ImageFile | None:
-        """Return the cluster catalog's record of an image's file, if any."""
+        """Return the cluster's record of an image's file, if any."""
         content = self.cluster.view(IMAGES).get(image.sha256)
         return content.files.get(image.id) if content else None
 
@@ -216,7 +216,7 @@ class ImageCatalog:
         """Return the cluster state's collections; raise while the node is still starting."""
         if (collections := self.cluster.started) is None:
             raise StateUnavailableError(
-                "cannot access the cluster's image catalog", why="the node is starting"
+                "cannot access the cluster's image records", why="the node is starting"
             )
         return collections
 

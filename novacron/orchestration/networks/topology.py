@@ -21,7 +21,7 @@ from novacron.orchestration.networks.records import (
 from novacron.vm.errors import VmNotFoundError
 
 
-class NetworkCatalog:
+class NetworkTopology:
     """Live views by key; never iterate one across ``await``. They are empty until loaded."""
 
     def __init__(self, cluster: ClusterRecords) -> None:

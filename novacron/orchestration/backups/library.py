@@ -32,7 +32,7 @@ from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Vm
 
 
-class BackupCatalog:
+class BackupLibrary:
     def __init__(
         self,
         cluster: ClusterRecords,
