@@ -69,6 +69,8 @@ class ReplicaStore:
         self._incoming: dict[str, tuple[str, trio.CancelScope]] = {}
         """Stream service and cancel scope of each expected or active round."""
         self._failures: dict[str, str] = {}
+        self._claimed: set[str] = set()
+        """The VMs whose node has begun a round since this node started, and so knows of the replica."""
 
     def serve(self) -> None:
         """Start serving replication requests. Call after the index is loaded."""
@@ -94,6 +96,7 @@ class ReplicaStore:
                     remedy="find the VM with `novacron vm list`",
                 )
             self._failures.pop(id, None)
+            self._claimed.add(id)
             last = await self._commit_last_round(id)
             await self._save_replica_record(Replica(id=id, owner=node, round=last))
             known = [disk.id for disk in disks if last and await self._has_base_copy(last, disk)]
@@ -239,18 +242,30 @@ class ReplicaStore:
             self._replicas[replica.id] = replica
             self._changed(replica.id)
 
+    def unclaimed(self) -> list[Replica]:
+        """Return the replicas for which no round has begun since this node started."""
+        return [one for id, one in self._replicas.items() if id not in self._claimed]
+
+    async def remove_unclaimed(self, id: str) -> None:
+        async with self._locks[id]:
+            if id not in self._claimed:
+                await self._remove_locked(id)
+
     async def remove(self, id: str) -> None:
         """Delete a VM's replica, if there is one."""
-        if id not in self._replicas:
-            return
-        async with self._lock_replica(id):
-            if replica := self._replicas.get(id):
-                await self._save_replica_record(Replica(id=id, owner=replica.owner))
-                await replica_files.remove_replica_files(self._pools, id)
-                await self._records.apply(Remove(KIND, id))
-                del self._replicas[id]
-                self._changed(id)
-                self._failures.pop(id, None)
+        if id in self._replicas:
+            async with self._lock_replica(id):
+                await self._remove_locked(id)
+
+    async def _remove_locked(self, id: str) -> None:
+        if replica := self._replicas.get(id):
+            await self._save_replica_record(Replica(id=id, owner=replica.owner))
+            await replica_files.remove_replica_files(self._pools, id)
+            await self._records.apply(Remove(KIND, id))
+            del self._replicas[id]
+            self._changed(id)
+            self._failures.pop(id, None)
+            self._claimed.discard(id)
 
     @contextlib.asynccontextmanager
     async def open_replica(self, vm: Vm) -> AsyncIterator[tuple[Vm, Round]]:

@@ -11,6 +11,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.images.wiring import ImageServices
 from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.replication.leftovers import LeftoverReplicas
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.replication.replicas import Replicas
 from novacron.orchestration.replication.service import Replication
@@ -31,9 +32,10 @@ class ReplicationServices(FeatureServices):
         )
         self.replication = Replication(host, context, nodes, self.store, vms.replica_status)
         self.replicas = Replicas(host, vms.provisioner, self.store, Reservations(context.hooks))
+        self._leftovers = LeftoverReplicas(self.store, nodes.neighbours)
 
     async def open(self) -> None:
         self.replication.open()
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return (self.replication.controller,)
+        return self.replication.controller, self._leftovers.controller

@@ -12,7 +12,7 @@ import trio
 from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.peers import PeerStartingError
-from novacron.orchestration.replication import blocks, frames, service
+from novacron.orchestration.replication import blocks, frames, leftovers, service
 from novacron.orchestration.replication.requests import CloneReplica
 from novacron.orchestration.requests import DeleteVm, EditVm, StopVm
 from novacron.orchestration.storage.requests import (
@@ -23,6 +23,7 @@ from novacron.orchestration.storage.requests import (
     RestoreSnapshot,
     TakeSnapshot,
 )
+from novacron.orchestration.vms.replica_status import Replicated
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import Nic
@@ -249,6 +250,46 @@ async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
 
         await do(b, b.vms.delete, DeleteVm(vm="db", force=True))
         await until(lambda: not held_files(c), "its end with the machine")
+
+
+async def test_a_node_removes_a_replica_that_its_vms_node_has_forgotten(
+    hosts, new_data_directory, monkeypatch
+):
+    monkeypatch.setattr(leftovers, "POLL_INTERVAL_SECONDS", 0.05)
+    hosts.append(Host(new_data_directory().root))
+    hosts[2].peers = hosts[0].peers.board.node("c")
+    async with hosts[0].running() as a:
+        async with hosts[1].running():
+            await create(a, "db", **HOURLY)
+            assert (await next_round(a))["node"] == "b"
+        # As after a fail-over, or once it has removed the replica that a backup of b still has.
+        await a.replication._status.save(Replicated(id=a.inventory.find_vm("db").id))
+        async with hosts[2].running() as c:
+            assert (await next_round(a))["node"] == "c"
+            async with hosts[1].running() as b:
+                await b.neighbours.query_all()
+                await until(lambda: not held_files(b), "the end of the leftover")
+                assert b.replication.replica_store.rounds() == []
+                assert await replica(c) == disks(a)
+
+
+CURRENT = {"node": "c", "copied_at": 200.0, "why": ""}
+
+
+@pytest.mark.parametrize(
+    "reports",
+    [
+        [],
+        [None],
+        [CURRENT | {"node": "a former name of this node"}],
+        [CURRENT | {"copied_at": 100.0}],
+        [CURRENT | {"why": "c is unreachable"}],
+        [CURRENT, CURRENT | {"node": None, "copied_at": None}],
+    ],
+)
+def test_a_replica_stays_unless_a_newer_one_is_certain(reports):
+    assert leftovers.is_superseded(100.0, [CURRENT], {"a", "c"})
+    assert not leftovers.is_superseded(100.0, reports, {"a", "c"})
 
 
 async def test_a_replica_moves_to_a_node_that_has_a_newly_attached_network(
