@@ -560,12 +560,19 @@ class Failover:
 
     async def _start_adopted(self, id: str) -> None:
         """Start a VM that was taken over, or leave it to other nodes if the start fails."""
+        assert self._nursery is not None
+        was_marked = id in self._hosted.marked_ids()
         try:
             await self._hosted.start_if_desired(id)
             self._failed.pop(id, None)
         except NovaCronError as exc:
             async with self._owner_lock:
-                await self._give_up(id, exc)
+                if id in self._owned or not was_marked:
+                    await self._give_up(id, exc)
+                    return
+            # Its release from fail-over has overtaken the start, so no other node would start it.
+            await self.wait_settled(id)
+            self._nursery.start_soon(self._start_adopted, id)
         except Exception:
             log.exception("cannot start a VM that was taken over", extra={"vm": id})
 

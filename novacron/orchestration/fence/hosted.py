@@ -218,12 +218,15 @@ class HostedVms:
         if vm is None or vm.wanted != "running" or self.is_running(id):
             return
         try:
-            async with self._starts:
-                await self._power.start(vm)
+            # No other node has a replicated VM's disks, so it stays for its restart policy or operator.
+            with (
+                self._power.retrying_start(id) if vm.replicate_seconds else contextlib.nullcontext()
+            ):
+                async with self._starts:
+                    await self._power.start(vm)
         except NovaCronError as exc:
             if not vm.replicate_seconds:
                 raise
-            # No other node has the disks, so leave the VM here for its restart policy or operator.
             self._power.last_exit[id] = f"failed to start from its replica: {exc}"
             log.error("cannot start VM from its replica: %s", exc, extra={"vm": vm.name})
             return

@@ -21,6 +21,7 @@ from novacron.orchestration.host.locks import acquire_locks, locked_volume
 from novacron.orchestration.host.ports import check_forwarding
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
 from novacron.orchestration.host.tpm_saver import TpmSaver
+from novacron.orchestration.host.vm_exits import describe_exit, restarts_after
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
@@ -335,7 +336,7 @@ class VmPower:
         crashed = guest.panicked or guest.internal_error
         clean = guest.exited_cleanly = (status == "exit 0" or guest.shut_down) and not crashed
         only_disks = guest.id in self._only_disks
-        guest.exit_reason = _describe_qemu_exit(guest, status)
+        guest.exit_reason = describe_exit(guest, status)
         if not only_disks:
             self.last_exit[guest.id] = guest.exit_reason
         del self.guests[guest.id]
@@ -386,12 +387,18 @@ class VmPower:
         else:
             await self._inventory.update(id, wanted="stopped")
 
-    def retry_start(self, id: str) -> None:
-        """Retry an automatic start that failed before QEMU launched, as if the VM had crashed."""
+    @contextlib.contextmanager
+    def retrying_start(self, id: str) -> Iterator[None]:
+        """Retry an automatic start that fails before QEMU launches, as if the VM had crashed."""
         assert self._nursery is not None
-        vm = self._vm_needing_start(id, 0)
-        if vm is not None and restarts_after(vm, clean=False):
-            self._nursery.start_soon(self._restart, id, 0)
+        run = self._runs[id]
+        try:
+            yield
+        except NovaCronError:
+            vm = self._vm_needing_start(id, run)
+            if vm is not None and restarts_after(vm, clean=False):
+                self._nursery.start_soon(self._restart, id, run)
+            raise
 
     async def _restart(self, id: str, run: int) -> None:
         """Restart the VM with exponential back-off until a QEMU launches."""
@@ -567,11 +574,6 @@ def _mark_in_progress(in_progress: dict[str, trio.Event], id: str) -> Iterator[N
         over.set()
 
 
-def restarts_after(vm: Vm, *, clean: bool) -> bool:
-    """Return whether the restart policy restarts *vm* after it exits on its own."""
-    return vm.restart == "always" or (vm.restart == "on-failure" and not clean)
-
-
 def check_not_handed_over(vm: Vm) -> None:
     """Raise VmConflictError if *vm* was handed over and may be running on another node."""
     migration = vm.move
@@ -581,18 +583,3 @@ def check_not_handed_over(vm: Vm) -> None:
             why="the migration handed the VM over, and the destination has not yet confirmed the result",
             remedy=f"start {migration.node_name} or restore connectivity, so that this node can query it. If it is permanently lost, cancel the task vm.settle (`novacron task`)",
         )
-
-
-def _describe_qemu_exit(guest: Guest, status: str) -> str:
-    when = time.strftime("%Y-%m-%d %H:%M:%S")
-    if guest.panicked:
-        return f"the guest kernel panicked at {when}"
-    if guest.internal_error:
-        return f"KVM reported an internal error at {when}; see the VM's qemu.log"
-    if guest.shut_down:
-        return f"the guest shut down at {when}"
-    if status == "exit 0":
-        return f"the VM was powered off at {when}"
-    if status.startswith("signal"):
-        return f"QEMU was killed by {status} at {when}"
-    return f"QEMU terminated with {status or 'an unknown status'} at {when}"

@@ -16,7 +16,8 @@ from novacron.files.stored import Stored
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
-from novacron.orchestration.host.power import VmPower, restarts_after
+from novacron.orchestration.host.power import VmPower
+from novacron.orchestration.host.vm_exits import restarts_after
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
@@ -126,10 +127,10 @@ class Autostart:
             await self._inventory.update(vm.id, wanted="running")
         await self._wait_for_dependencies(vm, ready)
         try:
-            await self._power.start_when_possible(vm.id, slots, again)
+            with self._power.retrying_start(vm.id):
+                await self._power.start_when_possible(vm.id, slots, again)
         except NovaCronError as exc:
             self._power.last_exit[vm.id] = f"autostart failed: {exc}"
-            self._power.retry_start(vm.id)
             raise
 
     async def _wait_for_dependencies(self, vm: Vm, ready: dict[str, trio.Event]) -> None:

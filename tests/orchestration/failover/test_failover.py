@@ -146,7 +146,7 @@ async def test_the_lease_is_renewed_while_every_degradable_component_is_down(
         assert {one["name"] for one in node.parts.node.view.degraded()} == node.host.broken
 
 
-async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
+async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run_twice(
     new_data_directory, tmp_path, etcd
 ):
     async with sharing(new_data_directory, tmp_path, etcd) as (nodes, nursery):
@@ -159,12 +159,22 @@ async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
         [holder] = [node for node in others if node.name == replica["node"]]
         await until_shared(lost, db, holder=holder.name)
         await write(lost.parts, "write -P 2 0 64k")
+        # Only its restart policy can repeat a first start that fails.
+        start, failures = holder.parts.power.start, [VmUnavailableError("the lease has lapsed")]
+
+        async def start_failing_once(vm, **options):
+            if vm.id == db.id and failures:
+                raise failures.pop()
+            return await start(vm, **options)
+
+        holder.parts.power.start = start_failing_once
         lost.lose()
         await until(lambda: any(node.runs() for node in others), "a start on another node")
         [second] = [node for node in others if node.runs()]
         assert state(second.parts, "web")["taken_from"] == "a"
         assert await locked_volume(second.parts.pools, second.parts.inventory.find_vm("web"))
         await until(lambda: holder.process("db"), "a start from the replica")
+        assert not failures
         assert state(holder.parts, "db")["taken_replica_at"] == replica["copied_at"]
         [promoted, *_] = holder.parts.inventory.find_vm(db.id).disks
         assert content(disk_path(holder.parts, promoted))[0] == 1

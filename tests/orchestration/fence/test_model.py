@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from functools import partial
 
 import pytest
@@ -69,6 +70,34 @@ def test_a_node_with_a_full_disk_leaves_a_machine_to_the_next():
         world.nodes[0].kill(host=True)
         assert await world.all_run(within=30)
         assert world.taken_from == {"vm-0": "node-0"}
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_a_vm_starts_although_it_is_released_from_failover_right_after_its_takeover(is_cut_off):
+    world = World(0, machines=1)
+    first, second, *_ = world.nodes
+    start = second.start_if_desired
+
+    async def start_during_release(id):
+        second.start_if_desired = start
+        world.waits.add(id)
+        second.failover.notify_changed()
+        if is_cut_off:
+            second.messages = 0
+        while id in second.failover._owned:
+            await trio.sleep(0.0001)
+        assert id in second.marks
+        await start(id)
+
+    @world.play
+    async def story(nursery):
+        second.start_if_desired = start_during_release
+        first.kill(host=True)
+        while not world.waits:
+            await trio.sleep(0.1)
+        await trio.sleep(2)
+        second.messages = math.inf
+        assert await world.all_run(within=60)
 
 
 def test_a_node_that_is_back_learns_of_a_machine_that_was_taken_and_let_go_of_since():
