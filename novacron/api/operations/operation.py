@@ -47,7 +47,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.drains.requests",
     "novacron.orchestration.shutdown.requests",
     "novacron.orchestration.metrics.requests",
-    "novacron.orchestration.scheduler.requests",
+    "novacron.orchestration.imports.requests",
     "novacron.orchestration.replication.requests",
     "novacron.orchestration.failover.requests",
     "novacron.orchestration.backups.requests",

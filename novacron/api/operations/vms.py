@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.images.requests import ChangeCdrom
+    from novacron.orchestration.imports import requests as import_requests
     from novacron.orchestration.metrics.requests import ReadVmUsage
     from novacron.orchestration.migration.requests import MigrateVm
     from novacron.orchestration.requests import (
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
         RestartVm,
         StopVm,
     )
-    from novacron.orchestration.scheduler import requests as import_requests
     from novacron.orchestration.storage.requests import (
         AddDisk,
         ChangeFirmware,

@@ -53,8 +53,8 @@ if TYPE_CHECKING:
 
     from novacron.api.operations.caller import Caller
     from novacron.orchestration.images.requests import SendImage
+    from novacron.orchestration.imports import requests as import_requests
     from novacron.orchestration.requests import FollowEvents, OfVm, OpenConsole, OpenPort, ReadLog
-    from novacron.orchestration.scheduler import requests as import_requests
     from novacron.vm.storage.images.file_streams import Upload
 
 STOPPED = "the node is shutting down; reconnect once it is back"

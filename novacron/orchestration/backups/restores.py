@@ -12,7 +12,7 @@ from novacron.orchestration.backups.network_definitions import create_command
 from novacron.orchestration.backups.requests import RestoreBackup
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
-from novacron.orchestration.images.vm_imports import Adapt, VmImports
+from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.tasks.children import run_child

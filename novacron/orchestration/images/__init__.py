@@ -10,4 +10,5 @@
 ``service``     runs these
 ``local``       imports, downloads and deletes the files on this node
 ``fetcher``     copies an image from another node
+``cdroms``      changes a drive's ISO; not in ``storage``, which works without fetching images
 """

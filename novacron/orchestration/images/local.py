@@ -5,15 +5,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import AsyncIterable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Protocol
 
 import trio
 
 from novacron.component import JsonObject
 from novacron.files.stored import Stored, new_id
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.names import ImageNames
 from novacron.orchestration.images.requests import ImportImage, ListImages
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -92,19 +91,6 @@ class ImageInUseError(VmConflictError):
         )
         error.users = users
         return error
-
-
-class ImageNames(Protocol):
-    """Ensures that an image name refers to the same content throughout the cluster."""
-
-    def check(self, name: str, pool: str) -> None:
-        """Raise VmConflictError if no image imported into *pool* may have this name."""
-
-    async def find_duplicate(self, image: Image) -> Image | None:
-        """Return the identical image that another node imported into the same shared pool."""
-
-    def claimed(self, image: Image, *, exact: bool) -> AbstractAsyncContextManager[Image]:
-        """Reserve the image's name while it is stored; unless *exact*, number a taken name."""
 
 
 class Images:

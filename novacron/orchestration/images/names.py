@@ -39,7 +39,7 @@ log = logging.getLogger("novacron.orchestration")
 
 
 class ClusterImageNames:
-    """Implements :class:`novacron.orchestration.images.local.ImageNames`."""
+    """Implements :class:`novacron.orchestration.host.names.ImageNames`."""
 
     def __init__(self, inventory: Inventory, locator: ImageLocator) -> None:
         self._inventory = inventory

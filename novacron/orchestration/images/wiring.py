@@ -18,7 +18,7 @@ from novacron.orchestration.images.locator import ImageLocator
 from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.images.service import ClusterImages
 from novacron.orchestration.images.uses import ImageUses
-from novacron.orchestration.images.vm_imports import VmImports
+from novacron.orchestration.imports.vm_imports import VmImports
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.spec import Image

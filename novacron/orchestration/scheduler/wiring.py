@@ -8,8 +8,8 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.images.wiring import ImageServices
+from novacron.orchestration.imports.foreign_imports import ForeignImports
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.scheduler.foreign_imports import ForeignImports
 from novacron.orchestration.scheduler.service import Scheduler
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
 

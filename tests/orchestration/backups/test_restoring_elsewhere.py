@@ -23,9 +23,9 @@ from novacron.vm.errors import VmCapacityError, VmError, VmInvalidError, VmUnava
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish
 from tests.orchestration.backups.nodes import assert_no_leftovers, back_up, disks, do, listed
+from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm, until_reserved
 from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, until
-from tests.orchestration.vms.test_archives import parts_of
 
 pytestmark = pytest.mark.slow
 

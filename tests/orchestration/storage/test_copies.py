@@ -11,6 +11,7 @@ from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import cdrom_drives, writable_disks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu import freeze
+from tests.orchestration.imports.test_archives import idle, parts_of
 from tests.orchestration.qemu_host import (
     MIB,
     boot_with_disk,
@@ -24,7 +25,6 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.orchestration.storage.test_snapshots import die
-from tests.orchestration.vms.test_archives import idle, parts_of
 
 ISO = (bytes(32768) + b"\1CD001\1").ljust(MIB, b"\0")
 

@@ -22,10 +22,10 @@ from novacron.vm.qemu.processes import wait_for_exit
 from novacron.vm.storage import tpm_state
 from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, move
+from tests.orchestration.imports.test_archives import idle, parts_of
 from tests.orchestration.qemu_host import answering, boot, create, ended, shell, until, vm_directory
 from tests.orchestration.replicas import next_round
 from tests.orchestration.tpm_guest import READ, in_pool, store, store_and_wait
-from tests.orchestration.vms.test_archives import idle, parts_of
 
 
 async def emulators(parts):

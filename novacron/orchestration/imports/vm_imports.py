@@ -12,7 +12,7 @@ from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.images.local import ImageNames
+from novacron.orchestration.host.names import ImageNames
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import

@@ -12,10 +12,10 @@ from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.images.vm_imports import Adapt, VmImports
+from novacron.orchestration.imports.requests import ImportOptions, PlanImport, SendVm
+from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.addresses import parse_mac
 from novacron.orchestration.requests import CreateVm, NewNic
-from novacron.orchestration.scheduler.requests import ImportOptions, PlanImport, SendVm
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.parsing.text import format_size
 from novacron.tasks.queue import Task, TaskContext
