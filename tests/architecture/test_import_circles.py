@@ -2,33 +2,80 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Collection, Mapping
+from fnmatch import filter as filter_names
 from graphlib import CycleError, TopologicalSorter
+from posixpath import dirname, join, normpath
 
 import grimp
 import pytest
 
+from tests.architecture.tree import ROOT, files
 
-def find_circle(graph: grimp.ImportGraph) -> list[str]:
+PAGE = "novacron/api/web/page"
+SCRIPT_IMPORT = re.compile(r"""\b(?:from|import)\s*\(?\s*["'`](\.\.?/[^"'`]+)""")
+
+
+def find_circle(imports: Mapping[str, Collection[str]]) -> list[str]:
     """One circle, each module importing the next; empty if there is none."""
-    importers = {name: graph.find_modules_that_directly_import(name) for name in graph.modules}
     try:
-        TopologicalSorter(importers).prepare()
+        TopologicalSorter(imports).prepare()
     except CycleError as error:
-        return list(error.args[1])
+        return list(reversed(error.args[1]))
     return []
 
 
+def script_imports(scripts: Mapping[str, str]) -> dict[str, set[str]]:
+    """Which of *scripts* each one imports. A computed name stands for all that it can match."""
+    return {
+        name: {
+            imported
+            for path in SCRIPT_IMPORT.findall(text)
+            for imported in filter_names(
+                scripts, normpath(join(dirname(name), re.sub(r"\$\{.*\}", "*", path)))
+            )
+        }
+        for name, text in scripts.items()
+    }
+
+
 def test_the_search_finds_a_circle() -> None:
-    graph = grimp.ImportGraph()
-    for importer, imported in ("ab", "bc", "ac", "cd"):
-        graph.add_import(importer=importer, imported=imported)
-    assert find_circle(graph) == []
-    graph.add_import(importer="d", imported="c")
-    assert set(find_circle(graph)) == {"c", "d"}
+    imports = {"a": "bc", "b": "c", "c": "d"}
+    assert find_circle(imports) == []
+    assert " ".join(find_circle(imports | {"d": "b"})) in ("b c d b", "c d b c", "d b c d")
 
 
 @pytest.mark.slow
 def test_no_modules_import_each_other_in_a_circle() -> None:
     graph = grimp.build_graph("novacron", exclude_type_checking_imports=False, cache_dir=None)
-    circle = find_circle(graph)
+    circle = find_circle(
+        {one: graph.find_modules_directly_imported_by(one) for one in graph.modules}
+    )
     assert not circle, "move what they share down, or declare a Protocol: " + " -> ".join(circle)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        'import {\n  logIn,\n} from "../views/login.js";',
+        "import '../views/login.js';",
+        'export { logIn } from "../views/login.js";',
+        'const later = () => import("../views/login.js");',
+        "const view = (name) => import(`../views/${name}.js`);",
+    ],
+)
+def test_the_search_finds_a_circle_through_each_kind_of_script_import(statement: str) -> None:
+    scripts = {"parts/api.js": "", "views/login.js": 'import { call } from "../parts/api.js";'}
+    assert find_circle(script_imports(scripts)) == []
+    assert set(find_circle(script_imports(scripts | {"parts/api.js": statement}))) == set(scripts)
+
+
+def test_no_scripts_of_the_web_page_import_each_other_in_a_circle() -> None:
+    own = [path for path in files() if path.is_relative_to(PAGE) and path.suffix == ".js"]
+    imports = script_imports(
+        {str(path.relative_to(PAGE)): (ROOT / path).read_text() for path in own}
+    )
+    assert set().union(*imports.values()) == imports.keys() - {"main.js"}
+    circle = find_circle(imports)
+    assert not circle, "move what they share down, or pass a function in: " + " -> ".join(circle)

@@ -8,6 +8,7 @@ import { h, refresh, update } from "./parts/dom.js";
 import { dateTime } from "./parts/format.js";
 import { navigation, SECTIONS } from "./parts/navigation.js";
 import { empty, errorBanner, heading } from "./parts/widgets.js";
+import { logIn, logInAgain } from "./views/login.js";
 
 // Views also poll, because not every change emits an event.
 const POLL_INTERVAL_MS = 4000;
@@ -51,9 +52,9 @@ const forbiddenView = ({ title, role }) => ({
 });
 
 async function importView(section, rest) {
-  const { detail, role = user.role } = SECTIONS[section];
+  const { view = section, detail, role = user.role } = SECTIONS[section];
   if (role !== user.role) return forbiddenView(SECTIONS[section]);
-  return (await import(`./views/${(rest[0] && detail) || section}.js`)).default(...rest.map(decodeURIComponent));
+  return (await import(`./views/${(rest[0] && detail) || view}.js`)).default(...rest.map(decodeURIComponent));
 }
 
 /** Handle a failed import. Browsers never retry one, so reload the page after a node outage. */
@@ -130,10 +131,11 @@ const readWithRetry = (work) => retryWhileUnavailable(work, (error) => showFailu
 // The token behind an open session may have been revoked.
 const whoami = () => get("/whoami").catch((error) => (error.status === 401 ? null : Promise.reject(error)));
 
+connection.logInAgain = logInAgain;
 try {
   let identity = (await readWithRetry(() => get("/session"))).open && (await readWithRetry(whoami));
   while (!identity) {
-    await (await import("./views/login.js")).logIn(main);
+    await logIn(main);
     identity = await readWithRetry(whoami);
   }
   const { nodes } = await readWithRetry(() => getOptional("/nodes"));

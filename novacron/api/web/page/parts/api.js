@@ -7,8 +7,8 @@ const UNAVAILABLE_STATUSES = [502, 503, 504];
 /** The logged-in user from /whoami, plus `node`, the name of the node that serves the page. */
 export const user = {};
 
-/** `interrupted`: the node may have restarted, ending all sessions. `login`: a pending login. */
-export const connection = { interrupted: false, login: null };
+/** `interrupted`: the node may have restarted, ending all sessions. `login`: a pending `logInAgain()`, which main.js supplies. */
+export const connection = { interrupted: false, login: null, logInAgain: null };
 
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
@@ -47,9 +47,7 @@ export const reloadPage = () => new Promise(() => location.reload());
 function renewLogin() {
   // Without an interruption, the login has expired or its token was revoked.
   if (!connection.interrupted) return reloadPage();
-  connection.login ??= import("../views/login.js")
-    .then(({ logInAgain }) => logInAgain())
-    .finally(() => (connection.login = null));
+  connection.login ??= connection.logInAgain().finally(() => (connection.login = null));
   return connection.login;
 }
 

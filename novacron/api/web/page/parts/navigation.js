@@ -5,10 +5,10 @@ import { h } from "./dom.js";
 import { runRequest } from "./notices.js";
 import { button, dropdown, note } from "./widgets.js";
 
-/** Sections, keyed by their module in views/. `detail` names the view of a single item. */
+/** Sections, keyed by their name in the URL. `view` names their module in views/ if that differs, and `detail` that of a single item. */
 export const SECTIONS = {
   overview: { title: "Overview", detail: "node", icon: "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z" },
-  machines: { title: "VMs", detail: "machine", icon: "M2 3h12v8H2zM5 14h6M8 11v3" },
+  machines: { title: "VMs", view: "vms", detail: "vm", icon: "M2 3h12v8H2zM5 14h6M8 11v3" },
   images: { title: "Images", icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
   networks: { title: "Networks", detail: "network", icon: "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3" },
   pools: { title: "Pools", icon: "M3 4c0-3 10-3 10 0s-10 3-10 0v8c0 3 10 3 10 0V4M3 8c0 3 10 3 10 0" },
