@@ -199,7 +199,7 @@ def test_no_file_names_a_machine_or_a_package_registry() -> None:
         ("the docs/home/page", False),
     ],
 )
-def test_machine_paths_are_told_from_others(line: str, caught: bool) -> None:
+def test_the_search_finds_only_paths_of_a_particular_machine(line: str, caught: bool) -> None:
     assert bool(FOREIGN.search(line)) is caught
 
 

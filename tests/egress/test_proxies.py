@@ -86,7 +86,7 @@ def test_no_proxy_is_read_as_curl_reads_it(
         ("http", {"no_proxy": "a.test"}, "B", "direct"),
     ],
 )
-def test_the_variables_rank_as_for_curl(
+def test_proxy_variables_have_the_same_precedence_as_in_curl(
     servers: Servers, scheme: str, variables: dict[str, str], option: str, expected: str
 ) -> None:
     assert choices(servers, f"{scheme}://a.test/", variables, option) == {expected}
@@ -105,12 +105,12 @@ def test_the_variables_rank_as_for_curl(
         ("https", {"ALL_PROXY": "p:1"}, "http://p:1"),
     ],
 )
-def test_downloads_keep_the_settings_that_earlier_releases_took(scheme, environ, expected) -> None:
+def test_downloads_accept_the_proxy_settings_of_earlier_releases(scheme, environ, expected) -> None:
     proxy = proxies.select_for_download(scheme, "a.test", 8080, environ)
     assert (proxy and proxy.url_without_credentials) == expected
 
 
-def test_a_proxy_without_a_port_is_also_sought_on_the_earlier_default(
+def test_a_proxy_without_a_port_falls_back_to_the_former_default_port(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # Not a shared one: nothing waits for it to note this connection, which a later test would count.
@@ -123,12 +123,12 @@ def test_a_proxy_without_a_port_is_also_sought_on_the_earlier_default(
             assert connection.getpeername()[1] == earlier.port
 
 
-def test_a_download_that_no_proxy_names_with_its_port_does_not_blame_another_variable() -> None:
+def test_the_bypass_note_names_no_proxy_when_it_matches_host_and_port() -> None:
     environ = {"HTTP_PROXY": "p:1", "no_proxy": "a.test:8080"}
     assert "no_proxy matches" in proxies.bypass_note("http", "a.test", environ, port=8080)
 
 
-def test_ipv6_ranges_count_as_in_curls_manual() -> None:
+def test_no_proxy_matches_ipv6_ranges_as_curl_documents() -> None:
     """curl 7.88 itself compares IPv6 addresses as text."""
     assert proxies.matches_no_proxy("fd00::1%eth0", "10.0.0.0/8,FC00::/7")
     assert proxies.matches_no_proxy("::1", "0:0::1")
@@ -151,7 +151,7 @@ def test_a_proxy_has_curls_defaults_and_shows_no_login() -> None:
         "me:x@4711/x@a.test",
     ],
 )
-def test_an_invalid_proxy_is_named_by_its_variable_alone(text: str) -> None:
+def test_an_invalid_proxy_error_names_the_variable_and_hides_the_password(text: str) -> None:
     with pytest.raises(proxies.ProxyError, match="in all_proxy") as raised:
         proxies.select("env", "https", "b.test", {"all_proxy": text})
     assert raised.value.permanent

@@ -80,7 +80,7 @@ def test_a_sparse_copy_of_the_reserve_does_not_count(
     assert balanced(reserve).usage.free_bytes == 32 * MIB - WHOLE
 
 
-def test_a_writer_that_never_stops_gets_only_half(
+def test_refilling_the_disk_consumes_at_most_half_of_the_reserve(
     data: DataDirectory, reserve: DiskReserve
 ) -> None:
     fill_disk(data.root)
@@ -113,13 +113,15 @@ def test_the_reserve_has_inodes_too(data: DataDirectory, reserve: DiskReserve) -
     (data.root / "record").touch()
 
 
-def test_nothing_is_spent_while_there_is_room(data: DataDirectory, reserve: DiskReserve) -> None:
+def test_make_room_keeps_the_reserve_while_the_disk_has_space(
+    data: DataDirectory, reserve: DiskReserve
+) -> None:
     make_room(data)
     reserve.measure()
     assert reserve.usage.held_bytes == WHOLE
 
 
-def test_only_a_remedy_may_spend_the_rest_on_its_audit_record(
+def test_on_a_full_disk_only_actions_that_free_space_get_the_reserve_for_their_audit_record(
     data: DataDirectory, reserve: DiskReserve
 ) -> None:
     data.audit.mkdir()

@@ -94,7 +94,9 @@ def test_a_released_lock_can_be_taken_again(data_directory: DataDirectory) -> No
         held.release()
 
 
-def test_a_shorter_name_leaves_nothing_of_a_longer_one(data_directory: DataDirectory) -> None:
+def test_a_shorter_boot_id_overwrites_a_longer_one_completely(
+    data_directory: DataDirectory,
+) -> None:
     DataDirectoryLock(data_directory, "a very long boot id").release()
     DataDirectoryLock(data_directory, "b").release()
 
@@ -102,7 +104,7 @@ def test_a_shorter_name_leaves_nothing_of_a_longer_one(data_directory: DataDirec
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", b'{"pid": null}', b"\xff\xfe", b"7"])
-def test_a_holder_that_left_no_name_is_unknown(
+def test_a_corrupt_lock_file_reports_an_unknown_pid(
     data_directory: DataDirectory, content: bytes
 ) -> None:
     held = DataDirectoryLock(data_directory, "first")
@@ -114,7 +116,7 @@ def test_a_holder_that_left_no_name_is_unknown(
     assert "pid unknown" in caught.value.why
 
 
-def test_the_directory_is_made_for_this_user_alone(tmp_path: Path) -> None:
+def test_the_directory_and_the_lock_file_are_private(tmp_path: Path) -> None:
     data = DataDirectory(tmp_path / "deep" / "data")
     DataDirectoryLock(data, "b").release()
 
@@ -130,7 +132,7 @@ def test_a_child_process_does_not_keep_the_lock(data_directory: DataDirectory) -
         child.kill()
 
 
-def test_a_file_in_the_place_of_the_directory_is_named(tmp_path: Path) -> None:
+def test_the_error_names_a_file_in_the_place_of_the_directory(tmp_path: Path) -> None:
     (tmp_path / "data").write_text("x")
     with pytest.raises(DataDirectoryUnusableError) as caught:
         DataDirectoryLock(DataDirectory(tmp_path / "data"), "b")
@@ -141,7 +143,7 @@ def test_a_file_in_the_place_of_the_directory_is_named(tmp_path: Path) -> None:
     assert "system.data_dir" in caught.value.remedy
 
 
-def test_a_directory_this_user_may_not_write_to_is_named(
+def test_the_error_names_the_owner_and_mode_of_an_unwritable_directory(
     data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def mkdir(path: object, mode: int = 0) -> None:
@@ -157,7 +159,7 @@ def test_a_directory_this_user_may_not_write_to_is_named(
     assert caught.value.key == "system.data_dir"
 
 
-def test_a_read_only_file_system_is_named(
+def test_the_error_names_a_read_only_file_system(
     data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(path: object, *arguments: object) -> int:
@@ -171,7 +173,7 @@ def test_a_read_only_file_system_is_named(
     assert "see dmesg" in caught.value.remedy
 
 
-def test_a_full_disk_is_named_and_the_lock_is_free_again(
+def test_the_error_names_a_full_disk_and_the_lock_is_released(
     data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*arguments: object) -> int:
@@ -204,7 +206,7 @@ def test_a_file_system_without_locks_is_not_taken_for_another_node(
 
 
 @pytest.mark.parametrize("below", ["", "node"])
-def test_a_link_to_a_disk_that_is_not_mounted_is_named(tmp_path: Path, below: str) -> None:
+def test_the_error_names_a_dangling_link_and_its_target(tmp_path: Path, below: str) -> None:
     link, target = tmp_path / "data", tmp_path / "disk" / "novacron"
     link.symlink_to(target)
     data = DataDirectory(link / below)

@@ -22,7 +22,7 @@ json_values = st.recursive(
 
 
 @given(st.dictionaries(st.text(), json_values))
-def test_what_was_sealed_comes_back(body: dict[str, object]) -> None:
+def test_unseal_returns_what_was_sealed(body: dict[str, object]) -> None:
     assert unseal(seal(body)) == body
 
 
@@ -33,7 +33,7 @@ def test_every_truncation_zeroing_and_flipped_bit_is_noticed() -> None:
 
 
 @given(st.binary())
-def test_no_bytes_make_it_fail_in_any_other_way(data: bytes) -> None:
+def test_arbitrary_bytes_raise_only_corrupt_file_error(data: bytes) -> None:
     with pytest.raises(CorruptFileError):
         unseal(data)
 
@@ -51,7 +51,7 @@ def test_json_nested_too_deeply_is_damaged(depth: int) -> None:
         unseal(text)
 
 
-def test_a_later_format_is_not_guessed_at() -> None:
+def test_a_later_format_version_is_refused() -> None:
     later = seal(BODY).replace(b'"format":1', b'"format":2')
     with pytest.raises(CorruptFileError):
         unseal(later)
@@ -62,7 +62,7 @@ def test_appended_bytes_are_damage() -> None:
         unseal(seal(BODY) + b"\n")
 
 
-def test_no_file_is_no_damage(tmp_path: Path) -> None:
+def test_a_missing_file_reads_as_none(tmp_path: Path) -> None:
     assert read_sealed(tmp_path / "none.json") is None
 
 
@@ -75,7 +75,7 @@ def test_a_written_file_is_private_and_reads_back(tmp_path: Path) -> None:
     assert [p.name for p in tmp_path.iterdir()] == ["state.json"]
 
 
-def test_what_cannot_be_written_as_json_leaves_the_old_content(tmp_path: Path) -> None:
+def test_a_body_that_is_not_json_leaves_the_file_unchanged(tmp_path: Path) -> None:
     path = tmp_path / "state.json"
     write_sealed(path, BODY)
     with pytest.raises(TypeError):

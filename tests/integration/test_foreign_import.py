@@ -61,7 +61,7 @@ def assert_holds(node, cli, name, disk, *disk_names):
     return vm
 
 
-def test_each_dialect_becomes_a_vm_with_its_data(node, cli, disk, tmp_path):
+def test_each_descriptor_format_is_imported_as_a_vm_with_its_data(node, cli, disk, tmp_path):
     ovf, manifest, vmdk = files = write_ovf(tmp_path, disk)
     assert f"e1000e, {MAC}" in cli("vm", "import", pack(files), "--dry-run")
     assert "not carried over:\n  device <b>Sound" in cli("vm", "import", pack(files[::-1]))

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from novacron.pacing.rates import Bucket, Buckets, address_key
 
 
-def test_a_burst_passes_and_the_next_call_is_told_when_to_come_back() -> None:
+def test_a_burst_passes_and_the_next_call_gets_a_delay() -> None:
     buckets = Buckets(rate=2.0, burst=3)
     assert [buckets.take("a", 0.0) for _ in range(3)] == [0.0, 0.0, 0.0]
     assert buckets.take("a", 0.0) == 0.5
@@ -28,7 +28,7 @@ def test_callers_do_not_share_a_bucket() -> None:
     st.integers(1, 100),
     st.lists(st.tuples(st.floats(0, 10), st.floats(0.1, 20)), max_size=50),
 )
-def test_never_more_passes_than_the_rate_and_one_burst(
+def test_throughput_never_exceeds_the_rate_plus_one_burst(
     rate: float, burst: int, calls: list[tuple[float, float]]
 ) -> None:
     buckets = Buckets(rate, burst)
@@ -41,7 +41,7 @@ def test_never_more_passes_than_the_rate_and_one_burst(
 
 
 @given(st.floats(0.1, 1000), st.integers(1, 100), st.floats(0.1, 200))
-def test_whoever_waits_as_long_as_told_passes(rate: float, burst: int, cost: float) -> None:
+def test_a_call_passes_after_the_returned_delay(rate: float, burst: int, cost: float) -> None:
     buckets = Buckets(rate, burst)
     now = 0.0
     while (wait := buckets.take("a", now, cost)) == 0.0:
@@ -50,7 +50,7 @@ def test_whoever_waits_as_long_as_told_passes(rate: float, burst: int, cost: flo
     assert buckets.take("a", now + wait * (1 + 1e-9) + 1e-9, cost) == 0.0
 
 
-def test_the_table_of_buckets_is_bounded_and_forgets_the_quietest() -> None:
+def test_a_full_table_evicts_the_least_recently_used_bucket() -> None:
     buckets = Buckets(rate=1.0, burst=1, capacity=2)
     buckets.take("a", 0.0)
     buckets.take("b", 0.0)
@@ -61,14 +61,14 @@ def test_the_table_of_buckets_is_bounded_and_forgets_the_quietest() -> None:
     assert buckets.take("b", 0.1) == 0.0
 
 
-def test_new_limits_apply_to_what_callers_have_saved() -> None:
+def test_a_lower_burst_caps_the_tokens_of_existing_buckets() -> None:
     buckets = Buckets(rate=1.0, burst=100)
     buckets.take("a", 0.0)
     buckets.set_limits(rate=1.0, burst=2)
     assert [buckets.take("a", 0.0) > 0 for _ in range(3)] == [False, False, True]
 
 
-def test_an_ipv6_client_is_known_by_its_network() -> None:
+def test_ipv6_clients_in_one_64_bit_prefix_share_a_key() -> None:
     assert address_key("2001:db8:1:2:3::4") == address_key("2001:db8:1:2:ffff::1")
     assert address_key("2001:db8:1:2::1") != address_key("2001:db8:1:3::1")
     assert address_key("::ffff:192.0.2.1") == address_key("192.0.2.1")
@@ -102,7 +102,7 @@ def test_a_bucket_without_a_rate_lets_everything_through() -> None:
     assert bucket.take(10**12, 1.0) == 0.0
 
 
-def test_any_amount_passes_and_the_next_waits_unless_it_is_given_back() -> None:
+def test_an_overdraft_delays_the_next_call_unless_it_is_refunded() -> None:
     bucket = Bucket(1000, 0.0)
     assert bucket.take(5050, 0.0) == 0
     assert (bucket.wait(0.0), bucket.wait(4.0)) == (5, 1)
@@ -110,7 +110,7 @@ def test_any_amount_passes_and_the_next_waits_unless_it_is_given_back() -> None:
     assert bucket.wait(4.0) == 0
 
 
-def test_a_debt_of_a_high_rate_is_not_paid_off_at_a_low_one() -> None:
+def test_lowering_the_rate_does_not_lengthen_the_current_delay() -> None:
     bucket = Bucket(1_000_000, 0.0)
     bucket.take(5_050_000, 0.0)
     bucket.set_rate(10, 0.0)

@@ -44,7 +44,7 @@ def test_jitter_stays_within_its_fraction_of_the_nominal_delay(
 
 
 @pytest.mark.parametrize(("random", "expected"), [(0.0, 0.9), (0.5, 1.0), (1.0, 1.1)])
-def test_ten_percent_either_way_by_default(random: float, expected: float) -> None:
+def test_the_default_jitter_is_ten_percent_either_way(random: float, expected: float) -> None:
     assert backoff(random=random).next_delay(0.0) == pytest.approx(expected)
 
 
@@ -72,7 +72,7 @@ def test_after_sixty_seconds_of_healthy_running_the_delay_is_the_first_again() -
     assert timing.failures == 1
 
 
-def test_a_failure_before_that_goes_on_where_the_delays_were() -> None:
+def test_a_failure_within_sixty_seconds_continues_the_backoff() -> None:
     timing = backoff()
     timing.next_delay(0.0)
     timing.note_ready(10.0)

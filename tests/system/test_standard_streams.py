@@ -30,7 +30,7 @@ def run(redirected: str, *module: str, **environment: str) -> subprocess.Complet
 @pytest.mark.slow
 @pytest.mark.parametrize("streams", [">&-", "2>&-", "<&- >&- 2>&-", "2>/dev/full"])
 @pytest.mark.parametrize(("module", "status"), [(SHOW, 0), (UNKNOWN, 1), (CHECK, 0)])
-def test_a_command_does_the_same_whatever_becomes_of_its_words(
+def test_a_command_keeps_its_exit_status_with_closed_or_full_streams(
     streams: str, module: tuple[str, ...], status: int
 ) -> None:
     assert run(streams, *module).returncode == status
@@ -38,7 +38,7 @@ def test_a_command_does_the_same_whatever_becomes_of_its_words(
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize("module", [SHOW, CHECK])
-def test_an_answer_that_cannot_be_written_is_a_failure(
+def test_a_command_fails_if_its_output_cannot_be_written(
     module: tuple[str, ...], unbuffered: str
 ) -> None:
     done = run(">/dev/full", *module, PYTHONUNBUFFERED=unbuffered)
@@ -48,7 +48,7 @@ def test_an_answer_that_cannot_be_written_is_a_failure(
 
 
 @pytest.mark.parametrize("streams", ["<&- >&- 2>&-", ">/dev/full 2>/dev/full"])
-def test_a_node_boots_whatever_becomes_of_its_words(tmp_path: Path, streams: str) -> None:
+def test_a_node_boots_with_closed_or_full_streams(tmp_path: Path, streams: str) -> None:
     module = ("novacron.boot", "--data-dir", str(tmp_path / "data"), *FREE_PORTS)
     assert run(streams, *module, "--exit-when-ready").returncode == 0
     assert "components started" in (tmp_path / "data" / "log" / "novacron.log").read_text()

@@ -35,7 +35,7 @@ def test_a_process_is_signalled_and_awaited_through_its_descriptor(either_python
         pidfd_open(process.pid)
 
 
-def test_a_file_in_memory_holds_data_and_is_not_inherited(either_python):
+def test_a_memfd_holds_data_and_is_not_inherited(either_python):
     with open(memfd_create("key"), "r+b", buffering=0) as file:
         file.write(b"secret")
         assert os.pread(file.fileno(), 10, 0) == b"secret"
@@ -43,7 +43,7 @@ def test_a_file_in_memory_holds_data_and_is_not_inherited(either_python):
         assert not os.get_inheritable(file.fileno())
 
 
-def test_the_product_uses_no_name_that_such_a_python_lacks():
+def test_only_system_calls_uses_names_that_some_python_builds_lack():
     optional = re.compile(r"\b(os|signal)\.(pidfd_|memfd_|MFD_)|socket\.TCP_NOTSENT_LOWAT")
     users = [
         path.name for path in python_files("novacron") if optional.search((ROOT / path).read_text())

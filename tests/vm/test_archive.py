@@ -90,7 +90,7 @@ async def _import(pools: Pools, path: Path, id: str) -> UnpackedVm:
     return await unpack(pools, received, pool, id, unchanged)
 
 
-async def test_a_machine_comes_back_as_it_was(
+async def test_a_vm_is_unchanged_by_export_and_import(
     data_directory: DataDirectory, tmp_path: Path
 ) -> None:
     pools = await ready_pools(data_directory)
@@ -135,7 +135,7 @@ async def test_a_machine_comes_back_as_it_was(
     assert len(list(pool.vms.iterdir())) == 1
 
 
-async def test_an_archive_that_people_packed_again_is_taken(
+async def test_a_repacked_archive_is_accepted(
     data_directory: DataDirectory, tmp_path: Path
 ) -> None:
     pools = await ready_pools(data_directory)
@@ -188,7 +188,7 @@ def _link(name: str, kind: bytes) -> tarfile.TarInfo:
     return member
 
 
-async def test_what_is_no_sound_archive_is_refused_and_leaves_nothing(
+async def test_an_invalid_archive_is_refused_and_leaves_no_files(
     data_directory: DataDirectory, tmp_path: Path
 ) -> None:
     pools = await ready_pools(data_directory)
@@ -262,7 +262,7 @@ async def test_what_is_no_sound_archive_is_refused_and_leaves_nothing(
         assert sorted(pool.path.rglob("*")) == before
 
 
-async def test_who_is_cancelled_leaves_what_can_be_taken_back(
+async def test_a_cancelled_import_or_export_leaves_no_files_after_cleanup(
     data_directory: DataDirectory, tmp_path: Path, no_leaks: None
 ) -> None:
     pools = await ready_pools(data_directory)

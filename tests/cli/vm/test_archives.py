@@ -21,7 +21,7 @@ UPLOAD = "/api/v1/images/upload"
 EXPORT = f"/api/v1/vms/{VM}/export"
 
 
-def test_a_file_becomes_an_image_of_its_name(
+def test_an_uploaded_image_is_named_after_its_file(
     run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
 ) -> None:
     ends(rest, UPLOAD, subject="debian-12")
@@ -65,7 +65,7 @@ def test_an_upload_that_is_refused_midway_ends_with_the_nodes_reason(
     ]
 
 
-def test_what_cannot_be_sent_is_said_before_the_node_is_asked(
+def test_an_unusable_source_is_refused_before_the_node_is_called(
     run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
 ) -> None:
     (tmp_path / "empty").touch()
@@ -76,7 +76,7 @@ def test_what_cannot_be_sent_is_said_before_the_node_is_asked(
     assert rest.asked == []
 
 
-def test_the_sum_may_be_the_file_that_came_with_the_image(
+def test_the_checksum_may_be_given_as_a_file(
     run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
 ) -> None:
     sums = tmp_path / "SHA256SUMS"
@@ -129,7 +129,7 @@ def exports(rest: Answers, content: bytes, **end: object) -> None:
     rest.streams[EXPORT] = give
 
 
-def test_a_machine_is_written_to_a_file_that_is_whole_or_not_there(
+def test_export_writes_a_complete_file_or_none(
     run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
 ) -> None:
     content = bytes(range(256)) * 2000
@@ -149,7 +149,7 @@ def test_a_machine_is_written_to_a_file_that_is_whole_or_not_there(
     assert [path.name for path in folder.iterdir()] == ["web.tar"]
 
 
-def test_an_exported_machine_comes_back(
+def test_import_uploads_an_exported_vm(
     run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
 ) -> None:
     path = "/api/v1/vms/import"

@@ -1,4 +1,4 @@
-"""Commits are made once each, whatever becomes of requests and answers."""
+"""Each commit applies once, even if requests and responses are lost or late."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from novacron.data_directory import DataDirectory
 
 
 class Faulty:
-    """A way on which requests are lost, answers are lost, and copies of requests arrive late."""
+    """An endpoint that loses requests and responses, and delivers some requests late."""
 
     name = "a bad line"
 
@@ -62,7 +62,9 @@ async def state(tmp_path: Path) -> AsyncIterator[EmbeddedState]:
     await found.close()
 
 
-async def test_each_change_is_made_once_over_a_bad_line(state: EmbeddedState) -> None:
+async def test_each_commit_applies_once_despite_lost_and_late_messages(
+    state: EmbeddedState,
+) -> None:
     seed = random.SystemRandom().randrange(10**6)
     print(f"seed {seed}")
     line = Faulty(state, random.Random(seed))
@@ -96,7 +98,7 @@ async def test_each_change_is_made_once_over_a_bad_line(state: EmbeddedState) ->
         assert [change.value for change in changes] == [str(n).encode() for n in range(12)]
 
 
-async def test_who_waits_together_goes_together_but_not_over_the_same_keys(
+async def test_waiting_commits_share_a_batch_unless_their_keys_overlap(
     state: EmbeddedState,
 ) -> None:
     line = Faulty(state, random.Random(0))
@@ -114,7 +116,9 @@ async def test_who_waits_together_goes_together_but_not_over_the_same_keys(
     assert len((await store.list("k")).entries) == 30
 
 
-async def test_another_goes_on_where_the_one_that_drives_gives_up(state: EmbeddedState) -> None:
+async def test_waiting_commits_succeed_after_the_caller_that_sends_the_batch_times_out(
+    state: EmbeddedState,
+) -> None:
     line = Faulty(state, random.Random(0))
     line._chance.choice = lambda kinds: "well"  # type: ignore[assignment, method-assign]
     line.open = trio.Event()
@@ -137,7 +141,7 @@ async def test_another_goes_on_where_the_one_that_drives_gives_up(state: Embedde
     assert told[0] in (("k0", StateUnknownError), ("k0", StateUnavailableError))
 
 
-async def test_what_is_refused_for_good_is_told_to_each(state: EmbeddedState) -> None:
+async def test_a_permanent_refusal_reaches_every_caller_in_the_batch(state: EmbeddedState) -> None:
     class Refusing(Faulty):
         async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
             raise StateInvalidError("too large")

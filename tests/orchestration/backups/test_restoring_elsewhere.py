@@ -69,7 +69,9 @@ async def through_export(a, b):
     return import_vm
 
 
-async def test_a_namesakes_backup_is_used_only_by_its_id_and_an_ancestors_by_name(members, a):
+async def test_a_vm_finds_the_backups_of_its_original_but_not_of_another_vm_with_its_name(
+    members, a
+):
     await create(a, "db", start=False)
     theirs = (await back_up(a))["backup"]["id"]
     await delete(members, "db")
@@ -93,7 +95,7 @@ async def test_a_namesakes_backup_is_used_only_by_its_id_and_an_ancestors_by_nam
 
 
 @pytest.mark.parametrize("way", [through_backup, through_export])
-async def test_a_vm_arrives_on_an_unlike_host_and_starts_once_it_has_been_adapted(
+async def test_a_vm_is_restored_on_a_host_that_cannot_run_it_and_starts_after_edits(
     members, a, b, way, monkeypatch
 ):
     await add_network(members[0])
@@ -186,7 +188,9 @@ async def test_disks_return_to_their_pools_and_images_keep_their_names(
     assert sorted(b.pools.get("team").vms.iterdir()) == before
 
 
-async def test_a_cluster_returns_as_it_last_was_on_another_lan(members, a, b, monkeypatch):
+async def test_a_cluster_is_restored_from_its_last_backups_on_another_lan(
+    members, a, b, monkeypatch
+):
     with monkeypatch.context() as patch:
         patch.setattr(host_fit, "check_outside_address", lambda *_: None)
         await add_network(members[0], outside_addresses=("198.51.100.9",), default=True)
@@ -229,7 +233,7 @@ async def test_a_cluster_returns_as_it_last_was_on_another_lan(members, a, b, mo
     assert (shown["paused"], shown["vms"], shown["keep_last"]) == (True, ["db"], 1)
 
 
-async def test_a_deleted_vm_waits_for_a_living_one_that_another_node_cannot_restore(
+async def test_restore_all_holds_back_deleted_vms_until_the_others_are_restored(
     members, a, b, monkeypatch
 ):
     await create(a, "trial", start=False)
@@ -253,7 +257,7 @@ async def test_a_deleted_vm_waits_for_a_living_one_that_another_node_cannot_rest
     assert "because b failed" in result["warning"]
 
 
-async def test_a_node_without_a_quorum_calls_no_vm_deleted(members, a, b, monkeypatch):
+async def test_a_backup_without_a_quorum_marks_no_vm_as_deleted(members, a, b, monkeypatch):
     for parts in (a, b):
         parts.backups.creation._library.cluster_id = lambda: "c0ffee"
     await create(a, "trial", start=False)

@@ -40,7 +40,7 @@ async def test_verify_finds_damage_that_the_cache_of_the_node_hides(a, tmp_path)
         assert error["code"] == VmInvalidError.code
 
 
-async def test_the_lock_of_a_node_goes_once_its_restic_has_ended(members, a, b, tmp_path):
+async def test_a_nodes_lock_is_removed_once_its_restic_has_ended(members, a, b, tmp_path):
     b.stop_work("clear the locks of ended restic processes")
     await create(a, "db", start=False)
     async with locked(await vault_of(b), tmp_path):
@@ -60,7 +60,7 @@ async def test_the_lock_of_a_node_goes_once_its_restic_has_ended(members, a, b, 
     await until(lambda: not lock_files(tmp_path / "vault"), "the removal of the lock")
 
 
-async def test_the_lock_of_a_stranger_is_named_and_goes_on_command(a, tmp_path):
+async def test_an_unknown_hosts_lock_is_reported_and_removed_only_with_unlock_host(a, tmp_path):
     await leave_lock(opened(tmp_path), tmp_path)
     found = await finding(a)
     assert found.code == "backup_target.locked"

@@ -87,7 +87,7 @@ def test_the_service_must_be_reachable_current_and_complete():
         assert (await doctors.verdicts(node))[1] == ("skipped", "network.not_applied")
 
 
-def test_a_tunnel_that_loses_large_frames_is_named():
+def test_a_tunnel_that_loses_large_frames_is_reported():
     @simulate
     async def story(world):
         doctors = Doctors(world)
@@ -98,7 +98,7 @@ def test_a_tunnel_that_loses_large_frames_is_named():
         assert ("n2" in finding.summary, "n3" in finding.summary) == (False, True)
 
 
-def test_a_blocked_path_fails_on_its_node_and_is_named_on_the_others():
+def test_a_blocked_path_fails_on_its_node_and_is_reported_on_the_others():
     @simulate
     async def story(world):
         doctors = Doctors(world)

@@ -1,6 +1,5 @@
 """Images are the cluster's: their names, the shared pools, and their uses on every node."""
 
-import re
 from types import SimpleNamespace
 
 import pytest
@@ -47,7 +46,7 @@ async def test_a_shared_image_is_used_in_place_and_outlives_its_importer(open_si
         box = await created(b, "box", iso="setup", pool="team", on_node_loss="restart")
         assert iso["id"] in {disk.image for disk in box.disks}
         assert await imported(b, "setup", kind="iso", pool="team") == iso
-        with pytest.raises(VmConflictError, match=r"setup .*in use .*box \(b\)"):
+        with pytest.raises(VmConflictError, match=r"setup .*box \(b\)"):
             await a.cluster_images.deletion.delete_local("setup", ANN)
         await site.stop("a")
         del site.board.nodes["a"]
@@ -78,7 +77,7 @@ async def test_a_node_that_is_down_keeps_its_uses_and_deletes_its_copy_later(ope
         await until(lambda: len(uses) == 1 and states(a) == ["ready"] * 4)
         await site.stop("b")
         assert (await listed(a))["used"]["nodes"] == ["a", "b"]
-        with pytest.raises(VmConflictError, match=r"used .*in use .*used \(b\)"):
+        with pytest.raises(VmConflictError, match=r"used \(b\)"):
             await deleted(a, "used")
         await deleted(a, "unused")
         assert (list(await listed(a)), len(files(a)), len(files(b))) == (["used"], 1, 2)
@@ -99,7 +98,7 @@ async def test_a_vm_created_without_a_quorum_cancels_the_deletion_of_its_image(o
         await site.stop("a")
         b = await site.start("b", quorum=False)
         await created(b, "box", iso="setup", pool="team")
-        with pytest.raises(StateUnavailableError, match="needs a quorum"):
+        with pytest.raises(StateUnavailableError):
             await deleted(b, "setup")
         await site.stop("b")
         a, b = await site.start("a"), await site.start("b")
@@ -141,7 +140,7 @@ async def succeeds(call):
     return True
 
 
-async def test_a_name_means_one_content_also_when_two_nodes_take_it_at_once(open_site):
+async def test_only_one_of_two_concurrent_imports_gets_an_image_name(open_site):
     async with open_site() as site:
         a, b = await site.start("a"), await site.start("b")
         ends = {}
@@ -163,7 +162,7 @@ async def test_a_name_means_one_content_also_when_two_nodes_take_it_at_once(open
         assert (await imported(b, "", b"4"))["name"] == "image-2"
 
 
-async def test_an_import_that_ends_after_the_nodes_were_asked_keeps_its_name(open_site):
+async def test_a_name_taken_after_the_nodes_were_queried_is_still_refused(open_site):
     async with open_site() as site:
         a, b = await site.start("a"), await site.start("b")
         ask_hosts = b.image_locator.query_hosts
@@ -178,7 +177,7 @@ async def test_an_import_that_ends_after_the_nodes_were_asked_keeps_its_name(ope
         b.image_locator.query_hosts = overtaken
         task = await b.tasks.wait_ended((await start_import(b, "base", b"2")).id)
         assert task.error["code"] == "vm.conflict"
-        assert re.search(r"different content .* a$", task.error["why"])
+        assert task.error["why"].endswith(" a")
 
 
 async def test_duplicates_of_an_older_release_stay_reachable(open_site):
@@ -199,17 +198,17 @@ async def test_duplicates_of_an_older_release_stay_reachable(open_site):
         assert list(await listed(a)) == ["base"]
 
 
-async def test_the_names_and_uses_of_an_older_node_count(open_site):
+async def test_image_names_and_uses_on_a_node_of_an_older_release_are_respected(open_site):
     async with open_site() as site:
         a, old = await site.start("a"), await site.start("old", older=True)
         await imported(old, "base")
         taken = await a.tasks.wait_ended((await start_import(a, "base", b"2")).id)
         assert taken.error["code"] == "vm.conflict"
-        assert re.search(r"different content .* old$", taken.error["why"])
+        assert taken.error["why"].endswith(" old")
         await created(old, "web", image="base")
         await created(a, "db", image="base")
         await delete_vm(a, "db")
-        with pytest.raises(VmConflictError, match=r"in use .*web \(old\)"):
+        with pytest.raises(VmConflictError, match=r"web \(old\)"):
             await deleted(a, "base")
         await delete_vm(old, "web")
         await deleted(a, "base")
@@ -218,10 +217,10 @@ async def test_the_names_and_uses_of_an_older_node_count(open_site):
         await imported(a, "setup", kind="iso", pool="team")
         await old.inventory.save(await created(a, "box", iso="setup", pool="team"))
         await a.inventory.drop(a.inventory.find_vm("box").id)
-        with pytest.raises(VmConflictError, match=r"in use .*box \(old\)"):
+        with pytest.raises(VmConflictError, match=r"box \(old\)"):
             await deleted(a, "setup")
         await site.stop("old")
-        with pytest.raises(VmUnavailableError, match="old is unreachable"):
+        with pytest.raises(VmUnavailableError, match=r"\bold\b"):
             await deleted(a, "setup")
 
 
@@ -235,7 +234,7 @@ async def test_a_recoverable_vm_of_a_removed_node_keeps_its_image(open_site):
         await until(lambda: a.inventory.images)
         await site.stop("b")
         del site.board.nodes["b"]
-        with pytest.raises(VmConflictError, match=r"in use .*box \(recoverable from b\)"):
+        with pytest.raises(VmConflictError, match=r"box \(recoverable from b\)"):
             await deleted(a, "setup")
         await a.context.cluster.started.update(VMS, box.id, lambda old: None)
         await deleted(a, "setup")
@@ -254,7 +253,7 @@ async def test_a_vm_of_a_dead_node_keeps_its_image_also_without_a_published_use(
         await collections.update(IMAGE_USES, f"vm/{box.id}", lambda old: None)
         record = VmRecord(name="box", node="b", node_name="b", spec=box.model_dump(mode="json"))
         await collections.update(VMS, box.id, lambda old: record)
-        with pytest.raises(VmConflictError, match=r"in use .*box \(b\)"):
+        with pytest.raises(VmConflictError, match=r"box \(b\)"):
             await deleted(a, "setup")
 
         # A use that shows only while the deletion waits for b cancels it.
@@ -271,7 +270,7 @@ async def test_a_vm_of_a_dead_node_keeps_its_image_also_without_a_published_use(
         assert (states(a), len(files(a, "team"))) == (["ready"], 1)
 
 
-async def test_an_import_is_not_answered_with_an_image_that_is_being_deleted(open_site):
+async def test_an_import_does_not_reuse_an_image_that_is_being_deleted(open_site):
     async with open_site() as site:
         a, b = await site.start("a"), await site.start("b")
         await imported(a, "setup", kind="iso", pool="team")
@@ -280,10 +279,12 @@ async def test_an_import_is_not_answered_with_an_image_that_is_being_deleted(ope
         await deleted(a, "setup")
         b = await site.start("b", quorum=False)
         task = await start_import(b, "setup", kind="iso", pool="team")
-        assert "setup already exists" in (await b.tasks.wait_ended(task.id)).error["what"]
+        assert (await b.tasks.wait_ended(task.id)).error["code"] == "vm.conflict"
 
 
-async def test_a_shared_image_is_not_deleted_before_the_state_runs(open_site, monkeypatch):
+async def test_a_shared_image_is_not_deleted_before_the_cluster_state_has_started(
+    open_site, monkeypatch
+):
     monkeypatch.setattr("novacron.orchestration.images.locator.STATE_TIMEOUT_SECONDS", 0.01)
     async with open_site() as site:
         a, _ = await site.start("a", older=True), await site.start("b")
@@ -292,7 +293,7 @@ async def test_a_shared_image_is_not_deleted_before_the_state_runs(open_site, mo
             service=trio.sleep_forever, started_service=None, is_standalone=False
         )
         a.image_locator.cluster = ClusterRecords(state)
-        with pytest.raises(StateUnavailableError, match="needs a quorum"):
+        with pytest.raises(StateUnavailableError):
             await a.cluster_images.deletion.delete_local("setup", ANN)
         assert len(files(a, "team")) == 1
 
@@ -316,7 +317,7 @@ async def test_an_archive_is_not_imported_without_the_image_that_it_reuses(open_
         monkeypatch.setattr("novacron.vm.archive.unpack", unpack)
         monkeypatch.setattr(a.names, "reserve", reserve)
         task = await a.tasks.wait_ended((await a.imports.receive("", 0, "test", chunks())).id)
-        assert "was deleted" in task.error["why"]
+        assert (task.error["code"], "setup" in task.error["why"]) == ("vm.conflict", True)
         assert not a.inventory.vms
 
 

@@ -1,4 +1,4 @@
-"""A machine leaves as an archive and comes back as another one, also while it runs."""
+"""A VM is exported, also while it runs, and imported as a new VM."""
 
 import contextlib
 
@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from novacron.orchestration.requests import DeleteVm, OfVm
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmInvalidError
 from tests.orchestration.qemu_host import (
     answering,
     boot_with_disk,
@@ -35,7 +35,7 @@ async def idle(parts):
 
 
 @pytest.mark.slow
-async def test_a_running_machine_is_exported_and_imported_as_another(host):
+async def test_a_running_vm_is_exported_and_imported_as_a_new_vm(host):
     async with host.running() as parts:
         machine = await boot_with_disk(parts)
         await shell(parts, "echo kept >/mnt/disk; sync")
@@ -45,11 +45,12 @@ async def test_a_running_machine_is_exported_and_imported_as_another(host):
         assert parts.inventory.find_vm("web").snapshots == ()
         assert await shell(parts, "cat /mnt/disk") == "kept"
 
-        with pytest.raises(VmConflictError, match="web already exists"):
+        with pytest.raises(VmConflictError):
             await take_in(parts, data, "web")
-        assert "web already exists" in (await failure(parts, await take_in(parts, data)))["what"]
+        assert (await failure(parts, await take_in(parts, data)))["code"] == VmConflictError.code
         broken = data[: len(data) // 2] + b"damaged" + data[len(data) // 2 + 7 :]
-        await failure(parts, await take_in(parts, broken, "broken"))
+        error = await failure(parts, await take_in(parts, broken, "broken"))
+        assert error["code"] == VmInvalidError.code
         assert [vm["name"] for vm in parts.vms.list()] == ["web"]
         assert len(list(parts.pools.get("local").vms.iterdir())) == 1
 
@@ -69,7 +70,7 @@ async def test_a_running_machine_is_exported_and_imported_as_another(host):
         assert said.split() == ["kept", "copy"]
 
 
-async def test_an_export_that_nobody_takes_any_more_leaves_nothing(host):
+async def test_an_abandoned_export_fails_and_leaves_no_snapshot(host):
     async with host.running() as parts:
         await create(parts, "web", start=False)
         async with contextlib.aclosing(parts.exports.send("web", "test")) as chunks:

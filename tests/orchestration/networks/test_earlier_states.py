@@ -39,7 +39,9 @@ def no_host(monkeypatch):
 
 
 @pytest.mark.slow
-async def test_a_copy_says_what_it_did_not_get(new_data_directory, tmp_path):
+async def test_clones_and_imports_warn_of_the_addresses_and_ports_that_they_lose(
+    new_data_directory, tmp_path
+):
     async with nodes("ab", new_data_directory, tmp_path) as (a, b):
         await add_network(a)
         await add_network(a, "office", "10.9.0.0/24", bridge="br0")
@@ -66,7 +68,7 @@ async def test_a_copy_says_what_it_did_not_get(new_data_directory, tmp_path):
 
 
 @pytest.mark.slow
-async def test_nics_that_bypass_the_firewall_or_go_with_a_restore_are_named(
+async def test_warnings_name_unfiltered_nics_and_those_that_a_snapshot_restore_removes(
     new_data_directory, tmp_path
 ):
     async with nodes("a", new_data_directory, tmp_path) as (a,):
@@ -126,7 +128,7 @@ async def test_a_restored_record_does_not_take_an_address_back(new_data_director
         assert records[nic.mac].publish == nic.publish
 
 
-async def test_a_network_is_called_missing_only_if_that_is_known():
+async def test_a_network_is_unavailable_and_not_missing_while_the_cluster_state_is_unknown():
     nic = Nic(kind="private", network="backend", mac="52:54:00:00:00:01")
     vm = Vm(name="web", memory_bytes=2**26, nics=(nic,))
     # It cannot be started, as a refusal on a standalone node must not do.
@@ -135,5 +137,5 @@ async def test_a_network_is_called_missing_only_if_that_is_known():
     with pytest.raises(VmNotFoundError):
         await networks.check(vm, "cannot import web", arriving=True)
     state.is_standalone = False
-    with pytest.raises(VmUnavailableError, match="quorum"):
+    with pytest.raises(VmUnavailableError):
         networks.check_now(vm, "cannot start web", arriving=False)

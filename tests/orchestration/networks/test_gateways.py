@@ -196,7 +196,7 @@ def test_without_a_quorum_the_gateway_stops_and_every_node_says_so():
         assert not any(node.gateways.health_problem for node in world.nodes)
 
 
-def test_a_failing_gateway_moves_on_and_is_not_handed_back_and_forth():
+def test_a_failing_gateway_moves_to_another_node_without_flapping():
     @simulate
     async def story(world):
         owner = await world.create()
@@ -241,7 +241,7 @@ def test_a_drain_skips_a_dead_target_and_says_when_connections_end():
         assert world.gateway() is target
 
 
-def test_the_gateway_of_a_deleted_network_goes():
+def test_deleting_a_network_removes_its_gateway():
     @simulate
     async def story(world):
         await world.create()
@@ -283,7 +283,7 @@ def test_a_fault_at_any_step_of_a_handover_leaves_one_gateway(fault, victim_is_o
 
 
 @pytest.mark.parametrize("seed", share(range(200), 50))
-def test_whatever_befalls_the_nodes_there_is_never_a_second_gateway(seed):
+def test_random_faults_never_leave_two_gateways(seed):
     async def trouble(world, node):
         fault = world.random.choice(["kill", "power", "stop", "cut", "freeze", "hand over"])
         if fault == "hand over":

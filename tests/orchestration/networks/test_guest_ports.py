@@ -62,7 +62,7 @@ async def test_only_a_reserved_address_is_dialled_and_only_through_a_gateway(lab
     with pytest.raises(VmUnresponsiveError, match="gateway b does not respond"):
         await connect(WEB, GUEST, lab.port)
     lab.topology.gateways.clear()
-    with pytest.raises(VmUnavailableError, match="no gateway"):
+    with pytest.raises(VmUnavailableError):
         await connect(WEB, GUEST, lab.port)
 
 

@@ -130,7 +130,7 @@ async def test_the_bios_boots_from_each_bus_in_the_given_order(host, tmp_path, c
         await until(lambda: "?" in log.read_text(), "a boot from the second disk")
 
 
-async def test_what_cannot_work_is_refused(host):
+async def test_unsupported_buses_boot_orders_and_live_changes_are_refused(host):
     async with host.running() as parts:
         with pytest.raises(VmInvalidError, match="SCSI"):
             await create(parts, "web", firmware="uefi", disk_bus="scsi")

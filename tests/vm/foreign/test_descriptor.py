@@ -47,7 +47,9 @@ def labels(devices):
     ],
     ids=["ovf", "libvirt", "proxmox"],
 )
-def test_dialects(text, size, disks, nic, omitted):
+def test_each_descriptor_format_gives_its_size_disks_nic_and_omissions(
+    text, size, disks, nic, omitted
+):
     vm = read_descriptor("\ufeff\n" + text.replace("\n", " \r\n"))
     assert (vm.cpus, vm.memory_bytes >> 20) == size
     assert [f"{one.label}:{one.bus(windows=vm.windows)}" for one in vm.disks] == disks.split()
@@ -135,7 +137,7 @@ def test_refusals_name_the_cause(text, cause):
     st.integers(0),
     st.text(max_size=8),
 )
-def test_any_edit_is_read_or_refused(text, place, replacement):
+def test_a_randomly_edited_descriptor_is_parsed_or_refused(text, place, replacement):
     words = re.split(r"\b", text)
     words[place % len(words)] = replacement
     with contextlib.suppress(VmInvalidError):
@@ -255,7 +257,7 @@ def test_a_proxmox_value_may_be_in_quotes():
     assert read_descriptor(re.sub(": (.*)", r': "\1"', PROXMOX)) == read_descriptor(PROXMOX)
 
 
-def test_the_loser_of_a_repeated_key_is_listed():
+def test_the_overridden_value_of_a_repeated_key_is_listed_as_omitted():
     for text in (f"bios: seabios\nbios: ovmf\n{PROXMOX}", f'firmware = "bios"\n{VMX}'):
         vm = read_descriptor(text)
         assert vm.uefi

@@ -68,7 +68,7 @@ def convert(pools, shell, tmp_path):
 
 
 @pytest.mark.parametrize("format", FORMATS)
-async def test_a_cut_disk_is_refused_as_an_image_is_or_has_lost_nothing(
+async def test_a_truncated_disk_is_refused_like_an_image_unless_no_data_is_lost(
     format, pools, shell, convert, tmp_path
 ):
     shell(f"{TO} {format} whole")
@@ -112,7 +112,9 @@ async def test_a_disk_that_lacks_one_byte_of_data_is_refused(script, shell, conv
 
 
 @pytest.mark.parametrize("declared", ["", "qcow2"])
-async def test_a_cut_qcow2_is_refused_declared_or_not(declared, convert):
+async def test_a_truncated_qcow2_is_refused_whether_or_not_its_format_is_declared(
+    declared, convert
+):
     with pytest.raises(VmInvalidError, match="truncated"):
         await convert(f"{TO} qcow2 d; truncate -s -99999 d; tar cf out vm.ovf d", format=declared)
 
@@ -183,7 +185,9 @@ async def test_only_a_raw_disk_must_fill_its_stated_capacity(convert):
         "tar cf vm.ova vm.ovf vm.mf d; echo hi > README; zip -q - README vm.ova > out",
     ],
 )
-async def test_a_packed_ova_is_imported_unless_it_is_cut(script, shell, convert, tmp_path):
+async def test_a_compressed_ova_is_imported_unless_it_is_truncated(
+    script, shell, convert, tmp_path
+):
     shell(f"{TO} {FORMATS[3]} d; sha256sum --tag vm.ovf d > vm.mf")
     assert await convert(script) == ((tmp_path / "os.raw").read_bytes(), [])
     with pytest.raises(VmInvalidError, match="truncated"):
