@@ -2,7 +2,7 @@
 
 import { get, getOptional, path, post } from "./api.js";
 import { BACKUP_COLUMNS } from "./backup-forms.js";
-import { h, redraw } from "./dom.js";
+import { redraw } from "./dom.js";
 import { dateTime } from "./format.js";
 import { checkbox, openForm, select } from "./forms.js";
 import { table } from "./table.js";
