@@ -39,6 +39,7 @@ TITLES = {
     "database": "Database",
     "dwcp": "Transfers",
     "environment": "Environment, identity and resources",
+    "files": "Data directory",
     "http": "HTTP listeners (REST interface and metrics)",
     "log": "Logger",
     "ml": "Models",
