@@ -29,7 +29,7 @@ from novacron.api.grpc.methods import (
     list_grpc_methods,
     to_camel_case,
 )
-from novacron.api.operations import Operation, responses
+from novacron.api.operations import Operation, response_models
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.security.access.policy import RULES
@@ -219,7 +219,7 @@ def _render_rpc(method: GrpcMethod, messages: Messages) -> list[str]:
     messages.add(f"{method.name}Request", request, is_request=True)
     response, schema = "Chunk", CHUNK
     if isinstance(row, Operation) or row.uploads:
-        record = row.answer_record() if isinstance(row, Operation) else responses.TaskStarted
+        record = row.answer_record() if isinstance(row, Operation) else response_models.TaskStarted
         response, schema = record.__name__, record.model_json_schema(mode="serialization")
     messages.add(response, schema, is_request=False)
     if role := RULES[row.action].role:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.tasks.progress import Progress, SpeedEstimator
 from novacron.tasks.record import Task
 from novacron.tasks.trace import TaskTrace
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class TaskEntry:
@@ -51,6 +54,6 @@ class TaskEntry:
         entry.version += max(0, int((time.time() - task.created_at) * 1000))
         return entry
 
-    def view(self) -> JsonObject:
+    def view(self) -> responses.Task:
         """Return the task as JSON, with its version and progress."""
-        return self.task.view() | {"version": self.version, "progress": self.progress._asdict()}
+        return self.task.view(self.version, self.progress)

@@ -12,11 +12,10 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
@@ -29,6 +28,9 @@ from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep
 from novacron.tasks.references import find, matching_ids
 from novacron.tasks.rollback import Rollbacks, Trashed, pending_rollback_error, with_trashed
 from novacron.tasks.stored_records import UnreadableRecord, load_records
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 __all__ = ["ENDED", "Task", "TaskContext", "Tasks"]
 
@@ -279,7 +281,7 @@ class Tasks:
         self._nursery = None
         self._rollbacks.close()
 
-    def list(self, state: str = "all") -> Sequence[JsonObject]:
+    def list(self, state: str = "all") -> Sequence[responses.Task]:
         """List tasks, newest first."""
         return [
             entry.view()
@@ -287,13 +289,13 @@ class Tasks:
             if state == "all" or (entry.task.state in ENDED) == (state == "ended")
         ]
 
-    def view(self, reference: str) -> JsonObject:
+    def view(self, reference: str) -> responses.Task:
         """Return a task as JSON. Raises VmNotFoundError."""
         return self._find_task(reference).view()
 
     async def watch(
         self, reference: str, version: int = 0, wait_seconds: float = 0.0
-    ) -> JsonObject:
+    ) -> responses.Task:
         """Return the task once its version exceeds *version*, or after *wait_seconds*."""
         entry = self._find_task(reference)
         with trio.move_on_after(wait_seconds):
@@ -308,7 +310,7 @@ class Tasks:
             await entry.changed.wait()
         return entry.task
 
-    async def cancel(self, reference: str) -> JsonObject:
+    async def cancel(self, reference: str) -> responses.Task:
         """Cancel a task and await its rollback, or abandon a failing one. Raises VmConflictError."""
         entry = self._find_task(reference)
         if entry.task.state == "running" and entry.scope is None:

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import time
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, cast
 
 from pydantic import Field
 
-from novacron.component import JsonObject
 from novacron.errors import VmConflictError, VmError
 from novacron.files.stored import Stored, new_id
 from novacron.tasks.progress import Progress
+
+if TYPE_CHECKING:
+    from novacron import responses
+
+TaskState = Literal["waiting", "running", "done", "failed", "cancelled"]
+NO_PROGRESS = Progress()
 
 
 class TaskArguments(Stored):
@@ -41,7 +46,7 @@ class Task(Stored):
     holds: tuple[str, ...] = ()
     """Ids of the VMs and images to which the task has exclusive access."""
     caller: str = ""
-    state: str = "waiting"
+    state: TaskState = "waiting"
     created_at: float = Field(default_factory=time.time)
     started_at: float | None = None
     finished_at: float | None = None
@@ -59,21 +64,28 @@ class Task(Stored):
     error: dict[str, str] | None = None
     result: dict[str, Any] = Field(default_factory=dict)
 
-    def view(self) -> JsonObject:
+    def view(self, version: int = 0, progress: Progress = NO_PROGRESS) -> responses.Task:
         """Return the task as the API shows it."""
         return {
             "id": self.id,
             "kind": self.kind,
             "subject": self.subject,
             "state": self.state,
-            "version": 0,
-            "progress": Progress()._asdict(),
+            "version": version,
+            "progress": {
+                "done": progress.done,
+                "total": progress.total,
+                "unit": progress.unit,
+                "text": progress.text,
+                "per_second": progress.per_second,
+                "seconds_left": progress.seconds_left,
+            },
             "created_at": self.created_at,
             "started_at": self.started_at,
             "finished_at": self.finished_at,
             "attempts": self.attempts,
             "caller": self.caller,
-            "error": self.error,
+            "error": cast("responses.TaskError | None", self.error),  # as stored
             "result": self.result,
         }
 

@@ -16,7 +16,7 @@ import trio
 import trio.testing
 
 from novacron.api.operations.caller import Caller
-from novacron.api.operations.responses.cluster import ReleasedName
+from novacron.api.operations.response_models import ReleasedName
 from novacron.api.rest.router import Router
 from novacron.cluster.state.component import StateComponent
 from novacron.orchestration.nodes.calls import CALL

@@ -14,7 +14,7 @@ import httpx
 import pytest
 
 from guest.build import APPEND, build
-from novacron.api.operations import responses
+from novacron.api.operations import response_models
 from novacron.data_directory import DataDirectory
 from tests.integration.node_process import REPOSITORY
 from tests.integration.two_nodes import LocalNode, Pair
@@ -67,7 +67,7 @@ def test_traces_cross_nodes_the_dashboard_has_data_and_a_crash_is_told(
         wait_until(lambda: "[FIRING] NovaCronVmCrashed: web on node-b" in str(inbox.messages))
         wait_until(lambda: "NovaCronVmCrashed" in alertmanager.get("/api/v2/alerts").text)
         wait_for_data(prometheus, 'ALERTS{alertname="NovaCronVmCrashed",vm="web"}')
-        listed = responses.AlertList.model_validate(two.json("alerts")).alerts
+        listed = response_models.AlertList.model_validate(two.json("alerts")).alerts
         assert ("NovaCronVmDown", "pending") in {(alert.name, alert.state) for alert in listed}
         assert "See docs/runbook/alerts.md#a-vm-is-not-running" in two.run("alerts")
         two.run("vm", "delete", "web")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from novacron.api.operations.responses.transfers import Transfer
+from novacron.api.operations.response_models import Transfer
 from novacron.units import MIB
 from tests.integration.node_process import ask
 from tests.integration.two_nodes import Pair, digest, sparse_image

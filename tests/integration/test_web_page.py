@@ -16,7 +16,7 @@ from bench.browser import Browser, launch_chromium
 from bench.harness import BenchError
 from bench.processes import free_port
 from guest.build import APPEND, READY, build
-from novacron.api.operations.responses import PredictedLink
+from novacron.api.operations.response_models import PredictedLink
 from novacron.data_directory import DataDirectory
 from tests.integration.accessibility import COLOUR_RULES, violations
 from tests.integration.two_nodes import LocalNode, Pair, sparse_image

@@ -10,7 +10,7 @@ import pytest
 from bench.browser import Browser
 from bench.lab.netns import Lab
 from bench.network.cluster import wait_until
-from novacron.api.operations import responses
+from novacron.api.operations import response_models
 from tests.integration.test_web_page import MARKUP, done, log_in, look, submit, visit
 from tests.integration.test_web_page import browser as browser
 from tests.integration.two_nodes import LocalNode, two_nodes
@@ -76,10 +76,10 @@ def test_networks_nics_and_firewalls_need_no_terminal(node: LocalNode, browser: 
     browser.wait_for_text("Implied allow inbound any gateway backend at 10.20.0.1")
     browser.wait_for_text("deny inbound, allow outbound")
     look(browser, "vm-network")
-    responses.Vm.model_validate(node.ask("vms/db"))
-    responses.VmFirewall.model_validate(node.ask("vms/db/firewall"))
-    responses.NetworkList.model_validate(node.ask("networks"))
-    responses.GuestNetwork.model_validate(node.ask("networks/backend"))
+    response_models.Vm.model_validate(node.ask("vms/db"))
+    response_models.VmFirewall.model_validate(node.ask("vms/db/firewall"))
+    response_models.NetworkList.model_validate(node.ask("networks"))
+    response_models.GuestNetwork.model_validate(node.ask("networks/backend"))
     browser.click("Remove rule")
     submit(browser, "Remove")
     wait_until(

@@ -1,6 +1,6 @@
 """A real node reports its background work, and a standalone one starts no cluster state for it."""
 
-from novacron.api.operations import requests, responses
+from novacron.api.operations import requests, response_models
 from novacron.api.operations.status import Status
 from tests.network.conftest import until
 from tests.real_node import running_node
@@ -15,7 +15,7 @@ async def test_every_loop_is_listed_and_a_failing_one_shows_its_error(data_direc
 
         async def loops():
             listed = await operations.list_components(None, requests.Nothing())
-            responses.ComponentList.model_validate(listed)
+            response_models.ComponentList.model_validate(listed)
             return {loop["name"]: loop for one in listed["components"] for loop in one["loops"]}
 
         async def fail():

@@ -36,7 +36,7 @@ created = given_settings(parser.parse_args("vm create web --sockets 2".split()))
 changed = given_settings(parser.parse_args("vm edit web --sockets 3".split()))
 
 from types import SimpleNamespace
-from novacron.api.operations.responses.vms import VmSummary
+from novacron.api.operations.response_models import VmSummary
 from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.orchestration.vms import blueprint, views
 from novacron.orchestration.host.inventory import Inventory

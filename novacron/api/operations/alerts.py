@@ -6,29 +6,29 @@ from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.monitoring.alerts.service import Alerting
 
 
 class Alerts(Group):
-    @operation("alert.list", "GET /alerts", action="alert.read", answer="AlertList", gathered=True)
-    async def list_alerts(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("alert.list", "GET /alerts", action="alert.read", gathered=True)
+    async def list_alerts(self, caller: Caller, request: Nothing) -> responses.AlertList:
         """List this node's firing and pending alerts, and their delivery status."""
-        return await (await self._require_alerting_service()).view()
+        return await (await self._require_alerting_service()).view()  # type: ignore[return-value]
 
-    @operation("alert.rules", "GET /alerts/rules", action="alert.read", answer="AlertRuleList")
-    async def list_rules(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("alert.rules", "GET /alerts/rules", action="alert.read")
+    async def list_rules(self, caller: Caller, request: Nothing) -> responses.AlertRuleList:
         """List the alert rules that this node evaluates."""
-        return (await self._require_alerting_service()).rules()
+        return (await self._require_alerting_service()).rules()  # type: ignore[return-value]
 
-    @operation("alert.test", "POST /alerts/test", answer="AlertDelivery")
-    async def test(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("alert.test", "POST /alerts/test")
+    async def test(self, caller: Caller, request: Nothing) -> responses.AlertDelivery:
         """Send a test alert to each configured receiver and report the results."""
-        return await (await self._require_alerting_service()).test(str(caller))
+        return await (await self._require_alerting_service()).test(str(caller))  # type: ignore[return-value]
 
     async def _require_alerting_service(self) -> Alerting:
         monitoring = self._services.monitoring

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.backups.component import Backups
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.backups import requests
@@ -20,36 +20,35 @@ _TARGET = "/backup-targets/{target}"
 class BackupOperations(Group):
     orchestrated = True
 
-    @operation(
-        "backup.target.list", "GET /backup-targets", action="backup.read", answer="BackupTargetList"
-    )
-    async def list_targets(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("backup.target.list", "GET /backup-targets", action="backup.read")
+    async def list_targets(self, caller: Caller, request: Nothing) -> responses.BackupTargetList:
         """List the cluster's backup targets, without their secrets."""
-        return await (await self._use(Backups)).targets.list()
+        return await (await self._use(Backups)).targets.list()  # type: ignore[return-value]
 
-    @operation(
-        "backup.schedule.list",
-        "GET /backup-schedules",
-        action="backup.read",
-        answer="BackupScheduleList",
-    )
-    async def list_schedules(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("backup.schedule.list", "GET /backup-schedules", action="backup.read")
+    async def list_schedules(
+        self, caller: Caller, request: Nothing
+    ) -> responses.BackupScheduleList:
         """List the cluster's backup schedules, with the VMs whose last backup failed."""
-        return await (await self._use(Backups)).schedules.list()
+        return await (await self._use(Backups)).schedules.list()  # type: ignore[return-value]
 
-    @operation("backup.status", "GET /backup-status", action="backup.read", answer="BackupOverview")
-    async def status(self, caller: Caller, request: requests.ReadBackupStatus) -> JsonObject:
+    @operation("backup.status", "GET /backup-status", action="backup.read")
+    async def status(
+        self, caller: Caller, request: requests.ReadBackupStatus
+    ) -> responses.BackupOverview:
         """Show each VM's last good backup and last verification, the VMs that no schedule covers, and
         each target's free space. Every call lists the targets, and waits up to 22 s for each."""
-        return await (await self._use(Backups)).overview.read(request)
+        return await (await self._use(Backups)).overview.read(request)  # type: ignore[return-value]
 
-    @operation("backup.list", f"GET {_TARGET}/backups", action="backup.read", answer="VmBackupList")
-    async def list_backups(self, caller: Caller, request: requests.ListBackups) -> JsonObject:
+    @operation("backup.list", f"GET {_TARGET}/backups", action="backup.read")
+    async def list_backups(
+        self, caller: Caller, request: requests.ListBackups
+    ) -> responses.VmBackupList:
         """List the backups in a target, including those of deleted VMs and of other clusters."""
-        return await (await self._use(Backups)).targets.list_backups(request)
+        return await (await self._use(Backups)).targets.list_backups(request)  # type: ignore[return-value]
 
     @operation("backup.create", "POST /vms/{vm}/backups")
-    async def create(self, caller: Caller, request: requests.CreateBackup) -> JsonObject:
+    async def create(self, caller: Caller, request: requests.CreateBackup) -> responses.TaskStarted:
         """Back up a running or stopped VM. The task's result has the `backup`, `read_bytes`, and in
         `full_reads` why a disk was read in full."""
         return self._task_response(
@@ -57,7 +56,9 @@ class BackupOperations(Group):
         )
 
     @operation("backup.restore", f"POST {_TARGET}/restore")
-    async def restore(self, caller: Caller, request: requests.RestoreBackup) -> JsonObject:
+    async def restore(
+        self, caller: Caller, request: requests.RestoreBackup
+    ) -> responses.TaskStarted:
         """Create a new VM from a backup, stopped unless `live`. Refused if a VM has its name. The
         task's result says in `before_start` what the VM lacks on this host."""
         return self._task_response(
@@ -65,7 +66,9 @@ class BackupOperations(Group):
         )
 
     @operation("backup.replace", "POST /vms/{vm}/backups/restore")
-    async def replace(self, caller: Caller, request: requests.ReplaceFromBackup) -> JsonObject:
+    async def replace(
+        self, caller: Caller, request: requests.ReplaceFromBackup
+    ) -> responses.TaskStarted:
         """Replace a VM's disks with those of a backup, and restart it if it runs. Its settings stay,
         and its disks go to the trash; see the result's `trash`."""
         return self._task_response(
@@ -73,21 +76,21 @@ class BackupOperations(Group):
         )
 
     @operation("backup.verify", f"POST {_TARGET}/verify")
-    async def verify(self, caller: Caller, request: requests.VerifyBackup) -> JsonObject:
+    async def verify(self, caller: Caller, request: requests.VerifyBackup) -> responses.TaskStarted:
         """Read and check a backup or a whole target, or boot a backup in a throw-away VM."""
         return self._task_response(
             await (await self._use(Backups)).verification.verify(request, str(caller))
         )
 
     @operation("backup.attach", "POST /vms/{vm}/attached-backup")
-    async def attach(self, caller: Caller, request: requests.AttachBackup) -> JsonObject:
+    async def attach(self, caller: Caller, request: requests.AttachBackup) -> responses.TaskStarted:
         """Attach a backup's disk read-only to a running VM, until it is detached or the VM stops."""
         return self._task_response(
             await (await self._use(Backups)).disks.attach(request, str(caller))
         )
 
     @operation("backup.detach", "DELETE /vms/{vm}/attached-backup")
-    async def detach(self, caller: Caller, request: OfVm) -> JsonObject:
+    async def detach(self, caller: Caller, request: OfVm) -> responses.TaskStarted:
         """Detach a backup's disk from a VM."""
         return self._task_response(
             await (await self._use(Backups)).disks.detach(request.vm, str(caller))
@@ -97,21 +100,25 @@ class BackupOperations(Group):
 class BackupAdministration(Group):
     """Not ``orchestrated``: these need an administrator, and so cannot be forwarded."""
 
-    @operation(
-        "backup.target.add", "POST /backup-targets", answer="AddedBackupTarget", creates=True
-    )
-    async def add_target(self, caller: Caller, request: requests.AddBackupTarget) -> JsonObject:
+    @operation("backup.target.add", "POST /backup-targets", creates=True)
+    async def add_target(
+        self, caller: Caller, request: requests.AddBackupTarget
+    ) -> responses.AddedBackupTarget:
         """Add a restic repository as a backup target of all nodes, and create it if there is none.
         Adding the same name and location again updates its secrets."""
-        return await (await self._use(Backups)).targets.add(request)
+        return await (await self._use(Backups)).targets.add(request)  # type: ignore[return-value]
 
-    @operation("backup.target.remove", f"DELETE {_TARGET}", answer="Deleted")
-    async def remove_target(self, caller: Caller, request: requests.OfBackupTarget) -> JsonObject:
+    @operation("backup.target.remove", f"DELETE {_TARGET}")
+    async def remove_target(
+        self, caller: Caller, request: requests.OfBackupTarget
+    ) -> responses.Deleted:
         """Remove a backup target from the cluster. Its backups stay in the repository."""
-        return await (await self._use(Backups)).targets.remove(request.target)
+        return await (await self._use(Backups)).targets.remove(request.target)  # type: ignore[return-value]
 
     @operation("backup.target.prune", f"POST {_TARGET}/prune")
-    async def prune_target(self, caller: Caller, request: requests.OfBackupTarget) -> JsonObject:
+    async def prune_target(
+        self, caller: Caller, request: requests.OfBackupTarget
+    ) -> responses.TaskStarted:
         """Free the data that no backup needs, also on a full target. The task's result has
         `free_bytes`, which is null if the target cannot tell."""
         targets = (await self._use(Backups)).targets
@@ -120,52 +127,50 @@ class BackupAdministration(Group):
     @operation("backup.target.unlock", f"POST {_TARGET}/unlock")
     async def unlock_target(
         self, caller: Caller, request: requests.UnlockBackupTarget
-    ) -> JsonObject:
+    ) -> responses.TaskStarted:
         """Remove the locks of restic processes that have ended, and those of `host`. The task's
         result lists the locks that were `removed` and `kept`."""
         locks = (await self._use(Backups)).locks
         return self._task_response(await locks.unlock(request, str(caller)))
 
-    @operation("backup.schedule.set", "POST /backup-schedules", answer="BackupSchedule")
-    async def set_schedule(self, caller: Caller, request: requests.SetBackupSchedule) -> JsonObject:
+    @operation("backup.schedule.set", "POST /backup-schedules")
+    async def set_schedule(
+        self, caller: Caller, request: requests.SetBackupSchedule
+    ) -> responses.BackupSchedule:
         """Create or replace a backup schedule with its retention. A paused one stays paused."""
-        return await (await self._use(Backups)).schedules.set(request)
+        return await (await self._use(Backups)).schedules.set(request)  # type: ignore[return-value]
 
-    @operation(
-        "backup.schedule.pause", "POST /backup-schedules/{schedule}/pause", answer="BackupSchedule"
-    )
+    @operation("backup.schedule.pause", "POST /backup-schedules/{schedule}/pause")
     async def pause_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
-    ) -> JsonObject:
+    ) -> responses.BackupSchedule:
         """Pause a backup schedule: it starts no backup, deletes none, and raises no alert."""
-        return await (await self._use(Backups)).schedules.set_paused(request.schedule, True)
+        return await (await self._use(Backups)).schedules.set_paused(request.schedule, True)  # type: ignore[return-value]
 
-    @operation(
-        "backup.schedule.resume",
-        "POST /backup-schedules/{schedule}/resume",
-        answer="BackupSchedule",
-    )
+    @operation("backup.schedule.resume", "POST /backup-schedules/{schedule}/resume")
     async def resume_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
-    ) -> JsonObject:
+    ) -> responses.BackupSchedule:
         """Resume a paused backup schedule. One backup makes up for the runs that it has missed."""
-        return await (await self._use(Backups)).schedules.set_paused(request.schedule, False)
+        return await (await self._use(Backups)).schedules.set_paused(request.schedule, False)  # type: ignore[return-value]
 
-    @operation("backup.schedule.delete", "DELETE /backup-schedules/{schedule}", answer="Deleted")
+    @operation("backup.schedule.delete", "DELETE /backup-schedules/{schedule}")
     async def delete_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
-    ) -> JsonObject:
+    ) -> responses.Deleted:
         """Delete a backup schedule. Its backups stay, and no longer expire."""
-        return await (await self._use(Backups)).schedules.delete(request.schedule)
+        return await (await self._use(Backups)).schedules.delete(request.schedule)  # type: ignore[return-value]
 
     @operation("backup.delete", f"DELETE {_TARGET}/backups/{{backup}}")
-    async def delete(self, caller: Caller, request: requests.OfBackup) -> JsonObject:
+    async def delete(self, caller: Caller, request: requests.OfBackup) -> responses.TaskStarted:
         """Delete a backup, and free the data that no other backup needs."""
         targets = (await self._use(Backups)).targets
         return self._task_response(await targets.delete_backup(request, str(caller)))
 
     @operation("backup.restore_all", f"POST {_TARGET}/restore-all", dry_run="on request")
-    async def restore_all(self, caller: Caller, request: requests.RestoreAllBackups) -> JsonObject:
+    async def restore_all(
+        self, caller: Caller, request: requests.RestoreAllBackups
+    ) -> responses.TaskStarted:
         """Restore a cluster as its last backup saw it: each VM whose name is free, spread over the
         nodes, its guest networks, and its schedules, paused. The task's result has `vms`, `networks`,
         `schedules`, `existing`, `left_out` and `notes`."""

@@ -16,6 +16,7 @@ from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.failover.requests import RecoverVm
@@ -27,8 +28,8 @@ if TYPE_CHECKING:
 class Cluster(Group):
     orchestrated = True
 
-    @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read", answer="ClusterVms")
-    async def list_vms(self, caller: Caller, request: ListAll) -> JsonObject:
+    @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read")
+    async def list_vms(self, caller: Caller, request: ListAll) -> responses.ClusterVms:
         """List the VMs of all nodes.
 
         `vms` has this node's VMs, as in `GET /vms`, and `elsewhere` those of the other nodes.
@@ -37,7 +38,7 @@ class Cluster(Group):
         """
         vms = (await self._use(Vms)).vms
         if self._orchestration.context.is_standalone:
-            return {"vms": list(vms.list()), "elsewhere": [], "nodes": []}
+            return {"vms": list(vms.list()), "elsewhere": [], "nodes": []}  # type: ignore[arg-type]
         others = (await self._use(Nodes)).neighbours
         neighbours = await others.query_all() if request.fresh else others.cached()
         failover = await self._orchestration.feature(VmFailover).use_if_up()
@@ -50,27 +51,22 @@ class Cluster(Group):
             if not any(_supersedes(theirs.get(vm["id"]), vm) for theirs in answering)
         ]
         return {
-            "vms": own,
-            "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),
-            "nodes": [_peer_status_to_json(one) for one in neighbours],
+            "vms": own,  # type: ignore[typeddict-item]
+            "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),  # type: ignore[typeddict-item]
+            "nodes": [_peer_status_to_json(one) for one in neighbours],  # type: ignore[misc]
         }
 
-    @operation(
-        "vm.name.release",
-        "DELETE /cluster/vm-names/{name}",
-        action="vm.edit",
-        answer="ReleasedName",
-    )
-    async def release_name(self, caller: Caller, request: OfVmName) -> JsonObject:
+    @operation("vm.name.release", "DELETE /cluster/vm-names/{name}", action="vm.edit")
+    async def release_name(self, caller: Caller, request: OfVmName) -> responses.ReleasedName:
         """Release the name of a VM whose node is unreachable.
 
         Nothing is deleted: if the VM returns, its name is a duplicate and must be given as
         `NAME@NODE`.
         """
-        return await (await self._use(Nodes)).names.release(request.name)
+        return await (await self._use(Nodes)).names.release(request.name)  # type: ignore[return-value]
 
     @operation("vm.recover", "POST /cluster/vms/{name}/recover")
-    async def recover(self, caller: Caller, request: RecoverVm) -> JsonObject:
+    async def recover(self, caller: Caller, request: RecoverVm) -> responses.TaskStarted:
         """Start a failed node's VM on this node, from a shared pool or a local replica.
 
         To choose the node, prefix the path with `/nodes/{node}/`. Refused while the VM may be
@@ -80,8 +76,8 @@ class Cluster(Group):
         id = await failover.stranded.resolve_id(request.name)
         return self._task_response(await failover.recovery.submit(id, request, str(caller)))
 
-    @operation("cluster.forecast", "GET /cluster/forecast", action="vm.read", answer="LossForecast")
-    async def forecast(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("cluster.forecast", "GET /cluster/forecast", action="vm.read")
+    async def forecast(self, caller: Caller, request: Nothing) -> responses.LossForecast:
         """Predict, for each node that is up, which fail-over VMs would restart if it were lost now.
 
         Considers the quorum and the other nodes' capacity, pools, images, bridges and placement
@@ -94,10 +90,10 @@ class Cluster(Group):
             for one in voters
             if one["role"] == "voter" and not (state and state.uses_external_etcd)
         }
-        return {"nodes": await (await self._use(VmFailover)).forecast.simulate_losses(serving)}
+        return {"nodes": await (await self._use(VmFailover)).forecast.simulate_losses(serving)}  # type: ignore[typeddict-item]
 
-    @operation("cluster.task.list", "GET /cluster/tasks", action="task.read", answer="ClusterTasks")
-    async def list_tasks(self, caller: Caller, request: ListTasks) -> JsonObject:
+    @operation("cluster.task.list", "GET /cluster/tasks", action="task.read")
+    async def list_tasks(self, caller: Caller, request: ListTasks) -> responses.ClusterTasks:
         """List the tasks of all nodes, newest first.
 
         `tasks` has this node's tasks, as in `GET /tasks`, and `elsewhere` those of the other
@@ -111,14 +107,12 @@ class Cluster(Group):
         ]
         return {
             "tasks": list(self._host.tasks.list(request.state)),
-            "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),
-            "missing_nodes": [one.to_json() for one in missing],
+            "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),  # type: ignore[arg-type]
+            "missing_nodes": [one.to_json() for one in missing],  # type: ignore[misc]
         }
 
-    @operation(
-        "cluster.node.list", "GET /cluster/nodes", action="peers.read", answer="ClusterNodes"
-    )
-    async def list_nodes(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("cluster.node.list", "GET /cluster/nodes", action="peers.read")
+    async def list_nodes(self, caller: Caller, request: Nothing) -> responses.ClusterNodes:
         """List all nodes as in `GET /nodes`, adding each host's condition, capacity and sessions.
 
         An unreachable node is reported as unknown, not dead: other nodes may still reach it.
@@ -176,10 +170,10 @@ class Cluster(Group):
             found["seen_by"] = sorted(name for name, is_seen in others.items() if is_seen)
             found["not_seen_by"] = sorted(name for name, is_seen in others.items() if not is_seen)
             rows.append(found)
-        return {"nodes": rows, "condition": conditions.worst_of(rows)}
+        return {"nodes": rows, "condition": conditions.worst_of(rows)}  # type: ignore[typeddict-item]
 
-    @operation("node.remove", "DELETE /cluster/nodes/{node}", answer="RemovedNode")
-    async def remove(self, caller: Caller, request: OfHost) -> JsonObject:
+    @operation("node.remove", "DELETE /cluster/nodes/{node}")
+    async def remove(self, caller: Caller, request: OfHost) -> responses.RemovedNode:
         """Remove a permanently lost node from the cluster.
 
         Refused if any node can still reach it; that check may take several seconds. Its fail-over
@@ -202,7 +196,7 @@ class Cluster(Group):
             await self._services.state.confirm_removal(node.id)
         fates = failover.recovery.node_removed(node.id)
         vms = {vm["name"] for vm in (*left, *fates) if vm["id"] not in own_vms}
-        return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}
+        return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}  # type: ignore[typeddict-item]
 
 
 def _supersedes(other: JsonObject | None, vm: JsonObject) -> bool:

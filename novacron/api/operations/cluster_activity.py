@@ -10,6 +10,7 @@ from novacron.api.operations.trust import Trust
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.cluster_reader import ClusterReader
     from novacron.api.operations.requests import ReadCluster, ReadClusterAudit
@@ -17,14 +18,10 @@ if TYPE_CHECKING:
 
 
 class ClusterActivity(Group):
-    @operation(
-        "cluster.event.list",
-        "GET /cluster/events",
-        action="vm.read",
-        answer="ClusterEvents",
-        lasts="wait",
-    )
-    async def list_events(self, caller: Caller, request: ReadClusterEvents) -> JsonObject:
+    @operation("cluster.event.list", "GET /cluster/events", action="vm.read", lasts="wait")
+    async def list_events(
+        self, caller: Caller, request: ReadClusterEvents
+    ) -> responses.ClusterEvents:
         """List the events of all nodes, oldest first.
 
         To get later events, pass the response's `cursor` to any node. With `wait`, the request
@@ -37,26 +34,24 @@ class ClusterActivity(Group):
             return await events.read(request.after, request.wait, request.kind, request.name)
 
         reader = await self._open_cluster_reader(caller, request.node)
-        return await reader.read_merged_events(request, read_local_events)
+        return await reader.read_merged_events(request, read_local_events)  # type: ignore[return-value]
 
-    @operation(
-        "cluster.alert.list", "GET /cluster/alerts", action="alert.read", answer="ClusterAlerts"
-    )
-    async def list_alerts(self, caller: Caller, request: ReadCluster) -> JsonObject:
+    @operation("cluster.alert.list", "GET /cluster/alerts", action="alert.read")
+    async def list_alerts(self, caller: Caller, request: ReadCluster) -> responses.ClusterAlerts:
         """List the firing and pending alerts of all nodes, and the state of their receivers."""
         reader = await self._open_cluster_reader(caller, request.node)
-        return await reader.read_merged_alerts(Alerts(self._services).list_alerts)
+        return await reader.read_merged_alerts(Alerts(self._services).list_alerts)  # type: ignore[return-value]
 
-    @operation(
-        "cluster.audit.list", "GET /cluster/audit", action="audit.read", answer="ClusterAudit"
-    )
-    async def list_audit_records(self, caller: Caller, request: ReadClusterAudit) -> JsonObject:
+    @operation("cluster.audit.list", "GET /cluster/audit", action="audit.read")
+    async def list_audit_records(
+        self, caller: Caller, request: ReadClusterAudit
+    ) -> responses.ClusterAudit:
         """List the audit records of all nodes, newest first.
 
         While `more` is true, pass the response's `cursor` to any node to get older records.
         """
         reader = await self._open_cluster_reader(caller, request.node)
-        return await reader.read_merged_audit_log(request, Trust(self._services).list_audit_records)
+        return await reader.read_merged_audit_log(request, Trust(self._services).list_audit_records)  # type: ignore[return-value]
 
     async def _open_cluster_reader(self, caller: Caller, only: str | None) -> ClusterReader:
         """Return a reader of the events, alerts and audit logs of all nodes, or of the node *only*."""

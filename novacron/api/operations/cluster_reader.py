@@ -176,7 +176,7 @@ class ClusterReader:
         if node == self._own:
             with trio.move_on_after(timeout_seconds):
                 try:
-                    return await local(self._caller, request)
+                    return await local(self._caller, request)  # type: ignore[return-value]
                 except NovaCronError as exc:
                     return missing_from_error(node, exc)
             return missing_from_timeout(node, timeout_seconds)

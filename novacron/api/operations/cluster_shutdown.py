@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.shutdown.component import ClusterShutdown
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.shutdown.requests import ShutDownCluster
@@ -18,7 +18,7 @@ class Shutdown(Group):
     orchestrated = True
 
     @operation("cluster.shutdown", "POST /cluster/shutdown")
-    async def shut_down(self, caller: Caller, request: ShutDownCluster) -> JsonObject:
+    async def shut_down(self, caller: Caller, request: ShutDownCluster) -> responses.TaskStarted:
         """Shut down all guests in their order, then stop all nodes, this one last.
 
         The task's result has `vms`, each with `name`, `node`, `result` and `why`; `nodes`, which
@@ -33,19 +33,15 @@ class Shutdown(Group):
         "cluster.shutdown.plan",
         "POST /cluster/shutdown/plan",
         action="cluster.shutdown",
-        answer="ShutdownPlan",
         dry_run="always",
     )
-    async def plan(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def plan(self, caller: Caller, request: Nothing) -> responses.ShutdownPlan:
         """Show in which order the guests would shut down. Changes nothing."""
-        return await (await self._use(ClusterShutdown)).coordinator.plan()
+        return await (await self._use(ClusterShutdown)).coordinator.plan()  # type: ignore[return-value]
 
     @operation(
-        "cluster.shutdown.cancel",
-        "POST /cluster/shutdown/cancel",
-        action="cluster.shutdown",
-        answer="CancelledShutdown",
+        "cluster.shutdown.cancel", "POST /cluster/shutdown/cancel", action="cluster.shutdown"
     )
-    async def cancel(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def cancel(self, caller: Caller, request: Nothing) -> responses.CancelledShutdown:
         """End a shutdown of the cluster: every node that still runs starts its VMs again."""
-        return await (await self._use(ClusterShutdown)).coordinator.cancel()
+        return await (await self._use(ClusterShutdown)).coordinator.cancel()  # type: ignore[return-value]

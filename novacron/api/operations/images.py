@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.storage.component import Storage
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.images.requests import (
@@ -24,25 +24,25 @@ if TYPE_CHECKING:
 class Images(Group):
     orchestrated = True
 
-    @operation("image.list", "GET /images", action="image.read", answer="ImageList")
-    async def list_images(self, caller: Caller, request: ListImages) -> JsonObject:
+    @operation("image.list", "GET /images", action="image.read")
+    async def list_images(self, caller: Caller, request: ListImages) -> responses.ImageList:
         """List this node's images: disks, ISOs and kernels."""
-        return {"images": list((await self._use(VmImages)).images.list(request))}
+        return {"images": list((await self._use(VmImages)).images.list(request))}  # type: ignore[arg-type]
 
-    @operation(
-        "image.catalog", "GET /image-catalog", action="image.read", answer="PublishedImageList"
-    )
-    async def list_published(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("image.catalog", "GET /image-catalog", action="image.read")
+    async def list_published(
+        self, caller: Caller, request: Nothing
+    ) -> responses.PublishedImageList:
         """List the images that can be downloaded by name, such as debian/13."""
-        return {"catalog": list(await (await self._use(VmImages)).images.list_published())}
+        return {"catalog": list(await (await self._use(VmImages)).images.list_published())}  # type: ignore[arg-type]
 
-    @operation("image.read", "GET /images/{image}", answer="Image")
-    async def view(self, caller: Caller, request: OfImage) -> JsonObject:
+    @operation("image.read", "GET /images/{image}")
+    async def view(self, caller: Caller, request: OfImage) -> responses.Image:
         """Get one image."""
-        return (await self._use(VmImages)).images.view(request.image)
+        return (await self._use(VmImages)).images.view(request.image)  # type: ignore[return-value]
 
     @operation("image.import", "POST /images")
-    async def fetch(self, caller: Caller, request: ImportImage) -> JsonObject:
+    async def fetch(self, caller: Caller, request: ImportImage) -> responses.TaskStarted:
         """Download an image from a URL or the catalog.
 
         The image becomes visible once it is verified. The task's result has its `id` and `name`.
@@ -51,78 +51,68 @@ class Images(Group):
             await (await self._use(VmImages)).images.fetch(request, str(caller))
         )
 
-    @operation("image.delete", "DELETE /images/{image}", answer="Deleted")
-    async def delete(self, caller: Caller, request: OfImage) -> JsonObject:
+    @operation("image.delete", "DELETE /images/{image}")
+    async def delete(self, caller: Caller, request: OfImage) -> responses.Deleted:
         """Delete this node's copy of an image, unless it is in use.
 
         A copy in a shared pool is deleted for the other nodes too.
         """
         deletion = (await self._use(VmImages)).cluster.deletion
-        return await deletion.delete_local(request.image, caller.principal)
+        return await deletion.delete_local(request.image, caller.principal)  # type: ignore[return-value]
 
-    @operation(
-        "cluster.image.list", "GET /cluster/images", action="image.read", answer="ClusterImageList"
-    )
-    async def list_in_cluster(self, caller: Caller, request: ListImages) -> JsonObject:
+    @operation("cluster.image.list", "GET /cluster/images", action="image.read")
+    async def list_in_cluster(
+        self, caller: Caller, request: ListImages
+    ) -> responses.ClusterImageList:
         """List the images of all nodes, including nodes that are down, with their copies and uses."""
-        return await (await self._use(VmImages)).cluster.survey.list_cluster_images(
+        return await (await self._use(VmImages)).cluster.survey.list_cluster_images(  # type: ignore[return-value]
             request, caller.principal
         )
 
-    @operation(
-        "cluster.image.read",
-        "GET /cluster/images/{image}",
-        action="image.read",
-        answer="ClusterImage",
-    )
-    async def view_in_cluster(self, caller: Caller, request: OfClusterImage) -> JsonObject:
+    @operation("cluster.image.read", "GET /cluster/images/{image}", action="image.read")
+    async def view_in_cluster(
+        self, caller: Caller, request: OfClusterImage
+    ) -> responses.ClusterImage:
         """Get one image with its copies on all nodes."""
-        return await (await self._use(VmImages)).cluster.survey.describe_image(
+        return await (await self._use(VmImages)).cluster.survey.describe_image(  # type: ignore[return-value]
             request.image, caller.principal
         )
 
-    @operation(
-        "cluster.image.delete",
-        "DELETE /cluster/images/{image}",
-        action="image.delete",
-        answer="Deleted",
-    )
-    async def delete_in_cluster(self, caller: Caller, request: OfClusterImage) -> JsonObject:
+    @operation("cluster.image.delete", "DELETE /cluster/images/{image}", action="image.delete")
+    async def delete_in_cluster(self, caller: Caller, request: OfClusterImage) -> responses.Deleted:
         """Delete all copies of an image, unless it is in use on any node.
 
         A node that is down deletes its copy when it returns.
         """
         deletion = (await self._use(VmImages)).cluster.deletion
-        return await deletion.delete_everywhere(request.image, caller.principal)
+        return await deletion.delete_everywhere(request.image, caller.principal)  # type: ignore[return-value]
 
-    @operation("pool.list", "GET /pools", action="vm.read", answer="PoolList")
-    async def list_pools(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("pool.list", "GET /pools", action="vm.read")
+    async def list_pools(self, caller: Caller, request: Nothing) -> responses.PoolList:
         """List the storage pools with their size and free space."""
         views = await (await self._use(Storage)).pools.describe_pools()
         nodes_of = (await self._use(VmImages)).cluster.pool_nodes
-        return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}
+        return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}  # type: ignore[misc]
 
-    @operation("pool.check", "POST /pools/check", answer="PoolReport")
-    async def check_pools(self, caller: Caller, request: CheckPools) -> JsonObject:
+    @operation("pool.check", "POST /pools/check")
+    async def check_pools(self, caller: Caller, request: CheckPools) -> responses.PoolReport:
         """Check storage pools for orphaned, missing or corrupt files.
 
         Compares records, backing chains and files. Differences are reported as findings, not
         errors.
         """
-        return await (await self._use(Storage)).pools.check(request.pool, repair=request.repair)
+        return await (await self._use(Storage)).pools.check(request.pool, repair=request.repair)  # type: ignore[return-value]
 
-    @operation(
-        "pool.give_up", "POST /pools/{pool}/give-up", answer="PoolLosses", dry_run="on request"
-    )
-    async def give_up_pool(self, caller: Caller, request: GiveUpPool) -> JsonObject:
+    @operation("pool.give_up", "POST /pools/{pool}/give-up", dry_run="on request")
+    async def give_up_pool(self, caller: Caller, request: GiveUpPool) -> responses.PoolLosses:
         """Give up a pool that is gone for good, so that what this node had in it can be deleted.
 
         Deletes nothing. A pool that is present is refused; one that returns stays unused until it
         is accepted.
         """
-        return await (await self._use(Storage)).lost_pools.give_up(request)
+        return await (await self._use(Storage)).lost_pools.give_up(request)  # type: ignore[return-value]
 
-    @operation("pool.accept", "POST /pools/{pool}/accept", answer="Pool")
-    async def accept_pool(self, caller: Caller, request: OfPool) -> JsonObject:
+    @operation("pool.accept", "POST /pools/{pool}/accept")
+    async def accept_pool(self, caller: Caller, request: OfPool) -> responses.Pool:
         """Accept a new or replaced directory as the pool. VMs whose files are missing cannot start."""
-        return await (await self._use(Storage)).pools.accept(request.pool)
+        return await (await self._use(Storage)).pools.accept(request.pool)  # type: ignore[return-value]

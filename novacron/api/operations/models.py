@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.scheduler.component import Scheduling
 from novacron.security import Role
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.ml.serving import ServedModel
@@ -19,19 +19,19 @@ if TYPE_CHECKING:
 class Models(Group):
     orchestrated = True
 
-    @operation("ml.list", "GET /models", action="ml.read", answer="MlModelList")
-    async def list_models(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("ml.list", "GET /models", action="ml.read")
+    async def list_models(self, caller: Caller, request: requests.Nothing) -> responses.MlModelList:
         """List this node's ML models and their versions."""
         engine = await (await self._use(Scheduling)).predictor.engine()
-        return {"models": [await served.view() for served in engine.models]}
+        return {"models": [await served.view() for served in engine.models]}  # type: ignore[misc]
 
-    @operation("ml.read", "GET /models/{model}", answer="MlModel")
-    async def read(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
+    @operation("ml.read", "GET /models/{model}")
+    async def read(self, caller: Caller, request: requests.OfModelVersion) -> responses.MlModel:
         """Get one ML model: its accuracy on this node, and the model cards of one or all versions."""
-        return await (await self._find_ml_model(request)).view(request.version)
+        return await (await self._find_ml_model(request)).view(request.version)  # type: ignore[return-value]
 
     @operation("ml.train", "POST /models/{model}/train")
-    async def train(self, caller: Caller, request: requests.TrainModel) -> JsonObject:
+    async def train(self, caller: Caller, request: requests.TrainModel) -> responses.TaskStarted:
         """Train a new model version on the first 80 % of the data and evaluate it on the rest."""
         if request.traces and not caller.principal.role.allows(Role.ADMIN):
             raise ForbiddenError(
@@ -43,21 +43,19 @@ class Models(Group):
             await (await self._use(Scheduling)).predictor.train(request.model_dump(), str(caller))
         )
 
-    @operation("ml.promote", "POST /models/{model}/promote", answer="MlModel")
-    async def promote(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
+    @operation("ml.promote", "POST /models/{model}/promote")
+    async def promote(self, caller: Caller, request: requests.OfModelVersion) -> responses.MlModel:
         """Activate a model version, by default the newest, if it passes a test prediction."""
         served = await self._find_ml_model(request)
         await served.promote(request.version)
-        return await served.view()
+        return await served.view()  # type: ignore[return-value]
 
-    @operation(
-        "ml.rollback", "POST /models/{model}/rollback", action="ml.promote", answer="MlModel"
-    )
-    async def rollback(self, caller: Caller, request: requests.OfModel) -> JsonObject:
+    @operation("ml.rollback", "POST /models/{model}/rollback", action="ml.promote")
+    async def rollback(self, caller: Caller, request: requests.OfModel) -> responses.MlModel:
         """Roll a model back to the version that was active before the last promotion."""
         served = await self._find_ml_model(request)
         await served.rollback()
-        return await served.view()
+        return await served.view()  # type: ignore[return-value]
 
     async def _find_ml_model(self, request: requests.OfModel) -> ServedModel:
         return (await (await self._use(Scheduling)).predictor.engine()).model_named(request.model)

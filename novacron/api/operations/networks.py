@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.networks.component import GuestNetworks
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.networks import requests
@@ -18,68 +18,63 @@ if TYPE_CHECKING:
 class Networks(Group):
     """Changes are not ``orchestrated``: they need an administrator, and so cannot be forwarded."""
 
-    @operation(
-        "network.list",
-        "GET /networks",
-        action="network.read",
-        answer="NetworkList",
-        orchestrated=True,
-    )
-    async def list_networks(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("network.list", "GET /networks", action="network.read", orchestrated=True)
+    async def list_networks(self, caller: Caller, request: Nothing) -> responses.NetworkList:
         """List the cluster's guest networks, without their NICs."""
-        return await (await self._use(GuestNetworks)).networks.list()
+        return await (await self._use(GuestNetworks)).networks.list()  # type: ignore[return-value]
 
-    @operation("network.read", "GET /networks/{network}", answer="GuestNetwork", orchestrated=True)
-    async def view(self, caller: Caller, request: requests.OfNetwork) -> JsonObject:
+    @operation("network.read", "GET /networks/{network}", orchestrated=True)
+    async def view(self, caller: Caller, request: requests.OfNetwork) -> responses.GuestNetwork:
         """Get one guest network with its gateway node, nodes and NICs."""
-        return await (await self._use(GuestNetworks)).networks.view(request.network)
+        return await (await self._use(GuestNetworks)).networks.view(request.network)  # type: ignore[return-value]
 
-    @operation("network.create", "POST /networks", answer="GuestNetwork", creates=True)
-    async def create(self, caller: Caller, request: requests.CreateNetwork) -> JsonObject:
+    @operation("network.create", "POST /networks", creates=True)
+    async def create(
+        self, caller: Caller, request: requests.CreateNetwork
+    ) -> responses.GuestNetwork:
         """Create a guest network on all nodes: a lan on an existing `bridge`, or else a private
         network with DHCP, DNS and NAT. The response's `nodes` shows which nodes lack it."""
-        return await (await self._use(GuestNetworks)).networks.create(request)
+        return await (await self._use(GuestNetworks)).networks.create(request)  # type: ignore[return-value]
 
     @operation(
         "network.create.plan",
         "POST /networks/{name}/plan",
         action="network.create",
-        answer="GuestNetwork",
         dry_run="always",
     )
-    async def plan(self, caller: Caller, request: requests.PlanNetwork) -> JsonObject:
+    async def plan(self, caller: Caller, request: requests.PlanNetwork) -> responses.GuestNetwork:
         """Check with all nodes whether a guest network can be created. Creates nothing."""
-        return await (await self._use(GuestNetworks)).networks.plan(request)
+        return await (await self._use(GuestNetworks)).networks.plan(request)  # type: ignore[return-value]
 
-    @operation("network.edit", "PATCH /networks/{network}", answer="GuestNetwork")
-    async def edit(self, caller: Caller, request: requests.EditNetwork) -> JsonObject:
+    @operation("network.edit", "PATCH /networks/{network}")
+    async def edit(self, caller: Caller, request: requests.EditNetwork) -> responses.GuestNetwork:
         """Update the given settings of a guest network, or hand its gateway over to another node."""
-        return await (await self._use(GuestNetworks)).networks.edit(request)
+        return await (await self._use(GuestNetworks)).networks.edit(request)  # type: ignore[return-value]
 
-    @operation("network.delete", "DELETE /networks/{network}", answer="DeletedNetwork")
-    async def delete(self, caller: Caller, request: requests.OfNetwork) -> JsonObject:
+    @operation("network.delete", "DELETE /networks/{network}")
+    async def delete(self, caller: Caller, request: requests.OfNetwork) -> responses.DeletedNetwork:
         """Delete a guest network. Refused while a VM has a NIC on it."""
-        return await (await self._use(GuestNetworks)).networks.delete(request.network)
+        return await (await self._use(GuestNetworks)).networks.delete(request.network)  # type: ignore[return-value]
 
 
 class Nics(Group):
     orchestrated = True
 
     @operation("vm.nic.add", "POST /vms/{vm}/nics")
-    async def add(self, caller: Caller, request: requests.AddNic) -> JsonObject:
+    async def add(self, caller: Caller, request: requests.AddNic) -> responses.TaskStarted:
         """Add a NIC to a running or stopped VM."""
         return self._task_response(
             await (await self._use(GuestNetworks)).nics.add(request, str(caller))
         )
 
-    @operation("vm.nic.edit", "PATCH /vms/{vm}/nics/{nic}", answer="Vm")
-    async def edit(self, caller: Caller, request: requests.EditNic) -> JsonObject:
+    @operation("vm.nic.edit", "PATCH /vms/{vm}/nics/{nic}")
+    async def edit(self, caller: Caller, request: requests.EditNic) -> responses.Vm:
         """Change a NIC's anti-spoofing, rate limit or trunk, with immediate effect, or the addresses
         of a stopped VM's NIC."""
-        return await (await self._use(GuestNetworks)).nics.edit(request)
+        return await (await self._use(GuestNetworks)).nics.edit(request)  # type: ignore[return-value]
 
     @operation("vm.nic.remove", "DELETE /vms/{vm}/nics/{nic}")
-    async def remove(self, caller: Caller, request: requests.OfNic) -> JsonObject:
+    async def remove(self, caller: Caller, request: requests.OfNic) -> responses.TaskStarted:
         """Remove a NIC from a VM, and release its addresses."""
         return self._task_response(
             await (await self._use(GuestNetworks)).nics.remove(request, str(caller))
@@ -89,22 +84,26 @@ class Nics(Group):
 class Firewalls(Group):
     orchestrated = True
 
-    @operation("vm.firewall.read", "GET /vms/{vm}/firewall", action="vm.read", answer="VmFirewall")
-    async def view(self, caller: Caller, request: OfVm) -> JsonObject:
+    @operation("vm.firewall.read", "GET /vms/{vm}/firewall", action="vm.read")
+    async def view(self, caller: Caller, request: OfVm) -> responses.VmFirewall:
         """Get a VM's firewall: its policies, its rules, and every rule that is enforced."""
-        return await (await self._use(GuestNetworks)).firewalls.read(request)
+        return await (await self._use(GuestNetworks)).firewalls.read(request)  # type: ignore[return-value]
 
-    @operation("vm.firewall.edit", "PATCH /vms/{vm}/firewall", answer="VmFirewall")
-    async def edit(self, caller: Caller, request: requests.EditFirewall) -> JsonObject:
+    @operation("vm.firewall.edit", "PATCH /vms/{vm}/firewall")
+    async def edit(self, caller: Caller, request: requests.EditFirewall) -> responses.VmFirewall:
         """Set what happens to traffic that no rule matches, or reset a VM's firewall."""
-        return await (await self._use(GuestNetworks)).firewalls.edit(request)
+        return await (await self._use(GuestNetworks)).firewalls.edit(request)  # type: ignore[return-value]
 
-    @operation("vm.firewall.add", "POST /vms/{vm}/firewall/rules", answer="VmFirewall")
-    async def add_rule(self, caller: Caller, request: requests.AddFirewallRule) -> JsonObject:
+    @operation("vm.firewall.add", "POST /vms/{vm}/firewall/rules")
+    async def add_rule(
+        self, caller: Caller, request: requests.AddFirewallRule
+    ) -> responses.VmFirewall:
         """Add a firewall rule. A direction's first rule, if it allows, makes deny its policy."""
-        return await (await self._use(GuestNetworks)).firewalls.add_rule(request)
+        return await (await self._use(GuestNetworks)).firewalls.add_rule(request)  # type: ignore[return-value]
 
-    @operation("vm.firewall.remove", "DELETE /vms/{vm}/firewall/rules/{rule}", answer="VmFirewall")
-    async def remove_rule(self, caller: Caller, request: requests.RemoveFirewallRule) -> JsonObject:
+    @operation("vm.firewall.remove", "DELETE /vms/{vm}/firewall/rules/{rule}")
+    async def remove_rule(
+        self, caller: Caller, request: requests.RemoveFirewallRule
+    ) -> responses.VmFirewall:
         """Remove a firewall rule, also that of a published port. The later rules move up by one number."""
-        return await (await self._use(GuestNetworks)).firewalls.remove_rule(request)
+        return await (await self._use(GuestNetworks)).firewalls.remove_rule(request)  # type: ignore[return-value]

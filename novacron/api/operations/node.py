@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.doctor.component import HostDoctor
 from novacron.orchestration.drains.component import Drains
 from novacron.orchestration.metrics.component import VmMetrics
 from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.doctor.requests import RunDoctor
@@ -23,53 +23,47 @@ if TYPE_CHECKING:
 class Node(Group):
     orchestrated = True
 
-    @operation("node.capacity", "GET /node/capacity", action="vm.read", answer="Capacity")
-    async def capacity(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("node.capacity", "GET /node/capacity", action="vm.read")
+    async def capacity(self, caller: Caller, request: Nothing) -> responses.Capacity:
         """Get this host's capacity for VMs, its committed resources and its QEMU version."""
-        return await (await self._use(Vms)).capacity.view()
+        return await (await self._use(Vms)).capacity.view()  # type: ignore[return-value]
 
-    @operation("node.cordon", "POST /node/cordon", answer="Capacity")
-    async def cordon(self, caller: Caller, request: Cordon) -> JsonObject:
+    @operation("node.cordon", "POST /node/cordon")
+    async def cordon(self, caller: Caller, request: Cordon) -> responses.Capacity:
         """Stop placing new VMs on this node. Existing VMs keep running and can be started."""
-        return await (await self._use(Vms)).capacity.cordon(request.reason, request.until)
+        return await (await self._use(Vms)).capacity.cordon(request.reason, request.until)  # type: ignore[return-value]
 
-    @operation("node.uncordon", "POST /node/uncordon", action="node.cordon", answer="Capacity")
-    async def uncordon(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("node.uncordon", "POST /node/uncordon", action="node.cordon")
+    async def uncordon(self, caller: Caller, request: Nothing) -> responses.Capacity:
         """Allow new VMs on this node again."""
-        return await (await self._use(Vms)).capacity.uncordon()
+        return await (await self._use(Vms)).capacity.uncordon()  # type: ignore[return-value]
 
     @operation("node.drain", "POST /node/drain")
-    async def drain(self, caller: Caller, request: DrainNode) -> JsonObject:
+    async def drain(self, caller: Caller, request: DrainNode) -> responses.TaskStarted:
         """Cordon this node and migrate its VMs to other nodes. Running VMs migrate live."""
         return self._task_response(
             await (await self._use(Drains)).drainer.drain(request, str(caller))
         )
 
-    @operation(
-        "node.drain.plan",
-        "POST /node/drain/plan",
-        action="node.drain",
-        answer="DrainPlan",
-        dry_run="always",
-    )
-    async def plan_drain(self, caller: Caller, request: DrainNode) -> JsonObject:
+    @operation("node.drain.plan", "POST /node/drain/plan", action="node.drain", dry_run="always")
+    async def plan_drain(self, caller: Caller, request: DrainNode) -> responses.DrainPlan:
         """Show where each VM would migrate if this node were drained. Migrates nothing."""
-        return await (await self._use(Drains)).drainer.plan(request)
+        return await (await self._use(Drains)).drainer.plan(request)  # type: ignore[return-value]
 
     @operation("node.undrain", "POST /node/undrain", action="node.drain")
-    async def undrain(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def undrain(self, caller: Caller, request: Nothing) -> responses.TaskStarted:
         """Uncordon this node and migrate back the VMs that the drain moved away."""
         return self._task_response(await (await self._use(Drains)).drainer.undrain(str(caller)))
 
-    @operation("node.usage", "GET /node/usage", action="vm.read", answer="UsageHistory")
-    async def usage(self, caller: Caller, request: ReadUsage) -> JsonObject:
+    @operation("node.usage", "GET /node/usage", action="vm.read")
+    async def usage(self, caller: Caller, request: ReadUsage) -> responses.UsageHistory:
         """Get this host's CPU, memory, disk and network usage history."""
-        return (await self._use(VmMetrics)).usage.view(request.span)
+        return (await self._use(VmMetrics)).usage.view(request.span)  # type: ignore[return-value]
 
-    @operation("node.doctor", "POST /node/doctor", answer="DoctorReport", lasts="timeout_seconds")
-    async def doctor(self, caller: Caller, request: RunDoctor) -> JsonObject:
+    @operation("node.doctor", "POST /node/doctor", lasts="timeout_seconds")
+    async def doctor(self, caller: Caller, request: RunDoctor) -> responses.DoctorReport:
         """Check this host from within the running services, with a remedy for each finding.
 
         Starts and removes a small test VM. Failed checks are reported as findings, not errors.
         """
-        return await (await self._use(HostDoctor)).run_host_checks(request.timeout_seconds)
+        return await (await self._use(HostDoctor)).run_host_checks(request.timeout_seconds)  # type: ignore[return-value]

@@ -7,12 +7,13 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from novacron.api.errors import InvalidRequestError, NotHereError
-from novacron.component import Component, JsonObject, NodeView
+from novacron.component import Component, NodeView
 from novacron.record import Record
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.cache import Cache
     from novacron.cluster.state.component import StateComponent
@@ -31,8 +32,10 @@ if TYPE_CHECKING:
     from novacron.security import Security
     from novacron.tasks.queue import Task
 
-Handler = Callable[["Caller", Any], Awaitable[JsonObject]]
-"""Takes the caller and request record; returns plain values or raises a NovaCronError. The call is
+Response = Mapping[str, object]
+"""Any type of :mod:`novacron.responses`, to code that only passes it on."""
+Handler = Callable[["Caller", Any], Awaitable[Response]]
+"""Takes the caller and request record; returns the response or raises a NovaCronError. The call is
 already authorised, validated and, if it is a change, audited."""
 
 REQUEST_MODULES = (
@@ -54,7 +57,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.ceph.requests",
     "novacron.orchestration.doctor.requests",
 )
-RESPONSE_MODULE = "novacron.api.operations.responses"
+RESPONSE_MODULE = "novacron.api.operations.response_models"
 
 
 class Operation(Record):
@@ -71,7 +74,7 @@ class Operation(Record):
     request: str = "Nothing"
     """Name of the request record in one of :data:`REQUEST_MODULES`."""
     answer: str = "TaskStarted"
-    """Name of the response record in :data:`RESPONSE_MODULE`, for the reference and tests."""
+    """Name of the response's type in :mod:`novacron.responses`."""
     lasts: str = ""
     """The request field that gives the seconds by which the call may exceed the request timeout."""
     creates: bool = False  # Whether the response is a new resource (201).
@@ -124,7 +127,7 @@ class Operation(Record):
 
 
 Objects = TypeVar("Objects", bound="FeatureServices")
-_Method = TypeVar("_Method", bound=Callable[..., Awaitable[JsonObject]])
+_Method = TypeVar("_Method", bound=Callable[..., Awaitable[Response]])
 
 
 def operation(
@@ -132,18 +135,18 @@ def operation(
 ) -> Callable[[_Method], _Method]:
     """Declare a method of a :class:`Group` as the handler of the operation *name*.
 
-    The annotation of its parameter ``request`` names the request's record, and its docstring is the
-    public description. *route* is like ``POST /vms/{vm}/start``; *action* is the access rule, by
-    default *name*; *fields* are further fields of :class:`Operation`, such as ``answer``.
+    The annotation of its parameter ``request`` names the request's record, its return annotation
+    the response, and its docstring is the public description. *route* is like ``POST /vms/{vm}/start``;
+    *action* is the access rule, by default *name*; *fields* are further fields of :class:`Operation`.
     """
 
     def mark_as_operation_handler(handler: _Method) -> _Method:
-        """Attach the API operation's name, route and request type to its handler method."""
+        """Attach the API operation's name, route and types to its handler method."""
         method, path = route.split()
-        request = handler.__annotations__["request"].rpartition(".")[2]
-        vars(handler)["row"] = dict(
-            fields, name=name, action=action or name, method=method, path=path, request=request
-        )
+        row = dict(fields, name=name, action=action or name, method=method, path=path)
+        for field, annotation in (("request", "request"), ("answer", "return")):
+            row[field] = handler.__annotations__[annotation].rpartition(".")[2]
+        vars(handler)["row"] = row
         return handler
 
     return mark_as_operation_handler
@@ -212,7 +215,7 @@ class Group:
         """Return the objects of a feature. Raises VmUnavailableError while its component is down."""
         return await self._orchestration.feature(kind).use()
 
-    def _task_response(self, task: Task) -> JsonObject:
+    def _task_response(self, task: Task) -> responses.TaskStarted:
         """Return the API response that describes the newly submitted *task*."""
         return {"task": self._host.tasks.view(task.id)}
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.drains.component import Drains
 from novacron.orchestration.scheduler.component import Scheduling
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.orchestration.drains.requests import Rebalance
     from novacron.orchestration.requests import CreateVm, OfVm
@@ -18,20 +18,18 @@ if TYPE_CHECKING:
 class Placement(Group):
     orchestrated = True
 
-    @operation(
-        "vm.create.plan", "POST /vms/plan", action="vm.create", answer="Placement", dry_run="always"
-    )
-    async def plan_creation(self, caller: Caller, request: CreateVm) -> JsonObject:
+    @operation("vm.create.plan", "POST /vms/plan", action="vm.create", dry_run="always")
+    async def plan_creation(self, caller: Caller, request: CreateVm) -> responses.Placement:
         """Show on which node a new VM would be created, and why. Creates nothing."""
-        return await (await self._use(Scheduling)).scheduler.plan_new(request, here=caller.here)
+        return await (await self._use(Scheduling)).scheduler.plan_new(request, here=caller.here)  # type: ignore[return-value]
 
-    @operation("vm.place", "GET /vms/{vm}/place", action="vm.read", answer="Placement")
-    async def plan(self, caller: Caller, request: OfVm) -> JsonObject:
+    @operation("vm.place", "GET /vms/{vm}/place", action="vm.read")
+    async def plan(self, caller: Caller, request: OfVm) -> responses.Placement:
         """Show the best node for an existing VM, and why. Migrates nothing."""
-        return await (await self._use(Scheduling)).scheduler.plan(request)
+        return await (await self._use(Scheduling)).scheduler.plan(request)  # type: ignore[return-value]
 
     @operation("cluster.rebalance", "POST /cluster/rebalance")
-    async def rebalance(self, caller: Caller, request: Rebalance) -> JsonObject:
+    async def rebalance(self, caller: Caller, request: Rebalance) -> responses.TaskStarted:
         """Migrate running VMs, one at a time, until no node exceeds its utilisation limit."""
         rebalancer = (await self._use(Drains)).rebalancer
         return self._task_response(
@@ -42,9 +40,8 @@ class Placement(Group):
         "cluster.rebalance.plan",
         "POST /cluster/rebalance/plan",
         action="cluster.rebalance",
-        answer="RebalancePlan",
         dry_run="always",
     )
-    async def plan_rebalance(self, caller: Caller, request: Rebalance) -> JsonObject:
+    async def plan_rebalance(self, caller: Caller, request: Rebalance) -> responses.RebalancePlan:
         """Show the migrations that a rebalance would perform, with their costs and gains."""
-        return await (await self._use(Drains)).rebalancer.plan(request, caller.principal)
+        return await (await self._use(Drains)).rebalancer.plan(request, caller.principal)  # type: ignore[return-value]

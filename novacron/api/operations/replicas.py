@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.replication.component import VmReplication
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.replication.requests import CloneReplica, OfReplica
@@ -17,19 +17,19 @@ if TYPE_CHECKING:
 class Replicas(Group):
     orchestrated = True
 
-    @operation("replica.list", "GET /replicas", action="vm.read", answer="ReplicaList")
-    async def list_replicas(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("replica.list", "GET /replicas", action="vm.read")
+    async def list_replicas(self, caller: Caller, request: Nothing) -> responses.ReplicaList:
         """List the replicas that this node stores of other nodes' VMs."""
-        return await (await self._use(VmReplication)).replicas.list()
+        return await (await self._use(VmReplication)).replicas.list()  # type: ignore[return-value]
 
     @operation("replica.clone", "POST /replicas/{replica}/clone")
-    async def clone(self, caller: Caller, request: CloneReplica) -> JsonObject:
+    async def clone(self, caller: Caller, request: CloneReplica) -> responses.TaskStarted:
         """Create a new, stopped VM from a replica. The replica is unchanged."""
         return self._task_response(
             await (await self._use(VmReplication)).replicas.clone(request, str(caller))
         )
 
-    @operation("replica.delete", "DELETE /replicas/{replica}", answer="Deleted")
-    async def delete(self, caller: Caller, request: OfReplica) -> JsonObject:
+    @operation("replica.delete", "DELETE /replicas/{replica}")
+    async def delete(self, caller: Caller, request: OfReplica) -> responses.Deleted:
         """Delete a replica. If its VM is still replicated, the next round recreates it."""
-        return await (await self._use(VmReplication)).replicas.delete(request.replica)
+        return await (await self._use(VmReplication)).replicas.delete(request.replica)  # type: ignore[return-value]

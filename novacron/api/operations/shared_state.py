@@ -7,45 +7,46 @@ from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.cluster.state.component import StateComponent
 
 
 class SharedState(Group):
-    @operation("cluster.read", "GET /cluster", answer="ClusterView")
-    async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("cluster.read", "GET /cluster")
+    async def status(self, caller: Caller, request: requests.Nothing) -> responses.ClusterView:
         """Get the cluster's voters, leader and mode, and the effect of losing a node now."""
         view, trust = await self._state.describe(), self._services.trust
         if trust is not None and trust.available:
             view = {**view, "authority": await trust.describe_authority()}
-        return view
+        return view  # type: ignore[return-value]
 
-    @operation("cluster.recover", "POST /cluster/recover", answer="ClusterView")
-    async def recover(self, caller: Caller, request: requests.RecoverCluster) -> JsonObject:
+    @operation("cluster.recover", "POST /cluster/recover")
+    async def recover(
+        self, caller: Caller, request: requests.RecoverCluster
+    ) -> responses.ClusterView:
         """Recover the cluster state from this node after most voters are permanently lost. Refused
         while another voter is running, or without `others_stay_off`."""
-        return await self._state.recover(
+        return await self._state.recover(  # type: ignore[return-value]
             others_stay_off=request.others_stay_off, start_over=request.start_over
         )
 
-    @operation("cluster.backup", "POST /cluster/backup", answer="ClusterBackupPart")
-    async def backup(self, caller: Caller, request: requests.BackUpCluster) -> JsonObject:
+    @operation("cluster.backup", "POST /cluster/backup")
+    async def backup(
+        self, caller: Caller, request: requests.BackUpCluster
+    ) -> responses.ClusterBackupPart:
         """Download a backup of the cluster's records, one part per request. Repeat with the id and
         the next offset until the file is complete."""
         summary, data = await (await self._state.backups()).download(request.id, request.offset)
-        return {**summary, "data": base64.b64encode(data).decode()}
+        return {**summary, "data": base64.b64encode(data).decode()}  # type: ignore[typeddict-item]
 
-    @operation(
-        "cluster.upload_backup",
-        "POST /cluster/restore/parts",
-        action="cluster.restore",
-        answer="ClusterBackupUpload",
-    )
-    async def upload(self, caller: Caller, request: requests.UploadClusterBackup) -> JsonObject:
+    @operation("cluster.upload_backup", "POST /cluster/restore/parts", action="cluster.restore")
+    async def upload(
+        self, caller: Caller, request: requests.UploadClusterBackup
+    ) -> responses.ClusterBackupUpload:
         """Upload the next part of a backup file to restore. The file is limited to 64 MiB."""
         from novacron.cluster.state.backup import CHUNK_BYTES
         from novacron.cluster.state.backup_file import backup_restore_error
@@ -62,17 +63,17 @@ class SharedState(Group):
         # Leaves room for base64 and the other fields.
         return {"id": id, "part_bytes": min(CHUNK_BYTES, limit // 2)}
 
-    @operation(
-        "cluster.restore", "POST /cluster/restore", answer="ClusterRestore", dry_run="on request"
-    )
-    async def restore(self, caller: Caller, request: requests.RestoreCluster) -> JsonObject:
+    @operation("cluster.restore", "POST /cluster/restore", dry_run="on request")
+    async def restore(
+        self, caller: Caller, request: requests.RestoreCluster
+    ) -> responses.ClusterRestore:
         """Restore the records of an uploaded backup that are missing from the cluster state.
         Existing records are kept, no VM is started, and revocations stay in effect."""
         from novacron.orchestration.networks.restored_networks import without_conflicts
 
         caller.target = f"{'dry-run' if request.dry_run else 'backup'}:{request.id}"
         backups = await self._state.backups()
-        return await backups.restore(
+        return await backups.restore(  # type: ignore[return-value]
             request.id, without_conflicts, dry_run=request.dry_run, with_tokens=request.with_tokens
         )
 

@@ -29,6 +29,7 @@ from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.boot.report_store import ReportStore
@@ -38,8 +39,8 @@ if TYPE_CHECKING:
 class Status(Group):
     forgiving = True
 
-    @operation("status", "GET /status", action="status.read", answer="NodeStatus", gathered=True)
-    async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("status", "GET /status", action="status.read", gathered=True)
+    async def status(self, caller: Caller, request: requests.Nothing) -> responses.NodeStatus:
         """Get the node's id, state, addresses, degraded components, warnings and VM counts."""
         # Imported lazily to keep boot fast.
         from novacron.environment.host_boot import describe_host_boot
@@ -51,21 +52,19 @@ class Status(Group):
             vms, fencing = orchestration.feature(Vms).loaded, orchestration.feature(Fencing).loaded
             limits = fencing.fencing_limits() if fencing else {}
             found["vms"] = vms.vms.overview() | limits if vms and orchestration.is_open else None
-        return found
+        return found  # type: ignore[return-value]
 
-    @operation(
-        "condition.read", "GET /condition", action="vm.read", answer="NodeCondition", gathered=True
-    )
-    async def condition(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("condition.read", "GET /condition", action="vm.read", gathered=True)
+    async def condition(self, caller: Caller, request: requests.Nothing) -> responses.NodeCondition:
         """Check whether anything is wrong with the node's storage, quorum, VMs, components or
         alerts. Get one verdict, its reasons, and the space of the data directory and each pool."""
         # Imported lazily to keep boot fast.
         from novacron.api.operations.condition import check_condition
 
-        return await check_condition(self._services)
+        return await check_condition(self._services)  # type: ignore[return-value]
 
-    @operation("version", "GET /version", action="status.read", answer="Version")
-    async def version(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("version", "GET /version", action="status.read")
+    async def version(self, caller: Caller, request: requests.Nothing) -> responses.Version:
         """Get the NovaCron, Python and API versions of the node."""
         return {
             "version": __version__,
@@ -74,8 +73,8 @@ class Status(Group):
             "node_id": self._services.identity.node_id,
         }
 
-    @operation("whoami", "GET /whoami", action="access.read", answer="CallerView")
-    async def whoami(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("whoami", "GET /whoami", action="access.read")
+    async def whoami(self, caller: Caller, request: requests.Nothing) -> responses.CallerView:
         """Get the caller's identity (token or certificate), role and resource restrictions."""
         principal = caller.principal
         return {
@@ -85,74 +84,59 @@ class Status(Group):
             "resources": list(principal.resources),
         }
 
-    @operation("health", "GET /health", action="health.read", answer="NodeHealth")
-    async def health(self, caller: Caller, request: requests.Health) -> JsonObject:
+    @operation("health", "GET /health", action="health.read")
+    async def health(self, caller: Caller, request: requests.Health) -> responses.NodeHealth:
         """Get the health of every component, and the worst of them as the node's health. A shallow
         check returns at once and may be 5 s old; deep may take 1 s, full 5 s."""
         found = await self._services.node.health(HealthDepth[request.depth.upper()])
         return {
             "state": worst_health_state([health.state for health in found.values()]).value,
             "depth": request.depth,
-            "components": {name: health_to_json(health) for name, health in found.items()},
+            "components": {name: health_to_json(health) for name, health in found.items()},  # type: ignore[misc]
         }
 
-    @operation(
-        "component.list",
-        "GET /components",
-        action="components.read",
-        answer="ComponentList",
-        gathered=True,
-    )
-    async def list_components(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("component.list", "GET /components", action="components.read", gathered=True)
+    async def list_components(
+        self, caller: Caller, request: requests.Nothing
+    ) -> responses.ComponentList:
         """List all components with their state, health, dependencies, attempts, last failure,
         and the last run and error of each background loop."""
         return {
-            "components": [self._view_with_loops(one) for one in self._services.node.components()]
+            "components": [self._view_with_loops(one) for one in self._services.node.components()]  # type: ignore[misc]
         }
 
-    @operation(
-        "component.read", "GET /components/{name}", action="components.read", answer="ComponentView"
-    )
-    async def component(self, caller: Caller, request: requests.OfComponent) -> JsonObject:
+    @operation("component.read", "GET /components/{name}", action="components.read")
+    async def component(
+        self, caller: Caller, request: requests.OfComponent
+    ) -> responses.ComponentView:
         """Get one component, with its statistics if it has any."""
         status = self._services.node.component(request.name)
-        return self._view_with_loops(status, self._find_component_by_name(request.name))
+        return self._view_with_loops(status, self._find_component_by_name(request.name))  # type: ignore[return-value]
 
-    @operation("boot.read", "GET /boot", answer="BootReport", gathered=True)
-    async def boot(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("boot.read", "GET /boot", gathered=True)
+    async def boot(self, caller: Caller, request: requests.Nothing) -> responses.BootReport:
         """Get this boot's report: phases, components, attempts, checkpoints and critical path."""
-        return self._services.node.report()
+        return self._services.node.report()  # type: ignore[return-value]
 
-    @operation(
-        "boot.list", "GET /boot/reports", action="boot.read", answer="BootList", gathered=True
-    )
-    async def list_boots(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("boot.list", "GET /boot/reports", action="boot.read", gathered=True)
+    async def list_boots(self, caller: Caller, request: requests.Nothing) -> responses.BootList:
         """List the stored boot reports, newest first."""
         reports, problems = await trio.to_thread.run_sync(self._open_boot_reports().newest)
         return {
-            "reports": [summarize_boot_report(report.data) for report in reports],
+            "reports": [summarize_boot_report(report.data) for report in reports],  # type: ignore[misc]
             "unreadable": [str(problem) for problem in problems],
         }
 
-    @operation(
-        "boot.report",
-        "GET /boot/reports/{boot_id}",
-        action="boot.read",
-        answer="BootReport",
-        gathered=True,
-    )
-    async def stored_boot(self, caller: Caller, request: requests.OfBoot) -> JsonObject:
+    @operation("boot.report", "GET /boot/reports/{boot_id}", action="boot.read", gathered=True)
+    async def stored_boot(self, caller: Caller, request: requests.OfBoot) -> responses.BootReport:
         """Get a stored boot report by its boot id, or a prefix of at least four characters."""
         report = await trio.to_thread.run_sync(self._open_boot_reports().find, request.boot_id)
-        return report.data
+        return report.data  # type: ignore[return-value]
 
-    @operation(
-        "configuration.list",
-        "GET /configuration",
-        action="configuration.read",
-        answer="ConfigurationView",
-    )
-    async def configuration(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("configuration.list", "GET /configuration", action="configuration.read")
+    async def configuration(
+        self, caller: Caller, request: requests.Nothing
+    ) -> responses.ConfigurationView:
         """Get all configuration values except secrets, with their source files and digest."""
         loaded = self._services.configuration.loaded
         return {
@@ -161,38 +145,38 @@ class Status(Group):
             "values": loaded.redacted(),
         }
 
-    @operation("configuration.read", "GET /configuration/{key}", answer="KeyView")
-    async def key(self, caller: Caller, request: requests.OfKey) -> JsonObject:
+    @operation("configuration.read", "GET /configuration/{key}")
+    async def key(self, caller: Caller, request: requests.OfKey) -> responses.KeyView:
         """Get one configuration key: value, default, source, meaning and accepted values."""
-        return self._services.configuration.loaded.explain(request.key)._asdict()
+        return self._services.configuration.loaded.explain(request.key)._asdict()  # type: ignore[return-value]
 
-    @operation("environment.read", "GET /environment", answer="Facts")
-    async def environment(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("environment.read", "GET /environment")
+    async def environment(self, caller: Caller, request: requests.Nothing) -> responses.Facts:
         """Get the detected facts about the host, one per probe."""
         return {"facts": _host_facts_to_json(self._services.environment.facts())}
 
-    @operation("environment.refresh", "POST /environment/refresh", answer="Facts")
-    async def refresh(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("environment.refresh", "POST /environment/refresh")
+    async def refresh(self, caller: Caller, request: requests.Nothing) -> responses.Facts:
         """Probe the host again and return the new facts."""
         await self._services.environment.refresh()
         return {"facts": _host_facts_to_json(self._services.environment.facts())}
 
-    @operation("peer.list", "GET /peers", action="peers.read", answer="PeerList")
-    async def list_peers(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("peer.list", "GET /peers", action="peers.read")
+    async def list_peers(self, caller: Caller, request: requests.Nothing) -> responses.PeerList:
         """List the peer sessions with their link measurements, and the configured seeds."""
         figures = self._require_network_component("peers").statistics()
         return {"peers": figures["peers"], "seeds": figures["seeds"]}
 
-    @operation("node.list", "GET /nodes", action="peers.read", answer="NodeList")
-    async def list_nodes(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("node.list", "GET /nodes", action="peers.read")
+    async def list_nodes(self, caller: Caller, request: requests.Nothing) -> responses.NodeList:
         """List the known nodes, this one first, with name, id, address and time since last seen."""
-        return {"nodes": self._require_network_component("nodes").nodes()}
+        return {"nodes": self._require_network_component("nodes").nodes()}  # type: ignore[typeddict-item]
 
-    @operation("mode.read", "GET /mode", answer="ModeReport")
-    async def mode(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("mode.read", "GET /mode")
+    async def mode(self, caller: Caller, request: requests.Nothing) -> responses.ModeReport:
         """Get the node's network mode, whether it was measured or forced, and why. Includes each
         path's measurements (null if missing) and mode scores, and recent switches."""
-        return self._services.environment.mode_report()
+        return self._services.environment.mode_report()  # type: ignore[return-value]
 
     def _open_boot_reports(self) -> ReportStore:
         """Return the on-disk store of this node's boot reports."""

@@ -77,7 +77,7 @@ class TaskEvents:
 
     async def _wait_for_task_update(self, version: int, wait_seconds: float) -> JsonObject:
         if self._owner is None:
-            return await self._orchestration.host.tasks.watch(self._id, version, wait_seconds)
+            return await self._orchestration.host.tasks.watch(self._id, version, wait_seconds)  # type: ignore[return-value]
         request = WatchTask(task=self._id, version=version, wait=wait_seconds)
         nodes = await self._orchestration.feature(Nodes).use()
         return await nodes.forwarder.forward(

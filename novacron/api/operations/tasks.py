@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.orchestration import requests
 
@@ -15,23 +15,25 @@ if TYPE_CHECKING:
 class Tasks(Group):
     orchestrated = True
 
-    @operation("task.list", "GET /tasks", action="task.read", answer="TaskList")
-    async def list_tasks(self, caller: Caller, request: requests.ListTasks) -> JsonObject:
+    @operation("task.list", "GET /tasks", action="task.read")
+    async def list_tasks(self, caller: Caller, request: requests.ListTasks) -> responses.TaskList:
         """List active and recently finished tasks, newest first."""
         return {"tasks": list(self._host.tasks.list(request.state))}
 
-    @operation("task.read", "GET /tasks/{task}", answer="Task", lasts="wait")
-    async def watch(self, caller: Caller, request: requests.WatchTask) -> JsonObject:
+    @operation("task.read", "GET /tasks/{task}", lasts="wait")
+    async def watch(self, caller: Caller, request: requests.WatchTask) -> responses.Task:
         """Get one task. With `wait`, block until it ends or its `version` exceeds the given one."""
         return await self._host.tasks.watch(request.task, request.version, request.wait)
 
-    @operation("task.cancel", "POST /tasks/{task}/cancel", answer="Task")
-    async def cancel(self, caller: Caller, request: requests.OfTask) -> JsonObject:
+    @operation("task.cancel", "POST /tasks/{task}/cancel")
+    async def cancel(self, caller: Caller, request: requests.OfTask) -> responses.Task:
         """Cancel a task and roll back its changes."""
         return await self._host.tasks.cancel(request.task)
 
-    @operation("event.list", "GET /events", action="vm.read", answer="EventList", lasts="wait")
-    async def list_events(self, caller: Caller, request: requests.ReadEvents) -> JsonObject:
+    @operation("event.list", "GET /events", action="vm.read", lasts="wait")
+    async def list_events(
+        self, caller: Caller, request: requests.ReadEvents
+    ) -> responses.EventList:
         """List the events after a given number; pass `next` as `after` to continue. With `wait`,
         block until an event occurs. `lost` means that some were discarded. With `kind=task` and a
         task id as `name`, follow that task on whichever node it runs."""
@@ -39,5 +41,5 @@ class Tasks(Group):
         from novacron.api.operations.task_events import TaskEvents
 
         if task := await TaskEvents.find(self._orchestration, caller, request):
-            return await task.read(request.after, request.wait)
-        return await self._host.events.read(request.after, request.wait, request.kind, request.name)
+            return await task.read(request.after, request.wait)  # type: ignore[return-value]
+        return await self._host.events.read(request.after, request.wait, request.kind, request.name)  # type: ignore[return-value]

@@ -13,6 +13,7 @@ from novacron.component import JsonObject
 from novacron.errors import UnavailableError
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.cluster.tokens.component import ClusterTokens
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
 class Tokens(Group):
     forgiving = True
 
-    @operation("token.list", "GET /tokens", action="token.read", answer="TokenList")
-    async def list_tokens(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("token.list", "GET /tokens", action="token.read")
+    async def list_tokens(self, caller: Caller, request: requests.Nothing) -> responses.TokenList:
         """List node and cluster tokens, including recently revoked ones, without their secrets. If
         the database is unavailable, returns the node's tokens and the reason."""
         own = self._services.security.tokens.list()
@@ -35,10 +36,12 @@ class Tokens(Group):
                 response["cluster_unavailable"] = str(exc)
             else:
                 response["tokens"] += [token | {"scope": "cluster"} for token in shared]
-        return response
+        return response  # type: ignore[return-value]
 
-    @operation("token.create", "POST /tokens", answer="CreatedToken", creates=True)
-    async def create(self, caller: Caller, request: requests.TokenRequest) -> JsonObject:
+    @operation("token.create", "POST /tokens", creates=True)
+    async def create(
+        self, caller: Caller, request: requests.TokenRequest
+    ) -> responses.CreatedToken:
         """Create an API token. Its secret is returned only in this response."""
         in_database = self._services.cluster_tokens
         scope = request.scope or ("node" if in_database is None else "cluster")
@@ -64,8 +67,8 @@ class Tokens(Group):
             "scope": scope,
         }
 
-    @operation("token.revoke", "DELETE /tokens/{id}", answer="RevokedToken")
-    async def revoke(self, caller: Caller, request: requests.OfToken) -> JsonObject:
+    @operation("token.revoke", "DELETE /tokens/{id}")
+    async def revoke(self, caller: Caller, request: requests.OfToken) -> responses.RevokedToken:
         """Revoke a token, immediately on this node and on the others once they are notified. With
         PostgreSQL, that takes at most security.cluster_token_seconds."""
         caller.target = id = request.id
@@ -75,8 +78,10 @@ class Tokens(Group):
             await trio.to_thread.run_sync(self._services.security.tokens.revoke_blocking, id)
         return {"id": id, "state": "revoked", "scope": "cluster" if shared else "node"}
 
-    @operation("token.rotate", "POST /tokens/{id}/rotate", answer="RotatedToken")
-    async def rotate(self, caller: Caller, request: requests.RotationRequest) -> JsonObject:
+    @operation("token.rotate", "POST /tokens/{id}/rotate")
+    async def rotate(
+        self, caller: Caller, request: requests.RotationRequest
+    ) -> responses.RotatedToken:
         """Give a node or cluster token a new secret, which is returned only in this response. The
         old secret is accepted until the grace period ends, so clients are not interrupted."""
         caller.target = id = request.id

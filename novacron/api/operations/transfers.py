@@ -10,6 +10,7 @@ from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.dwcp import Dwcp
@@ -21,21 +22,14 @@ if TYPE_CHECKING:
 class Transfers(Group):
     forgiving = True
 
-    @operation("dwcp.read", "GET /dwcp", answer="DwcpView")
-    async def dwcp(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("dwcp.read", "GET /dwcp")
+    async def dwcp(self, caller: Caller, request: requests.Nothing) -> responses.DwcpView:
         """Get the status of the data transfer protocol (DWCP) and of each link and its streams.
         Shows the configured and effective protocol, encryption and RDMA settings, and why."""
-        return dict(self._required_dwcp_component.statistics())
+        return dict(self._required_dwcp_component.statistics())  # type: ignore[return-value]
 
-    @operation(
-        "link.list",
-        "GET /links",
-        action="dwcp.read",
-        answer="LinkList",
-        forgiving=False,
-        gathered=True,
-    )
-    async def list_links(self, caller: Caller, request: requests.ListLinks) -> JsonObject:
+    @operation("link.list", "GET /links", action="dwcp.read", forgiving=False, gathered=True)
+    async def list_links(self, caller: Caller, request: requests.ListLinks) -> responses.LinkList:
         """List outgoing links with their current rate, 30 s forecast, predictor, flows and samples."""
         from novacron.security.access.resources import is_restricted
 
@@ -46,10 +40,12 @@ class Transfers(Group):
             link["name"] = names.get(link["peer"]) or link["peer"][:8]
             if is_restricted(caller.principal.resources):
                 link["flows"] = []
-        return {"links": sorted(links, key=lambda link: link["name"])}
+        return {"links": sorted(links, key=lambda link: link["name"])}  # type: ignore[arg-type]
 
-    @operation("transfer.list", "GET /transfers", action="transfer.read", answer="TransferList")
-    async def list_transfers(self, caller: Caller, request: requests.ListTransfers) -> JsonObject:
+    @operation("transfer.list", "GET /transfers", action="transfer.read")
+    async def list_transfers(
+        self, caller: Caller, request: requests.ListTransfers
+    ) -> responses.TransferList:
         """List the active and recent transfers that the caller may see, newest first."""
         from novacron.security.access.policy import decide
 
@@ -61,15 +57,15 @@ class Transfers(Group):
         if request.state != "all":
             ended = request.state == "ended"
             found = [transfer for transfer in found if transfer.ended == ended]
-        return {"transfers": [transfer.view() for transfer in found]}
+        return {"transfers": [transfer.view() for transfer in found]}  # type: ignore[misc]
 
-    @operation("transfer.read", "GET /transfers/{id}", answer="Transfer")
-    async def view(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
+    @operation("transfer.read", "GET /transfers/{id}")
+    async def view(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Get one transfer: progress, rate, encoding decisions and errors."""
-        return self._find_transfer(caller, request, "transfer.read").view()
+        return self._find_transfer(caller, request, "transfer.read").view()  # type: ignore[return-value]
 
-    @operation("transfer.start", "POST /transfers", answer="Transfer", creates=True)
-    async def start(self, caller: Caller, request: requests.TransferRequest) -> JsonObject:
+    @operation("transfer.start", "POST /transfers", creates=True)
+    async def start(self, caller: Caller, request: requests.TransferRequest) -> responses.Transfer:
         """Start sending files to another node, or receiving files from it.
 
         Returns once the transfer is recorded, before data is sent. A request identical to an active
@@ -103,27 +99,27 @@ class Transfers(Group):
         start = transfers.send if request.direction == "send" else transfers.receive
         started = await start(request.node, options, anywhere=anywhere)
         caller.target = started.id.hex()
-        return started.view()
+        return started.view()  # type: ignore[return-value]
 
-    @operation("transfer.pause", "POST /transfers/{id}/pause", answer="Transfer")
-    async def pause(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
+    @operation("transfer.pause", "POST /transfers/{id}/pause")
+    async def pause(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Pause a transfer, keeping the data transferred so far."""
-        return await self._control(caller, request, "pause")
+        return await self._control(caller, request, "pause")  # type: ignore[return-value]
 
-    @operation("transfer.resume", "POST /transfers/{id}/resume", answer="Transfer")
-    async def resume(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
+    @operation("transfer.resume", "POST /transfers/{id}/resume")
+    async def resume(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Resume a paused transfer."""
-        return await self._control(caller, request, "resume")
+        return await self._control(caller, request, "resume")  # type: ignore[return-value]
 
-    @operation("transfer.cancel", "POST /transfers/{id}/cancel", answer="Transfer")
-    async def cancel(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
+    @operation("transfer.cancel", "POST /transfers/{id}/cancel")
+    async def cancel(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Cancel a transfer. Partial files are removed; complete files are kept."""
-        return await self._control(caller, request, "cancel")
+        return await self._control(caller, request, "cancel")  # type: ignore[return-value]
 
-    @operation("transfer.limit", "POST /transfers/{id}/limit", answer="Transfer")
-    async def limit(self, caller: Caller, request: requests.LimitRequest) -> JsonObject:
+    @operation("transfer.limit", "POST /transfers/{id}/limit")
+    async def limit(self, caller: Caller, request: requests.LimitRequest) -> responses.Transfer:
         """Change a transfer's rate limit."""
-        return await self._control(caller, request, "limit", request.limit_bps)
+        return await self._control(caller, request, "limit", request.limit_bps)  # type: ignore[return-value]
 
     @property
     def _required_dwcp_component(self) -> Dwcp:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.storage.component import Storage
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.storage.requests import OfTrashEntry, RestoreTrashEntry
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 class Trash(Group):
     orchestrated = True
 
-    @operation("trash.list", "GET /trash", action="vm.read", answer="TrashList")
-    async def list_entries(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("trash.list", "GET /trash", action="vm.read")
+    async def list_entries(self, caller: Caller, request: Nothing) -> responses.TrashList:
         """List this node's trash: data from restores, rollbacks, fail-overs and disk removals."""
-        return await (await self._use(Storage)).trash.list()
+        return await (await self._use(Storage)).trash.list()  # type: ignore[return-value]
 
-    @operation("cluster.trash.list", "GET /cluster/trash", action="vm.read", answer="ClusterTrash")
-    async def list_in_cluster(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("cluster.trash.list", "GET /cluster/trash", action="vm.read")
+    async def list_in_cluster(self, caller: Caller, request: Nothing) -> responses.ClusterTrash:
         """List the trash of all reachable nodes."""
         entries = list((await (await self._use(Storage)).trash.list())["entries"])
         others, missing = await (await self._use(Nodes)).forwarder.gather(
@@ -33,11 +33,11 @@ class Trash(Group):
         entries += [entry for _, answer in others for entry in answer["entries"]]
         return {
             "entries": sorted(entries, key=lambda entry: entry["created_at"]),
-            "missing_nodes": [one.to_json() for one in missing],
+            "missing_nodes": [one.to_json() for one in missing],  # type: ignore[misc]
         }
 
     @operation("trash.restore", "POST /trash/{entry}/restore")
-    async def restore(self, caller: Caller, request: RestoreTrashEntry) -> JsonObject:
+    async def restore(self, caller: Caller, request: RestoreTrashEntry) -> responses.TaskStarted:
         """Restore a trash entry. The replaced state goes to the trash; see the result's `trash`. An
         entry whose VM no longer exists becomes a new, stopped VM."""
         return self._task_response(
@@ -45,7 +45,7 @@ class Trash(Group):
         )
 
     @operation("trash.purge", "DELETE /trash/{entry}")
-    async def purge(self, caller: Caller, request: OfTrashEntry) -> JsonObject:
+    async def purge(self, caller: Caller, request: OfTrashEntry) -> responses.TaskStarted:
         """Permanently delete a trash entry and free its space."""
         return self._task_response(
             await (await self._use(Storage)).trash.purge(request, str(caller))

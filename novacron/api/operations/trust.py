@@ -8,11 +8,11 @@ import trio
 
 from novacron.api.errors import ClearTextError, NotHereError
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.files import documents
 from novacron.parsing.address import is_wildcard, partition_address
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.cluster.trust.authority_admission import NodeAdmission
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 class Trust(Group):
     forgiving = True
 
-    @operation("node.join", "POST /join", answer="Joined")
-    async def join(self, caller: Caller, request: requests.JoinRequest) -> JsonObject:
+    @operation("node.join", "POST /join")
+    async def join(self, caller: Caller, request: requests.JoinRequest) -> responses.Joined:
         """Join a node to the cluster: issue a certificate in exchange for a CSR and a join token.
         Repeating the request with the same key returns the same response until the token expires.
         """
@@ -46,7 +46,7 @@ class Trust(Group):
             notes = []
         caller.target = f"node:{grant.node_id}"
         return {
-            **grant._asdict(),
+            **grant._asdict(),  # type: ignore[typeddict-item]
             "left_out": list(grant.left_out),
             "notes": notes,
             "not_after": documents.format_time(grant.not_after),
@@ -56,16 +56,10 @@ class Trust(Group):
             "time": documents.format_time(security.now()),
         }
 
-    @operation(
-        "join_token.create",
-        "POST /join-tokens",
-        answer="CreatedJoinToken",
-        creates=True,
-        forgiving=False,
-    )
+    @operation("join_token.create", "POST /join-tokens", creates=True, forgiving=False)
     async def create_join_token(
         self, caller: Caller, request: requests.JoinTokenRequest
-    ) -> JsonObject:
+    ) -> responses.CreatedJoinToken:
         """Create a token that lets one host join the cluster. It is returned only once. Send the
         request to a node that holds the CA key: a voter, or the first node."""
         from novacron.api.operations.voter_addresses import other_voters, own_addresses
@@ -81,15 +75,12 @@ class Trust(Group):
             token = encode(created.token, name, admitting, [each.peer for each in voters])
             created = created._replace(token=token)
         expires = documents.format_time(created.expires)
-        return {**created._asdict(), "expires": expires, "node_name": request.node_name}
+        return {**created._asdict(), "expires": expires, "node_name": request.node_name}  # type: ignore[typeddict-item]
 
-    @operation(
-        "certificate.revoke",
-        "POST /certificates/revoke",
-        answer="RevokedCertificates",
-        forgiving=False,
-    )
-    async def revoke(self, caller: Caller, request: requests.RevocationRequest) -> JsonObject:
+    @operation("certificate.revoke", "POST /certificates/revoke", forgiving=False)
+    async def revoke(
+        self, caller: Caller, request: requests.RevocationRequest
+    ) -> responses.RevokedCertificates:
         """Revoke all certificates of a node, or one by serial number, in the whole cluster. Send
         the request to a node that holds the CA key. This cannot be undone."""
         caller.target = f"certificate:{request.target}"
@@ -107,8 +98,10 @@ class Trust(Group):
             )
         return await trust.admission()
 
-    @operation("certificate.renew", "POST /certificate/renew", answer="RenewedCertificate")
-    async def renew(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("certificate.renew", "POST /certificate/renew")
+    async def renew(
+        self, caller: Caller, request: requests.Nothing
+    ) -> responses.RenewedCertificate:
         """Renew the node's certificate now: locally if it holds the CA key, otherwise via a peer."""
         trust = self._services.trust
         if trust is None:
@@ -117,8 +110,8 @@ class Trust(Group):
         material = self._services.security.certificates.material
         return {"serial": material.serial, "not_after": documents.format_time(material.not_after)}
 
-    @operation("anchor.list", "GET /audit/anchors", action="anchors.read", answer="AnchorList")
-    async def list_anchors(self, caller: Caller, request: requests.OfNode) -> JsonObject:
+    @operation("anchor.list", "GET /audit/anchors", action="anchors.read")
+    async def list_anchors(self, caller: Caller, request: requests.OfNode) -> responses.AnchorList:
         """List the audit log anchors (checkpoints) in the shared database, newest first.
 
         Returns the last 5,000 of one node or the newest of each, and whether the table is
@@ -134,17 +127,12 @@ class Trust(Group):
         may_change = await table.is_mutable()
         # In a thread: thousands of entries would block the event loop.
         entries = await trio.to_thread.run_sync(lambda: [anchor.document() for anchor in found])
-        return {"shared": True, "append_only": not may_change, "anchors": entries}
+        return {"shared": True, "append_only": not may_change, "anchors": entries}  # type: ignore[typeddict-item]
 
-    @operation(
-        "audit.list",
-        "GET /audit",
-        action="audit.read",
-        answer="AuditPage",
-        forgiving=False,
-        gathered=True,
-    )
-    async def list_audit_records(self, caller: Caller, request: requests.ReadAudit) -> JsonObject:
+    @operation("audit.list", "GET /audit", action="audit.read", forgiving=False, gathered=True)
+    async def list_audit_records(
+        self, caller: Caller, request: requests.ReadAudit
+    ) -> responses.AuditPage:
         """List this node's audit records, newest first; pass `next` as `before` to continue."""
         from novacron.security.audit.export import Selection
         from novacron.security.audit.pages import read_page
@@ -152,7 +140,12 @@ class Trust(Group):
         directory = self._services.security.audit.directory
         selection = Selection(**request.model_dump(exclude={"before", "limit", "search"}))
         return await trio.to_thread.run_sync(
-            read_page, directory, request.before, request.limit, request.search, selection
+            read_page,  # type: ignore[arg-type]
+            directory,
+            request.before,
+            request.limit,
+            request.search,
+            selection,
         )
 
     def _peer_address(self) -> str:

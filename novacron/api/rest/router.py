@@ -15,6 +15,7 @@ from novacron.api.operations.caller import Caller
 from novacron.api.operations.forwarding import forwarder_for
 from novacron.api.operations.operation import (
     Handler,
+    Response,
     Services,
     match_path,
     split_vm_node,
@@ -111,7 +112,7 @@ class Router:
 
     async def perform(
         self, operation: Operation, request: Any, node: str, state: dict[str, Any]
-    ) -> JsonObject:
+    ) -> Response:
         """Run an authorised operation on this node or its target node, and return the result."""
         caller: Caller = state["caller"]
         handler = operation.handler
@@ -165,14 +166,14 @@ class Router:
             caller.here = bool(node)
             return operation.handler
 
-        async def forward_to_owner(caller: Caller, request: Any) -> JsonObject:
+        async def forward_to_owner(caller: Caller, request: Any) -> Response:
             """Forward the API call to the node that it targets or that hosts its VM or task."""
             lasts = getattr(request, operation.lasts) if operation.lasts else 0.0
             return await forwarder.forward(
                 owner, operation.name, request, caller.principal, extra_seconds=lasts
             )
 
-        async def forward_or_read_from_catalog(caller: Caller, request: Any) -> JsonObject:
+        async def forward_or_read_from_catalog(caller: Caller, request: Any) -> Response:
             """Read a VM from its node or, if that times out, from its record in the cluster state."""
             # The session with a host that lost power stays open for a while.
             with trio.move_on_after(REMOTE_READ_TIMEOUT_SECONDS):
@@ -228,9 +229,9 @@ def check_policy(operations: Iterable[Operation]) -> None:
 
 async def _poll_until_shutdown(
     handler: Handler, caller: Caller, request: Any, stopping: StopSignal
-) -> JsonObject:
+) -> Response:
     """Run a long-polling handler, but respond immediately if the node shuts down."""
-    response: JsonObject | None = None
+    response: Response | None = None
     with stopping.cancel_scope():
         response = await handler(caller, request)
     if response is None:

@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final, cast
 
-from novacron.api.operations import responses
+from novacron import responses
 from novacron.api.operations.operation import Operation, Services
 from novacron.api.rest.call import PREFIX, SESSION_PATH
 from novacron.api.rest.openapi import build_document, describe_stream, json_content

@@ -252,7 +252,7 @@ class Rebalancer:
                 )
                 task = response["task"]
             try:
-                task = await self._wait_for_task(None if here else move.source, task, principal)
+                task = await self._wait_for_task(None if here else move.source, task, principal)  # type: ignore[arg-type, assignment]
             except trio.Cancelled:
                 with trio.CancelScope(shield=True), contextlib.suppress(NovaCronError):
                     await self._cancel_task_on_node(
@@ -269,7 +269,7 @@ class Rebalancer:
             return f"{move.name} to {move.target.name}: {exc}"
         if task["state"] == "done":
             return ""
-        error = task["error"] or {}
+        error = task["error"] or {}  # type: ignore[var-annotated]
         why = error.get("why") or error.get("what") or f"the migration ended as {task['state']}"
         return f"{move.name} to {move.target.name}: {why}"
 
@@ -278,7 +278,7 @@ class Rebalancer:
     ) -> JsonObject:
         while task["state"] not in ENDED:
             if node is None:
-                task = (await self._tasks.wait_ended(task["id"])).view()
+                task = (await self._tasks.wait_ended(task["id"])).view()  # type: ignore[assignment]
             else:
                 watch = WatchTask(task=task["id"], wait=LONG_POLL_SECONDS, version=task["version"])
                 task = await read_with_retry(

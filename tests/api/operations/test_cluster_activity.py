@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from novacron.api.forwarded import ForwardedCalls
-from novacron.api.operations import cluster_reader, responses
+from novacron.api.operations import cluster_reader, response_models
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.cli.node import events as events_command
@@ -29,9 +29,9 @@ from tests.api.vm_layer import parts
 from tests.integration.commands import Done, run_here
 
 ANSWERS = {
-    "events": responses.ClusterEvents,
-    "alerts": responses.ClusterAlerts,
-    "audit": responses.ClusterAudit,
+    "events": response_models.ClusterEvents,
+    "alerts": response_models.ClusterAlerts,
+    "audit": response_models.ClusterAudit,
 }
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron.api.operations.responses import (
+from novacron.api.operations.response_models import (
     ClusterBackupPart,
     ClusterBackupUpload,
     ClusterRestore,

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.api.operations import cluster, condition, responses
+from novacron.api.operations import cluster, condition, response_models
 from novacron.cluster.state.component import StateComponent
 from novacron.errors import VmConflictError
 from novacron.orchestration.component import Orchestration
@@ -54,7 +54,7 @@ async def test_status_and_nodes_agree_on_a_full_pool_and_a_silent_node_is_unknow
 
     monkeypatch.setattr(pools, "read_pool_disk_space", space)
     listed = await pair.a.get("/cluster/nodes")
-    responses.ClusterNodes.model_validate(listed)
+    response_models.ClusterNodes.model_validate(listed)
     a, b = (row["condition"] for row in listed["nodes"])
     assert (codes(a), codes(b)) == ([], ["pool.full"])
     assert (listed["condition"], b["state"]) == ("critical", "critical")

@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
-from novacron.api.operations.responses.trust import CreatedJoinToken, Joined, RevokedCertificates
+from novacron.api.operations.response_models import CreatedJoinToken, Joined, RevokedCertificates
 from novacron.security import Role
 from novacron.security.pki.join_tokens import parse
 from tests.api.calling import calling, records

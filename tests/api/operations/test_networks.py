@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron.api.operations import responses
+from novacron.api.operations import response_models
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.nodes import Node
@@ -31,7 +31,11 @@ async def test_only_an_administrator_changes_networks_and_is_audited(node: Node)
         for method, path, body, status in CHANGES:
             response = await client.request(method, f"/api/v1{path}", json=body)
             assert response.status_code == status, response.text
-            record = responses.DeletedNetwork if method == "DELETE" else responses.GuestNetwork
+            record = (
+                response_models.DeletedNetwork
+                if method == "DELETE"
+                else response_models.GuestNetwork
+            )
             answers.append(record.model_validate_json(response.content))
     created, edited, deleted = answers
     assert (created.name, created.bridge, created.vlan) == ("lan", "br0", 20)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
-from novacron.api.operations.responses import EventList
+from novacron.api.operations.response_models import EventList
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, StopVm
 from novacron.security import Role
 from tests.api import vm_layer

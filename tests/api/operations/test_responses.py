@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron.api.operations import responses
+from novacron.api.operations import response_models
 from novacron.dwcp.hde.report import CodecTotals, CompressionReport, Decision, StageSeconds
 from tests.api.samples import transfer_view
 
@@ -18,5 +18,5 @@ def test_a_transfer_is_described_with_its_report() -> None:
     view = transfer_view(
         "ab540000" * 4, coding=REPORT, errors=[{"path": "/a", "why": "it is gone"}]
     )
-    found = responses.Transfer.model_validate(view)
+    found = response_models.Transfer.model_validate(view)
     assert found.model_dump() == view

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, is_typeddict
 from urllib.parse import quote
 
 import pytest
@@ -11,8 +11,8 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from novacron import responses
 from novacron.api.operations import Operation
-from novacron.api.operations.responses import Response
 from novacron.api.rest.router import Router
 from novacron.security import Role
 from tests.api.calling import calling
@@ -156,10 +156,9 @@ async def call_all(node: Node, made: list[Any]) -> None:
                 row.answer_record().model_validate_json(answer.content)
 
 
-def test_every_member_of_an_answer_is_in_the_description() -> None:
+def test_the_openapi_document_describes_every_response_type() -> None:
     schemas = DOCUMENT["components"]["schemas"]
-    kinds = Response.__subclasses__()
-    # Private ones only carry a VM's settings into the answers that extend them.
-    kinds += [one for kind in kinds if kind.__name__[0] == "_" for one in kind.__subclasses__()]
-    for kind in (kind for kind in kinds if kind.__name__[0] != "_"):
+    kinds = {kind for kind in vars(responses).values() if is_typeddict(kind)}
+    bases = {base.__name__ for base in (responses.ListedSettings, responses.OtherSettings)}
+    for kind in (kind for kind in kinds if kind.__name__ not in bases):
         assert schemas[kind.__name__]["description"]

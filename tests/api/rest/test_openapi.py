@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from novacron.api.errors import InvalidRequestError
-from novacron.api.operations import Operation, responses
+from novacron.api.operations import Operation, response_models
 from novacron.api.operations.operation import Services, split_vm_node
 from novacron.api.rest.call import PREFIX, SESSION_PATH
 from novacron.api.rest.probes import PROBES
@@ -83,7 +83,7 @@ def test_no_member_has_a_default_that_generators_would_demand(document: dict[str
 
 def test_no_body_replaces_the_schema_of_an_answer() -> None:
     bodies = {row.request for row in OPERATIONS if row.has_body}
-    assert not [name for name in bodies if hasattr(responses, name)]
+    assert not [name for name in bodies if hasattr(response_models, name)]
 
 
 def test_a_member_of_an_answer_that_is_said_to_be_null_may_be(document: dict[str, Any]) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 import trio
 
-from novacron.api.operations.responses.transfers import Transfer as View
+from novacron.api.operations.response_models import Transfer as View
 from novacron.config.schema import AmstSettings, DwcpSettings, HdeSettings
 from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.options import TransferOptions

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from novacron.api.operations.responses import PredictedLink
+from novacron.api.operations.response_models import PredictedLink
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.counters import Totals, TransferCounters

@@ -6,7 +6,7 @@ import signal
 import pytest
 import trio
 
-from novacron.api.operations import responses
+from novacron.api.operations import response_models
 from novacron.orchestration.backups import live_copies
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.backups.creation import BackupTask
@@ -114,7 +114,7 @@ async def test_a_vm_runs_before_its_disks_are_copied_and_needs_them_for_all_else
     result = await do(a, a.backups.restores.restore, LIVE)
     assert result["vm"]["state"] == "running", result["warning"]
     await write(a, f"write -P 7 {2 * MIB + 512} 1k")
-    view = responses.Vm.model_validate(await a.vms.view("db"))
+    view = response_models.Vm.model_validate(await a.vms.view("db"))
     assert (view.live_restore.disks, view.live_restore.percent) == (["root", "data"], 0)
     assert sum(disk.used_bytes for disk in view.disks) < 2 * MIB
     for name in ("cmdline", "environ"):

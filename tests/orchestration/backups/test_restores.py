@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from novacron.api.operations import responses
+from novacron.api.operations import response_models
 from novacron.orchestration.backups import creation
 from novacron.orchestration.backups.requests import (
     AttachBackup,
@@ -91,7 +91,7 @@ async def test_everything_is_restored_with_networks_and_relations(members, a, b)
     await b.neighbours.query_all()
     for node, name in ((a, "db"), (a, "web"), (b, "kept")):
         await back_up(node, name)
-    responses.VmBackupList.model_validate({"backups": await listed(b)})
+    response_models.VmBackupList.model_validate({"backups": await listed(b)})
     for name in ("db", "web"):
         await delete_vm(members[0], name)
     await members[1].networks.delete("backend")

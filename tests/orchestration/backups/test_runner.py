@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from novacron.api.operations import responses
+from novacron.api.operations import response_models
 from novacron.orchestration.backups import core, creation, runner
 from novacron.orchestration.backups.records import SCHEDULES, STATUS, Schedule
 from novacron.orchestration.backups.requests import SetBackupSchedule
@@ -53,7 +53,7 @@ async def test_a_schedule_catches_up_follows_its_vm_and_runs_once(members, a, b,
     vm = await create(a, "db")
     await create(a, "other", start=False)
     await back_up(a)
-    responses.BackupSchedule.model_validate(await set_schedule(b, vms=["DB"], keep_last=1))
+    response_models.BackupSchedule.model_validate(await set_schedule(b, vms=["DB"], keep_last=1))
     calendar.days = 3
     await run_once(a)
     assert count(a, "backup.create") == 2

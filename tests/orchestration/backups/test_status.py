@@ -6,7 +6,7 @@ import time
 import pytest
 import trio
 
-from novacron.api.operations import responses
+from novacron.api.operations import response_models
 from novacron.cli.backups.status import as_text
 from novacron.files.stored import new_id
 from novacron.orchestration.backups import creation, targets, verification_runner
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.slow
 
 async def status(parts, source=None):
     found = await parts.backups.overview.read(ReadBackupStatus(source=source))
-    responses.BackupOverview.model_validate(found)
+    response_models.BackupOverview.model_validate(found)
     return found
 
 

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from novacron.api.operations.responses import DoctorReport
+from novacron.api.operations.response_models import DoctorReport
 from novacron.config.vm import VmSettings
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.doctor import versions

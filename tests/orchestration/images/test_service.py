@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from novacron.api.operations.responses import ClusterImage
+from novacron.api.operations.response_models import ClusterImage
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.cluster_records import ClusterRecords

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from novacron.api.operations.responses.networks import VmFirewall
+from novacron.api.operations.response_models import VmFirewall
 from novacron.orchestration.host.hooks import PeerRelease
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, GatewayRecord

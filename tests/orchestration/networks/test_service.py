@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from novacron.api.operations.responses.networks import GuestNetwork as NetworkResponse
+from novacron.api.operations.response_models import GuestNetwork as NetworkResponse
 from novacron.orchestration.networks.records import NETWORKS, NICS
 from novacron.orchestration.networks.requests import EditNetwork
 from novacron.orchestration.requests import CreateVm, NewNic

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import trio
 
-from novacron.api.operations.responses import UsageHistory
+from novacron.api.operations.response_models import UsageHistory
 from novacron.orchestration.metrics import usage
 from novacron.orchestration.metrics.history import UsageSampleHistory
 

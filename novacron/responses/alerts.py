@@ -1,19 +1,18 @@
-"""Response records for alerts, alert rules and receivers."""
+"""Responses for alerts, alert rules and receivers."""
 
-from typing import Literal
+from typing import Annotated, Literal, TypedDict
 
-from pydantic import Field
-
-from novacron.api.operations.responses.response import Response, Timestamp
+from novacron.responses.fields import Timestamp
 
 
-class Alert(Response):
+class Alert(TypedDict):
     """An alert rule whose condition is currently true."""
 
     name: str
-    state: Literal["pending", "firing"] = Field(
-        description="pending: the condition has not yet lasted for the rule's duration."
-    )
+    state: Annotated[
+        Literal["pending", "firing"],
+        "pending: the condition has not yet lasted for the rule's duration.",
+    ]
     severity: str
     since: Timestamp
     summary: str
@@ -22,16 +21,16 @@ class Alert(Response):
     labels: dict[str, str]
 
 
-class AlertReceiver(Response):
+class AlertReceiver(TypedDict):
     """A destination for alert notifications."""
 
     kind: Literal["webhook", "mail", "alertmanager"]
     target: str
     sent_at: Timestamp | None
-    error: str = Field(description="Why the last delivery failed; empty if it succeeded.")
+    error: Annotated[str, "Why the last delivery failed; empty if it succeeded."]
 
 
-class AlertDelivery(Response):
+class AlertDelivery(TypedDict):
     """The result of the last delivery to each receiver."""
 
     receivers: list[AlertReceiver]
@@ -42,19 +41,19 @@ class AlertList(AlertDelivery):
 
     alerts: list[Alert]
     evaluated_at: Timestamp
-    problems: list[str] = Field(description="Unusable alert rules, with the reason for each.")
+    problems: Annotated[list[str], "Unusable alert rules, with the reason for each."]
 
 
-class AlertRule(Response):
+class AlertRule(TypedDict):
     """The condition under which an alert fires."""
 
     name: str
     severity: str
-    expression: str = Field(description="The alert's condition, in PromQL.")
+    expression: Annotated[str, "The alert's condition, in PromQL."]
     for_seconds: float
 
 
-class AlertRuleList(Response):
+class AlertRuleList(TypedDict):
     """The active alert rules."""
 
     rules: list[AlertRule]

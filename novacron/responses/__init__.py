@@ -1,0 +1,27 @@
+"""The type of every API response, shared by the code that builds it and the commands that read it.
+
+Import the package only under ``TYPE_CHECKING``, and build responses as dict literals: neither a boot
+nor a command then loads it. A string in ``Annotated`` is the field's public description, and a field
+that older nodes omit is ``NotRequired``. ``api/operations/response_models.py`` derives the schemas.
+"""
+
+from novacron.responses.alerts import *  # noqa: F403
+from novacron.responses.backups import *  # noqa: F403
+from novacron.responses.cluster import *  # noqa: F403
+from novacron.responses.cluster_activity import *  # noqa: F403
+from novacron.responses.cluster_shutdown import *  # noqa: F403
+from novacron.responses.condition import *  # noqa: F403
+from novacron.responses.doctor import *  # noqa: F403
+from novacron.responses.imports import *  # noqa: F403
+from novacron.responses.links import *  # noqa: F403
+from novacron.responses.models import *  # noqa: F403
+from novacron.responses.networks import *  # noqa: F403
+from novacron.responses.node import *  # noqa: F403
+from novacron.responses.placement import *  # noqa: F403
+from novacron.responses.pools import *  # noqa: F403
+from novacron.responses.tasks import *  # noqa: F403
+from novacron.responses.transfers import *  # noqa: F403
+from novacron.responses.trash import *  # noqa: F403
+from novacron.responses.trust import *  # noqa: F403
+from novacron.responses.vm_settings import *  # noqa: F403
+from novacron.responses.vms import *  # noqa: F403

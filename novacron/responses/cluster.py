@@ -1,0 +1,217 @@
+"""Responses of cluster-wide operations."""
+
+from typing import Annotated, Literal, NotRequired, TypedDict
+
+from novacron.responses.condition import ConditionState, NodeCondition
+from novacron.responses.node import MemberView
+from novacron.responses.tasks import Task
+from novacron.responses.vms import VmSummary
+
+Status = Literal["up", "unknown", "older"]
+_STATUS = (
+    "unknown: unreachable from this node. older: its release does not report its VMs to peers."
+)
+
+
+class NodeAnswer(TypedDict):
+    """Whether a peer responded."""
+
+    node_id: str
+    name: str
+    status: Annotated[Status, _STATUS]
+    why: Annotated[str, "Why the node's current state is unknown; otherwise empty."]
+    heard_at: Annotated[
+        float | None,
+        "Time of the node's last response, in seconds since the epoch; null if there was none since this node started.",
+    ]
+    version: Annotated[str | None, "The node's release; null if never reported."]
+
+
+class MissingNode(TypedDict):
+    """A node whose data is missing from the response."""
+
+    node_id: str
+    name: str
+    reason: Annotated[
+        Literal["unreachable", "older", "failed"],
+        "older: the node's release does not support this request. failed: the node returned an error.",
+    ]
+    why: str
+
+
+MissingNodes = Annotated[
+    list[MissingNode], "Nodes that could not be queried; empty if all responded."
+]
+
+
+class ClusterVms(TypedDict):
+    """The VMs of a cluster."""
+
+    vms: Annotated[list[VmSummary], "The VMs of the responding node."]
+    elsewhere: Annotated[
+        list[VmSummary],
+        "The VMs of all other nodes. If a node is unreachable, its VMs have the state unknown and their last known values.",
+    ]
+    nodes: Annotated[list[NodeAnswer], "The other nodes, and whether each responded."]
+
+
+class DistantTask(Task):
+    """A task of another node."""
+
+    node: Annotated[str, "Name of the node that runs the task."]
+
+
+class ClusterTasks(TypedDict):
+    """The tasks of a cluster."""
+
+    tasks: Annotated[list[Task], "The tasks of the responding node."]
+    elsewhere: Annotated[list[DistantTask], "The tasks of all other reachable nodes."]
+    missing_nodes: MissingNodes
+
+
+class CountedVms(TypedDict):
+    """The number of VMs on a node."""
+
+    running: int
+    all: int
+
+
+class ClusterNode(MemberView):
+    """A node and its host. Values that the node never reported are null."""
+
+    status: Annotated[Status, _STATUS]
+    why: Annotated[str, "Why the node is not up; otherwise empty."]
+    heard_at: Annotated[
+        float | None,
+        "Time of the node's last response, in seconds since the epoch; null for this node.",
+    ]
+    seen_by: Annotated[list[str], "Names of the nodes that have a session with this node."]
+    not_seen_by: Annotated[list[str], "Names of the nodes not connected to this node."]
+    vms: CountedVms | None
+    cordoned: Annotated[bool | None, "Whether the node refuses new VMs."]
+    reason: str | None
+    until: Annotated[float | None, "When the cordon expires; null if it does not expire."]
+    memory_limit_bytes: Annotated[int | None, "Total memory that running VMs may use."]
+    memory_committed_bytes: Annotated[int | None, "Memory committed to running VMs."]
+    cpus_limit: int | None
+    cpus_committed: int | None
+    mode: Annotated[str | None, "Network mode: datacenter, internet or hybrid."]
+    version: Annotated[str | None, "The node's NovaCron release."]
+    labels: dict[str, str] | None
+    cpus: NotRequired[Annotated[int | None, "The host's CPUs; `cpus_limit` allows for overcommit."]]
+    memory_bytes: NotRequired[Annotated[int | None, "The host's memory."]]
+    taken_vms: NotRequired[
+        Annotated[
+            dict[str, str],
+            "VMs that failed over from this node since it was lost: VM name to new node.",
+        ]
+    ]
+    in_doubt: NotRequired[
+        Annotated[
+            bool,
+            "Whether the node became unreachable together with half of the nodes or more. Its VMs do not fail over until an operator confirms the loss; see `DELETE /cluster/nodes/{node}`.",
+        ]
+    ]
+    condition: NotRequired[
+        Annotated[
+            NodeCondition | None, "As in `GET /condition`; unknown if the node does not report it."
+        ]
+    ]
+
+
+class ClusterNodes(TypedDict):
+    """The nodes of a cluster, starting with the responding node."""
+
+    nodes: list[ClusterNode]
+    condition: NotRequired[Annotated[ConditionState | None, "The worst of the nodes' states."]]
+
+
+class FormerHolder(TypedDict):
+    """A VM that held the released name."""
+
+    id: str
+    node: Annotated[str, "Name of the VM's node, which is unreachable."]
+
+
+class ReleasedName(TypedDict):
+    """A VM name that was released for reuse."""
+
+    name: str
+    vms: list[FormerHolder]
+
+
+class VmFate(TypedDict):
+    """The outcome for a VM of a removed node."""
+
+    id: str
+    name: str
+    fate: Annotated[
+        Literal["restarts", "recoverable", "lost"],
+        "restarts: the VM restarts on another node with capacity. recoverable: use `vm.recover`.",
+    ]
+    why: Annotated[str, "Why the VM is lost; otherwise empty."]
+
+
+class VmForecast(TypedDict):
+    """The predicted outcome for a fail-over VM if its node were lost."""
+
+    id: str
+    name: str
+    restarts_on: Annotated[str | None, "The VM's new node; null if there is none."]
+    why: Annotated[str, "Why no node could restart the VM; otherwise empty."]
+
+
+class NodeLoss(TypedDict):
+    """The predicted effect of losing one node."""
+
+    node_id: str
+    name: str
+    keeps_quorum: Annotated[bool, "Whether the other voters would have a quorum."]
+    vms_without_failover: Annotated[int, "VMs that stay down until the node returns."]
+    vms: Annotated[list[VmForecast], "The node's VMs that have fail-over enabled."]
+
+
+class LossForecast(TypedDict):
+    """The predicted effect of losing each node that is up, one at a time."""
+
+    nodes: list[NodeLoss]
+
+
+class RemovedNode(TypedDict):
+    """A node that was removed from the cluster."""
+
+    node_id: str
+    name: str
+    vms: Annotated[list[str], "Names of the node's VMs that have not failed over yet."]
+    fates: NotRequired[
+        Annotated[
+            list[VmFate], "The outcome for each of those VMs that the cluster has a record of."
+        ]
+    ]
+
+
+class ClusterBackupPart(TypedDict):
+    """A part of a backup file."""
+
+    id: str
+    size_bytes: Annotated[int, "Size of the whole backup file."]
+    records: int
+    data: Annotated[str, "This part of the backup file, base64-encoded."]
+
+
+class ClusterBackupUpload(TypedDict):
+    """A backup file upload in progress."""
+
+    id: str
+    part_bytes: Annotated[int, "Maximum backup bytes per upload request, before base64."]
+
+
+class ClusterRestore(TypedDict):
+    """The result of a cluster restore, or of its dry run."""
+
+    created: Annotated[str, "When the backup was created."]
+    records: Annotated[int, "Number of cluster state records in the backup."]
+    restored: Annotated[dict[str, int], "Number of restored records, by collection."]
+    tokens_left_out: Annotated[int, "Skipped API tokens; with_tokens restores them."]
+    dry_run: bool
+    conflicts: Annotated[list[str], "Networks skipped because of newer ones, and why."]

@@ -1,0 +1,36 @@
+"""Responses of a node's condition."""
+
+from typing import Annotated, Literal, TypedDict
+
+ConditionState = Literal["healthy", "warning", "critical", "unknown"]
+
+
+class ConditionReason(TypedDict):
+    """One thing that is wrong on a node, or that could not be checked."""
+
+    code: Annotated[str, "Stable code, for use by programs, such as `pool.full`."]
+    severity: Literal["warning", "critical", "unknown"]
+    text: str
+    remedy: Annotated[str, "What to do on that node; may be empty."]
+
+
+class StorageUse(TypedDict):
+    """The space of a node's data directory or of a pool; null if it could not be measured."""
+
+    name: Annotated[str, "The pool's name, or the path of the data directory."]
+    kind: Literal["data", "pool"]
+    shared: Annotated[bool, "Whether all nodes use the pool."]
+    size_bytes: int | None
+    used_bytes: Annotated[int | None, "All that is not free, on the whole file system."]
+    free_bytes: int | None
+
+
+class NodeCondition(TypedDict):
+    """Whether anything is wrong on a node."""
+
+    state: Annotated[
+        ConditionState,
+        "The severity of the worst reason: critical, then unknown, then warning. healthy: there is no reason.",
+    ]
+    reasons: Annotated[list[ConditionReason], "Worst first."]
+    storage: list[StorageUse]

@@ -1,0 +1,75 @@
+"""Responses about tasks and events."""
+
+from typing import Annotated, Literal, NotRequired, TypedDict
+
+from novacron.responses.fields import Object
+
+
+class TaskProgress(TypedDict):
+    """The progress of a task."""
+
+    done: int
+    total: Annotated[int, "The task's total units of work; 0 if unknown."]
+    unit: Annotated[str, "Unit of the task's progress: bytes, steps, VMs or empty."]
+    text: Annotated[str, "The task's current step."]
+    per_second: Annotated[float, "The task's progress in units per second; 0 if unknown."]
+    seconds_left: Annotated[float | None, "Estimated task time left; null if unknown."]
+
+
+class TaskError(TypedDict):
+    """Why a task failed."""
+
+    what: str
+    why: str
+    remedy: str
+    code: Annotated[str, "Stable error code, for use by programs."]
+    node: NotRequired[Annotated[str, "The node on which the error happened, in a cluster."]]
+
+
+class Task(TypedDict):
+    """An asynchronous operation that continues after the request has returned."""
+
+    id: str
+    kind: Annotated[str, "The kind of task: vm.create, image.import, …"]
+    subject: Annotated[str, "Name of the VM or image that the task acts on."]
+    state: Literal["waiting", "running", "done", "failed", "cancelled"]
+    version: Annotated[int, "Increases with each change; used to wait for the next."]
+    progress: TaskProgress
+    created_at: Annotated[float, "Task creation time; epoch seconds, like all task times."]
+    started_at: float | None
+    finished_at: float | None
+    attempts: int
+    caller: Annotated[str, "Who submitted the task, as named in the audit log."]
+    error: TaskError | None
+    result: Annotated[Object, "The task's result, once it is done."]
+
+
+class TaskStarted(TypedDict):
+    """A submitted task; poll `GET /tasks/{task}` for its progress."""
+
+    task: Task
+
+
+class TaskList(TypedDict):
+    """Tasks, newest first."""
+
+    tasks: list[Task]
+
+
+class EventView(TypedDict):
+    """An event: a change to a VM, image, task or node."""
+
+    number: int
+    time: Annotated[float, "Time of the event, in seconds since the epoch."]
+    kind: Literal["vm", "image", "task", "node"]
+    subject: Annotated[str, "Id of the VM, image, task or node that changed."]
+    name: str
+    data: Annotated[Object, "New state of the VM, image, task or node."]
+
+
+class EventList(TypedDict):
+    """Events, oldest first."""
+
+    events: list[EventView]
+    next: Annotated[int, "Event number to pass as `after` in the next request."]
+    lost: Annotated[bool, "Whether events after the requested number were discarded."]

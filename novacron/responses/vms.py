@@ -1,0 +1,493 @@
+"""Responses of VM, image and pool operations."""
+
+from typing import Annotated, Literal, NotRequired, TypedDict
+
+from novacron.responses.fields import Default
+from novacron.responses.vm_settings import ListedSettings, OtherSettings
+
+
+class PublishedPortView(TypedDict):
+    """A guest port that is forwarded from the VM's host, or from its private network's gateway."""
+
+    protocol: Literal["tcp", "udp"]
+    host_address: str
+    host_port: int
+    guest_port: int
+
+
+class ReplicaView(TypedDict):
+    """The replica of a VM's disks on another node."""
+
+    node: Annotated[
+        str | None, "Name of the node that holds the replica; null until a replica is complete."
+    ]
+    copied_at: Annotated[float | None, "Time of the replica's data, in epoch seconds."]
+    sent_bytes: Annotated[int, "Bytes sent in the last replication round."]
+    why: Annotated[str, "Why replication is lagging; otherwise empty."]
+
+
+class HeldReplica(TypedDict):
+    """A replica stored on this node."""
+
+    id: Annotated[str, "Id of the replicated VM."]
+    name: Annotated[str, "Name of the replicated VM."]
+    source: Annotated[str, "Name of the node that hosts the replicated VM."]
+    copied_at: Annotated[float, "Time of the replica's data, in epoch seconds."]
+    used_bytes: Annotated[int, "Space that the replica uses in the storage pools."]
+
+
+class ReplicaList(TypedDict):
+    """The replicas that a node holds."""
+
+    replicas: list[HeldReplica]
+
+
+class VmSummary(ListedSettings):
+    """Summary of a VM."""
+
+    id: Annotated[str, "The VM's permanent id."]
+    name: Annotated[str, "The VM's name, unique on this node."]
+    state: Annotated[
+        Literal[
+            "creating",
+            "starting",
+            "running",
+            "paused",
+            "stopping",
+            "stopped",
+            "deleting",
+            "unresponsive",
+            "unknown",
+        ],
+        "The VM's state. unresponsive: its QEMU is running but not responding. unknown: its node is unreachable, or cannot tell whether another node has taken the VM over.",
+    ]
+    why: Annotated[str, "Why the VM is in this state, if notable; otherwise empty."]
+    image: Annotated[str | None, "Name of the image that the VM was created from."]
+    addresses: Annotated[list[str], "Known IP addresses of the guest."]
+    networks: NotRequired[Annotated[list[str], "Names of the VM's guest networks."]]
+    publish: Annotated[list[PublishedPortView], "Forwarded guest ports."]
+    uptime_seconds: Annotated[float | None, "The VM's uptime; null unless it is running."]
+    started_at: Annotated[float | None, "VM start, in epoch seconds; null unless running."]
+    pid: Annotated[int | None, "QEMU's process id; null unless the VM is running."]
+    accelerator: Annotated[str | None, "VM accelerator: kvm or tcg; null unless running."]
+    wanted: Annotated[Literal["running", "stopped"], "The VM's desired state."]
+    restart_needed: NotRequired[Annotated[bool, "Whether changed settings need a VM restart."]]
+    exposed: NotRequired[
+        Annotated[
+            str,
+            "Why the VM could not fail over now although on_node_loss is restart; otherwise empty.",
+        ]
+    ]
+    replicate_seconds: NotRequired[
+        Annotated[
+            int | None,
+            "Interval at which the VM's disks are replicated to another node; null if disabled.",
+        ]
+    ]
+    replica: NotRequired[Annotated[ReplicaView | None, "Disk replica; null if it is disabled."]]
+    taken_from: NotRequired[Annotated[str | None, "The node that the VM failed over from."]]
+    taken_at: NotRequired[Annotated[float | None, "Fail-over time, in epoch seconds."]]
+    taken_replica_at: NotRequired[
+        Annotated[
+            float | None,
+            "Point in time of the replica's data, if the VM failed over from a replica.",
+        ]
+    ]
+    created_at: Annotated[float, "When the VM was created, in seconds since the epoch."]
+    restarts: Annotated[int, "Automatic restarts since an operator last started the VM."]
+    last_exit: Annotated[str | None, "Description of how the VM last exited."]
+    cpu_percent: NotRequired[Annotated[float | None, "Recent CPU usage; 100 is one CPU."]]
+    node: NotRequired[Annotated[str, "Name of the VM's node."]]
+    stranded: NotRequired[
+        Annotated[
+            bool,
+            "Whether no running node hosts the VM; `why` then says what recovery is waiting for.",
+        ]
+    ]
+    pending_rollback: NotRequired[
+        Annotated[str, "The failed task that is not rolled back yet, and why; otherwise empty."]
+    ]
+    managed_by: NotRequired[Annotated[str | None, "The name of the apply file that created it."]]
+
+
+class DiskView(TypedDict):
+    """A disk of a VM."""
+
+    name: Annotated[str, "The disk's name, also the serial number that the guest sees."]
+    kind: Annotated[Literal["disk", "cdrom", "seed"], "Disk type; seed: cloud-init data."]
+    pool: str
+    size_bytes: Annotated[int, "Virtual size of the disk, as seen by the guest."]
+    used_bytes: Annotated[int, "Space that the disk uses in the storage pool."]
+    format: Literal["qcow2", "raw"]
+    image: Annotated[str | None, "Id of the disk's backing image, or of the attached ISO."]
+    bus: NotRequired[
+        Annotated[
+            Literal["virtio", "sata", "scsi"] | None, "The bus of a disk; null for the other kinds."
+        ]
+    ]
+    limit_iops: NotRequired[Annotated[int | None, "Limit on reads and writes per second."]]
+    limit_bytes_per_second: NotRequired[Annotated[int | None, "Limit on the bandwidth."]]
+    managed_by: NotRequired[Annotated[str | None, "The name of the apply file that created it."]]
+
+
+class NicView(TypedDict):
+    """A NIC of a VM."""
+
+    kind: Annotated[
+        Literal["user", "bridge", "lan", "private"],
+        "NIC type; user: NAT through this host. lan and private: a guest network.",
+    ]
+    bridge: str | None
+    mac: str
+    network: NotRequired[Annotated[str | None, "Name of the NIC's guest network, if any."]]
+    addresses: NotRequired[Annotated[list[str], "The IP addresses that are reserved for the NIC."]]
+    mtu: NotRequired[Annotated[int | None, "The NIC's MTU; null outside guest networks."]]
+    name: NotRequired[Annotated[str, "The NIC's name, net0 to net3."]]
+    model: NotRequired[
+        Annotated[Literal["virtio", "e1000e"], "The device that the guest sees.", Default("virtio")]
+    ]
+    queues: NotRequired[Annotated[int, "The number of virtio queue pairs.", Default(1)]]
+    anti_spoofing: NotRequired[
+        Annotated[bool, "Whether frames from other MAC and IP addresses are dropped."]
+    ]
+    limit_bits_per_second: NotRequired[Annotated[int, "Rate limit in each direction; 0: no limit."]]
+    trunk: NotRequired[
+        Annotated[
+            str | None, "The VLANs whose tagged frames pass, such as 10,20-29; null for none."
+        ]
+    ]
+    host_loopback: NotRequired[
+        Annotated[
+            bool, "For a user NIC: whether the guest may reach the host's loopback.", Default(True)
+        ]
+    ]
+    publishes: NotRequired[Annotated[bool, "Whether the VM's published ports lead to it."]]
+    managed_by: NotRequired[Annotated[str | None, "The name of the apply file that created it."]]
+
+
+class SnapshotView(TypedDict):
+    """A snapshot of a VM."""
+
+    name: str
+    created_at: Annotated[float, "When the snapshot was taken, in epoch seconds."]
+    memory: Annotated[bool, "Whether the snapshot has RAM, so the VM is restored running."]
+    size_bytes: int
+    current: Annotated[bool, "Whether the VM's disks are based on this snapshot."]
+
+
+class Sockets(TypedDict):
+    """Unix sockets of a running VM on this host."""
+
+    monitor: Annotated[str | None, "A QMP monitor socket for the operator's own use."]
+    screen: Annotated[str | None, "The VNC socket."]
+
+
+class LiveRestoreView(TypedDict):
+    """The copy of a VM's disks from a backup. Operations that need a whole disk are refused."""
+
+    target: Annotated[str, "The backup target's name."]
+    backup: Annotated[str, "The backup's id."]
+    disks: Annotated[list[str], "The disks that are left, in the order of their copies."]
+    percent: Annotated[int, "How far the copy has come through the first of them."]
+    problem: Annotated[str, "Why the copy is waiting; otherwise empty."]
+
+
+class Vm(OtherSettings, VmSummary):
+    """Full details of a VM."""
+
+    disks: list[DiskView]
+    nics: list[NicView]
+    snapshots: list[SnapshotView]
+    live_restore: NotRequired[
+        Annotated[
+            LiveRestoreView | None, "Null unless a live restore is still copying the VM's disks."
+        ]
+    ]
+    machine_type: NotRequired[
+        Annotated[
+            str, "QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it."
+        ]
+    ]
+    secure_boot_certificates: NotRequired[
+        Annotated[list[str], "With Secure Boot, the names of the certificates in the VM's own db."]
+    ]
+    secure_boot_warning: NotRequired[
+        Annotated[str, "What the VM's Secure Boot keys lack, and what to do; or empty."]
+    ]
+    kernel: Annotated[str | None, "Id of the kernel image for direct boot."]
+    initrd: Annotated[str | None, "Id of the initrd image."]
+    possible_loss_seconds: NotRequired[
+        Annotated[
+            float | None,
+            "Age of the VM's replica: writes made in this time would be lost if the node failed.",
+        ]
+    ]
+    console_log: Annotated[str, "Path of the serial console log on this host."]
+    sockets: Sockets
+    host_loopback_why: NotRequired[
+        Annotated[str, "Why the guest reaches the host's loopback although it should not."]
+    ]
+
+
+class CloudInit(TypedDict):
+    """What a VM was created with for cloud-init."""
+
+    ssh_keys: Annotated[list[str], "SSH public keys."]
+    user_data: Annotated[str, "The user data, without those keys."]
+
+
+class VmList(TypedDict):
+    """The VMs of a node."""
+
+    vms: list[VmSummary]
+
+
+class Image(TypedDict):
+    """A disk image, ISO, kernel or initrd that VMs start from."""
+
+    id: str
+    name: str
+    kind: Annotated[Literal["disk", "iso", "boot"], "Image type; boot: kernel or initrd."]
+    pool: str
+    format: Literal["qcow2", "raw"]
+    size_bytes: Annotated[int, "Virtual size of the disk in the image."]
+    file_bytes: Annotated[int, "The size of the image file."]
+    sha256: Annotated[str, "The hash of the stored file, after any unpacking and conversion."]
+    created_at: Annotated[float, "When the image was imported, in epoch seconds."]
+    source: Annotated[str, "The image's source file name or URL, without credentials."]
+    used_by: Annotated[list[str], "Names of the VMs that use the image."]
+
+
+class ImageList(TypedDict):
+    """The images of a node."""
+
+    images: list[Image]
+
+
+class PublishedImage(TypedDict):
+    """An image that the node can download from its publisher."""
+
+    name: Annotated[str, "The name in the catalog, such as debian/13."]
+    image: Annotated[str, "The image's name once it is downloaded."]
+    url: Annotated[str, "The image's URL, without credentials."]
+
+
+class PublishedImageList(TypedDict):
+    """The image catalog of a node."""
+
+    catalog: list[PublishedImage]
+
+
+class ImageCopy(TypedDict):
+    """One stored copy of an image."""
+
+    id: str
+    pool: str
+    shared: Annotated[bool, "Whether the copy's storage pool is shared."]
+    nodes: Annotated[list[str], "Names of the nodes that use this copy of the image."]
+
+
+class ClusterImage(Image):
+    """An image with all its copies. `id` and `pool` refer to one copy: this node's, if it has one."""
+
+    reference: Annotated[str, "The image's name; NAME@NODE or its id if ambiguous."]
+    nodes: Annotated[list[str], "Names of the nodes that have a copy of the image."]
+    copies: list[ImageCopy]
+    uses: Annotated[list[str], "VMs, replicas and trash entries, each with its node."]
+
+
+class ClusterImageList(TypedDict):
+    """The images of all nodes."""
+
+    images: list[ClusterImage]
+
+
+class Deleted(TypedDict):
+    """The result of a deletion."""
+
+    deleted: Annotated[str, "Id of the deleted object."]
+
+
+class Pool(TypedDict):
+    """A storage pool: a directory or Ceph pool that holds images and disks."""
+
+    name: str
+    path: str
+    shared: Annotated[bool, "Whether all nodes mount the pool."]
+    state: Annotated[
+        str, "available; absent: not mounted; new: empty and never used; given-up: gone for good."
+    ]
+    id: Annotated[str | None, "The pool id that the node expects in the directory."]
+    size_bytes: Annotated[int | None, "The pool's capacity; null while it is absent."]
+    free_bytes: Annotated[int | None, "The pool's free space; null while it is absent."]
+    why: Annotated[str, "Why the pool is unusable; otherwise empty."]
+    nodes: NotRequired[
+        Annotated[list[str], "In lists only: the nodes that have a pool with this id."]
+    ]
+    driver: NotRequired[
+        Annotated[str, "directory, or rbd for a pool in Ceph.", Default("directory")]
+    ]
+
+
+class AddedPool(Pool):
+    """A shared directory that was added; `nodes` are those that use it."""
+
+    notes: Annotated[list[str], "A sentence about each node that does not use it yet."]
+
+
+class PoolList(TypedDict):
+    """The storage pools of a node."""
+
+    pools: list[Pool]
+
+
+class Executed(TypedDict):
+    """The result of a command run in the guest."""
+
+    exit_code: int | None
+    stdout: str
+    stderr: str
+    truncated: Annotated[bool, "Whether the guest command's output was truncated."]
+
+
+class ConsoleLog(TypedDict):
+    """The tail of a VM's serial console log."""
+
+    text: str
+
+
+class UsageSample(TypedDict):
+    """Resource usage averaged over one step. Values that were not measured are null."""
+
+    at: Annotated[int, "Start of the sampling interval, in seconds since the epoch."]
+    cpu_percent: Annotated[float | None, "CPU usage; 100 is one CPU."]
+    memory_bytes: Annotated[float | None, "Host memory in use."]
+    read_bps: Annotated[float | None, "Bytes per second read from disks."]
+    written_bps: Annotated[float | None, "Bytes per second written to disks."]
+    received_bps: Annotated[float | None, "Bytes per second received from the network."]
+    sent_bps: Annotated[float | None, "Bytes per second sent to the network."]
+
+
+class UsageHistory(TypedDict):
+    """The resource usage history of a host or VM."""
+
+    start: Annotated[int, "Start of the first sampling interval, in epoch seconds."]
+    end: Annotated[int, "Start of the last sampling interval, which is still in progress."]
+    step_seconds: int
+    samples: Annotated[
+        list[UsageSample],
+        "Oldest first; periods when the host or VM was not running have no samples.",
+    ]
+
+
+class MoveCheck(TypedDict):
+    """One compatibility check of a migration's destination node."""
+
+    part: Annotated[str, "What was checked: node, processor, memory, disks or network."]
+    text: Annotated[str, "What the destination provides; empty if the check failed."]
+    fits: bool
+    what: Annotated[str, "Why the destination is incompatible; empty if the check passed."]
+    why: str
+    remedy: str
+
+
+class MovePlan(TypedDict):
+    """Feasibility and estimates for migrating a VM to another node."""
+
+    vm: str
+    node: Annotated[str, "Name of the destination node."]
+    live: Annotated[bool, "Whether the migration would be live."]
+    fits: Annotated[bool, "Whether the VM can migrate to the destination."]
+    checks: list[MoveCheck]
+    memory_bytes: Annotated[
+        int,
+        "Upper bound of the RAM to send, not counting resent dirty pages; 0 if the VM is not running.",
+    ]
+    disk_bytes: Annotated[int, "Space that the VM's disks use on the source."]
+    snapshot_bytes: Annotated[int, "Size of the VM's snapshots."]
+    image_bytes: Annotated[int, "Size of the images that the destination needs first."]
+    link_bytes_per_second: Annotated[
+        float | None,
+        "Current rate to the destination. This and the following fields are null if `fits` is false.",
+    ]
+    written_bytes_per_second: Annotated[
+        float | None, "The rate at which the guest dirties its memory."
+    ]
+    seconds: Annotated[
+        float | None,
+        "Expected duration. Also null if the guest dirties memory faster than the link can send it.",
+    ]
+    downtime_seconds: Annotated[float | None, "Expected VM downtime in the migration."]
+    seconds_low: NotRequired[Annotated[float | None, "Best-case duration of the migration."]]
+    seconds_high: NotRequired[
+        Annotated[float | None, "Worst-case duration; also null if the migration may not converge."]
+    ]
+    wire_bytes: NotRequired[Annotated[int, "Expected bytes that the migration sends, compressed."]]
+    link_predicted: NotRequired[
+        Annotated[
+            bool, "Whether the link rate was predicted from samples rather than briefly probed."
+        ]
+    ]
+    promised: NotRequired[
+        Annotated[
+            bool | None,
+            "Whether the deadline and minimum rate are met in the worst case; null if neither was given.",
+        ]
+    ]
+
+
+class PlannedMove(TypedDict):
+    """The planned destination of one VM."""
+
+    vm: str
+    node: Annotated[str | None, "The destination node; null if no node can host the VM."]
+    why: Annotated[str, "Why no node can host the VM; otherwise empty."]
+    seconds_low: NotRequired[Annotated[float | None, "Best-case duration of the migration."]]
+    seconds_high: NotRequired[
+        Annotated[float | None, "Worst-case migration time, if the guest dirties little memory."]
+    ]
+
+
+class PlannedHandover(TypedDict):
+    """The planned next gateway of one private network."""
+
+    network: str
+    node: Annotated[str | None, "The next gateway; null if no other node can be it."]
+    why: Annotated[str, "Why no node can, or why connections will end; otherwise empty."]
+
+
+class DrainPlan(TypedDict):
+    """The migrations that draining a node would perform."""
+
+    moves: list[PlannedMove]
+    gateways: NotRequired[Annotated[list[PlannedHandover], "The gateways to hand over."]]
+    warning: NotRequired[Annotated[str, "Why stopping the node would cost the quorum, if so."]]
+
+
+class Qemu(TypedDict):
+    """The QEMU of a host."""
+
+    version: Annotated[str | None, "QEMU's version; null if no usable QEMU is installed."]
+    path: str | None
+    accelerator: Annotated[str | None, "QEMU's accelerator: kvm, or tcg for emulation."]
+    why: Annotated[str, "Why this accelerator was chosen, or why no QEMU is usable."]
+
+
+class Capacity(TypedDict):
+    """A host's capacity for VMs, and how much of it is committed."""
+
+    cordoned: Annotated[bool, "Whether the node refuses new VMs."]
+    reason: str
+    until: NotRequired[
+        Annotated[
+            float | None,
+            "When the cordon expires, in seconds since the epoch; null if it does not expire.",
+        ]
+    ]
+    memory_bytes: Annotated[int, "The host's memory."]
+    memory_committed_bytes: Annotated[int, "Memory held by running VMs and by migrations."]
+    memory_limit_bytes: Annotated[int, "Total memory that running VMs may use."]
+    cpus: int
+    cpus_committed: int
+    cpus_limit: int
+    qemu: Qemu
