@@ -18,6 +18,7 @@ from novacron.ml.serving import Quality, ServedModel
 from novacron.ml.training import MIN_LIFETIMES, run_training
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.dwcp import Dwcp
     from novacron.placement.lifetimes import SurvivalCurves
 
@@ -108,7 +109,7 @@ class MlEngine:
         traces: str | None,
         lives: OwnLives,
         progress: Callable[[float], None],
-    ) -> JsonObject:
+    ) -> responses.TrainingResult:
         """Train and store a new model version from *traces* or local data. Raises ModelError."""
         served = self.model_named(name)
         job: JsonObject = {"model": served.name, "seed": seed, "traces": traces}
@@ -130,6 +131,7 @@ class MlEngine:
             "version": await served.add(base64.b64decode(trained["weights"]), trained["card"]),
             "figures": trained["card"]["figures"],
             "better": trained["better"],
+            "promoted": False,
         }
 
 

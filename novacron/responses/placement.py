@@ -2,6 +2,8 @@
 
 from typing import Annotated, Literal, TypedDict
 
+Criterion = Literal["distance", "lifetime", "fullness", "fetching", "order", "room"]
+
 
 class PlaceCandidate(TypedDict):
     """A node that can host the VM."""
@@ -31,7 +33,7 @@ class Placement(TypedDict):
     vm: str
     node: Annotated[str | None, "The best node; null if no node can host the VM."]
     decided_by: Annotated[
-        Literal["distance", "lifetime", "fullness", "fetching", "order", "room"] | None,
+        Criterion | None,
         "The criterion that ranked the best node above the second. order: they tie, and the second comes later. room: there is no second candidate.",
     ]
     candidates: Annotated[list[PlaceCandidate], "Nodes that can host the VM, best first."]

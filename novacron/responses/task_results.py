@@ -41,15 +41,22 @@ class VmResult(TaskNotes):
     name: str
 
 
-class NewVmResult(TaskNotes):
+class VmOrigin(TaskNotes, total=False):
+    backup: VmBackup  # of a restored VM
+    frozen: bool  # of a clone
+
+
+class NewVmResult(VmOrigin):
     """Of vm.create, vm.clone, the imports and backup.restore."""
 
     vm: VmSummary
-    frozen: NotRequired[bool]
-    backup: NotRequired[VmBackup]
 
 
-class DiskResult(VmResult):
+class DiskChange(TaskNotes, total=False):
+    size_bytes: int
+
+
+class DiskResult(VmResult, DiskChange):
     disk: str
 
 

@@ -5,6 +5,18 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 from novacron.responses.fields import Default
 from novacron.responses.vm_settings import ListedSettings, OtherSettings
 
+VmState = Literal[
+    "creating",
+    "starting",
+    "running",
+    "paused",
+    "stopping",
+    "stopped",
+    "deleting",
+    "unresponsive",
+    "unknown",
+]
+
 
 class PublishedPortView(TypedDict):
     """A guest port that is forwarded from the VM's host, or from its private network's gateway."""
@@ -48,17 +60,7 @@ class VmSummary(ListedSettings):
     id: Annotated[str, "The VM's permanent id."]
     name: Annotated[str, "The VM's name, unique on this node."]
     state: Annotated[
-        Literal[
-            "creating",
-            "starting",
-            "running",
-            "paused",
-            "stopping",
-            "stopped",
-            "deleting",
-            "unresponsive",
-            "unknown",
-        ],
+        VmState,
         "The VM's state. unresponsive: its QEMU is running but not responding. unknown: its node is unreachable, or cannot tell whether another node has taken the VM over.",
     ]
     why: Annotated[str, "Why the VM is in this state, if notable; otherwise empty."]
@@ -242,9 +244,7 @@ class VmList(TypedDict):
     vms: list[VmSummary]
 
 
-class Image(TypedDict):
-    """A disk image, ISO, kernel or initrd that VMs start from."""
-
+class ImageFile(TypedDict):
     id: str
     name: str
     kind: Annotated[Literal["disk", "iso", "boot"], "Image type; boot: kernel or initrd."]
@@ -255,6 +255,11 @@ class Image(TypedDict):
     sha256: Annotated[str, "The hash of the stored file, after any unpacking and conversion."]
     created_at: Annotated[float, "When the image was imported, in epoch seconds."]
     source: Annotated[str, "The image's source file name or URL, without credentials."]
+
+
+class Image(ImageFile):
+    """A disk image, ISO, kernel or initrd that VMs start from."""
+
     used_by: Annotated[list[str], "Names of the VMs that use the image."]
 
 
@@ -473,9 +478,7 @@ class Qemu(TypedDict):
     why: Annotated[str, "Why this accelerator was chosen, or why no QEMU is usable."]
 
 
-class Capacity(TypedDict):
-    """A host's capacity for VMs, and how much of it is committed."""
-
+class Commitment(TypedDict):
     cordoned: Annotated[bool, "Whether the node refuses new VMs."]
     reason: str
     until: NotRequired[
@@ -490,4 +493,9 @@ class Capacity(TypedDict):
     cpus: int
     cpus_committed: int
     cpus_limit: int
+
+
+class Capacity(Commitment):
+    """A host's capacity for VMs, and how much of it is committed."""
+
     qemu: Qemu

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError, VmConflictError
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.record import Task
@@ -20,7 +19,7 @@ log = logging.getLogger("novacron.tasks")
 CLOSE_SECONDS = 2.0
 """How long a stopping node waits for a rollback; well below a component's stop timeout."""
 
-Trashed = list[JsonObject] | None  # the entries that an undo step moved to the trash
+Trashed = Sequence[Mapping[str, object]] | None  # what an undo step moved to the trash
 UndoHandler = Callable[..., Awaitable[Trashed]]
 
 

@@ -23,14 +23,14 @@ class BackupOperations(Group):
     @operation("backup.target.list", "GET /backup-targets", action="backup.read")
     async def list_targets(self, caller: Caller, request: Nothing) -> responses.BackupTargetList:
         """List the cluster's backup targets, without their secrets."""
-        return await (await self._use(Backups)).targets.list()  # type: ignore[return-value]
+        return await (await self._use(Backups)).targets.list()
 
     @operation("backup.schedule.list", "GET /backup-schedules", action="backup.read")
     async def list_schedules(
         self, caller: Caller, request: Nothing
     ) -> responses.BackupScheduleList:
         """List the cluster's backup schedules, with the VMs whose last backup failed."""
-        return await (await self._use(Backups)).schedules.list()  # type: ignore[return-value]
+        return await (await self._use(Backups)).schedules.list()
 
     @operation("backup.status", "GET /backup-status", action="backup.read")
     async def status(
@@ -38,14 +38,14 @@ class BackupOperations(Group):
     ) -> responses.BackupOverview:
         """Show each VM's last good backup and last verification, the VMs that no schedule covers, and
         each target's free space. Every call lists the targets, and waits up to 22 s for each."""
-        return await (await self._use(Backups)).overview.read(request)  # type: ignore[return-value]
+        return await (await self._use(Backups)).overview.read(request)
 
     @operation("backup.list", f"GET {_TARGET}/backups", action="backup.read")
     async def list_backups(
         self, caller: Caller, request: requests.ListBackups
     ) -> responses.VmBackupList:
         """List the backups in a target, including those of deleted VMs and of other clusters."""
-        return await (await self._use(Backups)).targets.list_backups(request)  # type: ignore[return-value]
+        return await (await self._use(Backups)).targets.list_backups(request)
 
     @operation("backup.create", "POST /vms/{vm}/backups")
     async def create(self, caller: Caller, request: requests.CreateBackup) -> responses.TaskStarted:
@@ -106,14 +106,14 @@ class BackupAdministration(Group):
     ) -> responses.AddedBackupTarget:
         """Add a restic repository as a backup target of all nodes, and create it if there is none.
         Adding the same name and location again updates its secrets."""
-        return await (await self._use(Backups)).targets.add(request)  # type: ignore[return-value]
+        return await (await self._use(Backups)).targets.add(request)
 
     @operation("backup.target.remove", f"DELETE {_TARGET}")
     async def remove_target(
         self, caller: Caller, request: requests.OfBackupTarget
     ) -> responses.Deleted:
         """Remove a backup target from the cluster. Its backups stay in the repository."""
-        return await (await self._use(Backups)).targets.remove(request.target)  # type: ignore[return-value]
+        return await (await self._use(Backups)).targets.remove(request.target)
 
     @operation("backup.target.prune", f"POST {_TARGET}/prune")
     async def prune_target(
@@ -138,28 +138,28 @@ class BackupAdministration(Group):
         self, caller: Caller, request: requests.SetBackupSchedule
     ) -> responses.BackupSchedule:
         """Create or replace a backup schedule with its retention. A paused one stays paused."""
-        return await (await self._use(Backups)).schedules.set(request)  # type: ignore[return-value]
+        return await (await self._use(Backups)).schedules.set(request)
 
     @operation("backup.schedule.pause", "POST /backup-schedules/{schedule}/pause")
     async def pause_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
     ) -> responses.BackupSchedule:
         """Pause a backup schedule: it starts no backup, deletes none, and raises no alert."""
-        return await (await self._use(Backups)).schedules.set_paused(request.schedule, True)  # type: ignore[return-value]
+        return await (await self._use(Backups)).schedules.set_paused(request.schedule, True)
 
     @operation("backup.schedule.resume", "POST /backup-schedules/{schedule}/resume")
     async def resume_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
     ) -> responses.BackupSchedule:
         """Resume a paused backup schedule. One backup makes up for the runs that it has missed."""
-        return await (await self._use(Backups)).schedules.set_paused(request.schedule, False)  # type: ignore[return-value]
+        return await (await self._use(Backups)).schedules.set_paused(request.schedule, False)
 
     @operation("backup.schedule.delete", "DELETE /backup-schedules/{schedule}")
     async def delete_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
     ) -> responses.Deleted:
         """Delete a backup schedule. Its backups stay, and no longer expire."""
-        return await (await self._use(Backups)).schedules.delete(request.schedule)  # type: ignore[return-value]
+        return await (await self._use(Backups)).schedules.delete(request.schedule)
 
     @operation("backup.delete", f"DELETE {_TARGET}/backups/{{backup}}")
     async def delete(self, caller: Caller, request: requests.OfBackup) -> responses.TaskStarted:

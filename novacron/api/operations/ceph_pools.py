@@ -26,17 +26,17 @@ class CephPoolAdministration(Group):
     async def add_pool(self, caller: Caller, request: AddPool) -> responses.Pool:
         """Add a pool of an existing Ceph cluster as a storage pool of all nodes.
         Adding it again updates its monitors and key."""
-        return await (await self._pools()).add(request)  # type: ignore[return-value]
+        return await (await self._pools()).add(request)
 
     @operation("pool.add_shared", "POST /shared-pools", creates=True)
     async def add_shared_pool(self, caller: Caller, request: AddSharedPool) -> responses.AddedPool:
         """Add a directory that every host mounts as a storage pool of all nodes. It is refused
         unless every node that is up sees the same storage; the others check when they return."""
-        return await (await self._use(Storage)).shared_pools.add(request)  # type: ignore[return-value]
+        return await (await self._use(Storage)).shared_pools.add(request)
 
     @operation("pool.remove", "DELETE /pools/{pool}")
     async def remove_pool(self, caller: Caller, request: RemovePool) -> responses.Deleted:
         """Remove an empty shared directory or Ceph pool from all nodes. No data is deleted."""
         if (shared := (await self._use(Storage)).shared_pools).has(request.pool):
-            return await shared.remove(request.pool, force=request.force)  # type: ignore[return-value]
-        return await (await self._pools()).remove(request)  # type: ignore[return-value]
+            return await shared.remove(request.pool, force=request.force)
+        return await (await self._pools()).remove(request)

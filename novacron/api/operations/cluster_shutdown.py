@@ -37,11 +37,11 @@ class Shutdown(Group):
     )
     async def plan(self, caller: Caller, request: Nothing) -> responses.ShutdownPlan:
         """Show in which order the guests would shut down. Changes nothing."""
-        return await (await self._use(ClusterShutdown)).coordinator.plan()  # type: ignore[return-value]
+        return await (await self._use(ClusterShutdown)).coordinator.plan()
 
     @operation(
         "cluster.shutdown.cancel", "POST /cluster/shutdown/cancel", action="cluster.shutdown"
     )
     async def cancel(self, caller: Caller, request: Nothing) -> responses.CancelledShutdown:
         """End a shutdown of the cluster: every node that still runs starts its VMs again."""
-        return await (await self._use(ClusterShutdown)).coordinator.cancel()  # type: ignore[return-value]
+        return await (await self._use(ClusterShutdown)).coordinator.cancel()

@@ -27,19 +27,19 @@ class Images(Group):
     @operation("image.list", "GET /images", action="image.read")
     async def list_images(self, caller: Caller, request: ListImages) -> responses.ImageList:
         """List this node's images: disks, ISOs and kernels."""
-        return {"images": list((await self._use(VmImages)).images.list(request))}  # type: ignore[arg-type]
+        return {"images": list((await self._use(VmImages)).images.list(request))}
 
     @operation("image.catalog", "GET /image-catalog", action="image.read")
     async def list_published(
         self, caller: Caller, request: Nothing
     ) -> responses.PublishedImageList:
         """List the images that can be downloaded by name, such as debian/13."""
-        return {"catalog": list(await (await self._use(VmImages)).images.list_published())}  # type: ignore[arg-type]
+        return {"catalog": list(await (await self._use(VmImages)).images.list_published())}
 
     @operation("image.read", "GET /images/{image}")
     async def view(self, caller: Caller, request: OfImage) -> responses.Image:
         """Get one image."""
-        return (await self._use(VmImages)).images.view(request.image)  # type: ignore[return-value]
+        return (await self._use(VmImages)).images.view(request.image)
 
     @operation("image.import", "POST /images")
     async def fetch(self, caller: Caller, request: ImportImage) -> responses.TaskStarted:
@@ -58,14 +58,14 @@ class Images(Group):
         A copy in a shared pool is deleted for the other nodes too.
         """
         deletion = (await self._use(VmImages)).cluster.deletion
-        return await deletion.delete_local(request.image, caller.principal)  # type: ignore[return-value]
+        return await deletion.delete_local(request.image, caller.principal)
 
     @operation("cluster.image.list", "GET /cluster/images", action="image.read")
     async def list_in_cluster(
         self, caller: Caller, request: ListImages
     ) -> responses.ClusterImageList:
         """List the images of all nodes, including nodes that are down, with their copies and uses."""
-        return await (await self._use(VmImages)).cluster.survey.list_cluster_images(  # type: ignore[return-value]
+        return await (await self._use(VmImages)).cluster.survey.list_cluster_images(
             request, caller.principal
         )
 
@@ -74,7 +74,7 @@ class Images(Group):
         self, caller: Caller, request: OfClusterImage
     ) -> responses.ClusterImage:
         """Get one image with its copies on all nodes."""
-        return await (await self._use(VmImages)).cluster.survey.describe_image(  # type: ignore[return-value]
+        return await (await self._use(VmImages)).cluster.survey.describe_image(
             request.image, caller.principal
         )
 
@@ -85,14 +85,14 @@ class Images(Group):
         A node that is down deletes its copy when it returns.
         """
         deletion = (await self._use(VmImages)).cluster.deletion
-        return await deletion.delete_everywhere(request.image, caller.principal)  # type: ignore[return-value]
+        return await deletion.delete_everywhere(request.image, caller.principal)
 
     @operation("pool.list", "GET /pools", action="vm.read")
     async def list_pools(self, caller: Caller, request: Nothing) -> responses.PoolList:
         """List the storage pools with their size and free space."""
         views = await (await self._use(Storage)).pools.describe_pools()
         nodes_of = (await self._use(VmImages)).cluster.pool_nodes
-        return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}  # type: ignore[misc]
+        return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}
 
     @operation("pool.check", "POST /pools/check")
     async def check_pools(self, caller: Caller, request: CheckPools) -> responses.PoolReport:
@@ -101,7 +101,7 @@ class Images(Group):
         Compares records, backing chains and files. Differences are reported as findings, not
         errors.
         """
-        return await (await self._use(Storage)).pools.check(request.pool, repair=request.repair)  # type: ignore[return-value]
+        return await (await self._use(Storage)).pools.check(request.pool, repair=request.repair)
 
     @operation("pool.give_up", "POST /pools/{pool}/give-up", dry_run="on request")
     async def give_up_pool(self, caller: Caller, request: GiveUpPool) -> responses.PoolLosses:
@@ -110,9 +110,9 @@ class Images(Group):
         Deletes nothing. A pool that is present is refused; one that returns stays unused until it
         is accepted.
         """
-        return await (await self._use(Storage)).lost_pools.give_up(request)  # type: ignore[return-value]
+        return await (await self._use(Storage)).lost_pools.give_up(request)
 
     @operation("pool.accept", "POST /pools/{pool}/accept")
     async def accept_pool(self, caller: Caller, request: OfPool) -> responses.Pool:
         """Accept a new or replaced directory as the pool. VMs whose files are missing cannot start."""
-        return await (await self._use(Storage)).pools.accept(request.pool)  # type: ignore[return-value]
+        return await (await self._use(Storage)).pools.accept(request.pool)

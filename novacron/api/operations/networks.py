@@ -21,12 +21,12 @@ class Networks(Group):
     @operation("network.list", "GET /networks", action="network.read", orchestrated=True)
     async def list_networks(self, caller: Caller, request: Nothing) -> responses.NetworkList:
         """List the cluster's guest networks, without their NICs."""
-        return await (await self._use(GuestNetworks)).networks.list()  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).networks.list()
 
     @operation("network.read", "GET /networks/{network}", orchestrated=True)
     async def view(self, caller: Caller, request: requests.OfNetwork) -> responses.GuestNetwork:
         """Get one guest network with its gateway node, nodes and NICs."""
-        return await (await self._use(GuestNetworks)).networks.view(request.network)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).networks.view(request.network)
 
     @operation("network.create", "POST /networks", creates=True)
     async def create(
@@ -34,7 +34,7 @@ class Networks(Group):
     ) -> responses.GuestNetwork:
         """Create a guest network on all nodes: a lan on an existing `bridge`, or else a private
         network with DHCP, DNS and NAT. The response's `nodes` shows which nodes lack it."""
-        return await (await self._use(GuestNetworks)).networks.create(request)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).networks.create(request)
 
     @operation(
         "network.create.plan",
@@ -44,17 +44,17 @@ class Networks(Group):
     )
     async def plan(self, caller: Caller, request: requests.PlanNetwork) -> responses.GuestNetwork:
         """Check with all nodes whether a guest network can be created. Creates nothing."""
-        return await (await self._use(GuestNetworks)).networks.plan(request)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).networks.plan(request)
 
     @operation("network.edit", "PATCH /networks/{network}")
     async def edit(self, caller: Caller, request: requests.EditNetwork) -> responses.GuestNetwork:
         """Update the given settings of a guest network, or hand its gateway over to another node."""
-        return await (await self._use(GuestNetworks)).networks.edit(request)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).networks.edit(request)
 
     @operation("network.delete", "DELETE /networks/{network}")
     async def delete(self, caller: Caller, request: requests.OfNetwork) -> responses.DeletedNetwork:
         """Delete a guest network. Refused while a VM has a NIC on it."""
-        return await (await self._use(GuestNetworks)).networks.delete(request.network)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).networks.delete(request.network)
 
 
 class Nics(Group):
@@ -71,7 +71,7 @@ class Nics(Group):
     async def edit(self, caller: Caller, request: requests.EditNic) -> responses.Vm:
         """Change a NIC's anti-spoofing, rate limit or trunk, with immediate effect, or the addresses
         of a stopped VM's NIC."""
-        return await (await self._use(GuestNetworks)).nics.edit(request)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).nics.edit(request)
 
     @operation("vm.nic.remove", "DELETE /vms/{vm}/nics/{nic}")
     async def remove(self, caller: Caller, request: requests.OfNic) -> responses.TaskStarted:
@@ -87,23 +87,23 @@ class Firewalls(Group):
     @operation("vm.firewall.read", "GET /vms/{vm}/firewall", action="vm.read")
     async def view(self, caller: Caller, request: OfVm) -> responses.VmFirewall:
         """Get a VM's firewall: its policies, its rules, and every rule that is enforced."""
-        return await (await self._use(GuestNetworks)).firewalls.read(request)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).firewalls.read(request)
 
     @operation("vm.firewall.edit", "PATCH /vms/{vm}/firewall")
     async def edit(self, caller: Caller, request: requests.EditFirewall) -> responses.VmFirewall:
         """Set what happens to traffic that no rule matches, or reset a VM's firewall."""
-        return await (await self._use(GuestNetworks)).firewalls.edit(request)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).firewalls.edit(request)
 
     @operation("vm.firewall.add", "POST /vms/{vm}/firewall/rules")
     async def add_rule(
         self, caller: Caller, request: requests.AddFirewallRule
     ) -> responses.VmFirewall:
         """Add a firewall rule. A direction's first rule, if it allows, makes deny its policy."""
-        return await (await self._use(GuestNetworks)).firewalls.add_rule(request)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).firewalls.add_rule(request)
 
     @operation("vm.firewall.remove", "DELETE /vms/{vm}/firewall/rules/{rule}")
     async def remove_rule(
         self, caller: Caller, request: requests.RemoveFirewallRule
     ) -> responses.VmFirewall:
         """Remove a firewall rule, also that of a published port. The later rules move up by one number."""
-        return await (await self._use(GuestNetworks)).firewalls.remove_rule(request)  # type: ignore[return-value]
+        return await (await self._use(GuestNetworks)).firewalls.remove_rule(request)

@@ -26,17 +26,17 @@ class Node(Group):
     @operation("node.capacity", "GET /node/capacity", action="vm.read")
     async def capacity(self, caller: Caller, request: Nothing) -> responses.Capacity:
         """Get this host's capacity for VMs, its committed resources and its QEMU version."""
-        return await (await self._use(Vms)).capacity.view()  # type: ignore[return-value]
+        return await (await self._use(Vms)).capacity.view()
 
     @operation("node.cordon", "POST /node/cordon")
     async def cordon(self, caller: Caller, request: Cordon) -> responses.Capacity:
         """Stop placing new VMs on this node. Existing VMs keep running and can be started."""
-        return await (await self._use(Vms)).capacity.cordon(request.reason, request.until)  # type: ignore[return-value]
+        return await (await self._use(Vms)).capacity.cordon(request.reason, request.until)
 
     @operation("node.uncordon", "POST /node/uncordon", action="node.cordon")
     async def uncordon(self, caller: Caller, request: Nothing) -> responses.Capacity:
         """Allow new VMs on this node again."""
-        return await (await self._use(Vms)).capacity.uncordon()  # type: ignore[return-value]
+        return await (await self._use(Vms)).capacity.uncordon()
 
     @operation("node.drain", "POST /node/drain")
     async def drain(self, caller: Caller, request: DrainNode) -> responses.TaskStarted:
@@ -48,7 +48,7 @@ class Node(Group):
     @operation("node.drain.plan", "POST /node/drain/plan", action="node.drain", dry_run="always")
     async def plan_drain(self, caller: Caller, request: DrainNode) -> responses.DrainPlan:
         """Show where each VM would migrate if this node were drained. Migrates nothing."""
-        return await (await self._use(Drains)).drainer.plan(request)  # type: ignore[return-value]
+        return await (await self._use(Drains)).drainer.plan(request)
 
     @operation("node.undrain", "POST /node/undrain", action="node.drain")
     async def undrain(self, caller: Caller, request: Nothing) -> responses.TaskStarted:
@@ -58,7 +58,7 @@ class Node(Group):
     @operation("node.usage", "GET /node/usage", action="vm.read")
     async def usage(self, caller: Caller, request: ReadUsage) -> responses.UsageHistory:
         """Get this host's CPU, memory, disk and network usage history."""
-        return (await self._use(VmMetrics)).usage.view(request.span)  # type: ignore[return-value]
+        return (await self._use(VmMetrics)).usage.view(request.span)
 
     @operation("node.doctor", "POST /node/doctor", lasts="timeout_seconds")
     async def doctor(self, caller: Caller, request: RunDoctor) -> responses.DoctorReport:
@@ -66,4 +66,4 @@ class Node(Group):
 
         Starts and removes a small test VM. Failed checks are reported as findings, not errors.
         """
-        return await (await self._use(HostDoctor)).run_host_checks(request.timeout_seconds)  # type: ignore[return-value]
+        return await (await self._use(HostDoctor)).run_host_checks(request.timeout_seconds)

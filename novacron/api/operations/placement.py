@@ -21,12 +21,12 @@ class Placement(Group):
     @operation("vm.create.plan", "POST /vms/plan", action="vm.create", dry_run="always")
     async def plan_creation(self, caller: Caller, request: CreateVm) -> responses.Placement:
         """Show on which node a new VM would be created, and why. Creates nothing."""
-        return await (await self._use(Scheduling)).scheduler.plan_new(request, here=caller.here)  # type: ignore[return-value]
+        return await (await self._use(Scheduling)).scheduler.plan_new(request, here=caller.here)
 
     @operation("vm.place", "GET /vms/{vm}/place", action="vm.read")
     async def plan(self, caller: Caller, request: OfVm) -> responses.Placement:
         """Show the best node for an existing VM, and why. Migrates nothing."""
-        return await (await self._use(Scheduling)).scheduler.plan(request)  # type: ignore[return-value]
+        return await (await self._use(Scheduling)).scheduler.plan(request)
 
     @operation("cluster.rebalance", "POST /cluster/rebalance")
     async def rebalance(self, caller: Caller, request: Rebalance) -> responses.TaskStarted:
@@ -44,4 +44,4 @@ class Placement(Group):
     )
     async def plan_rebalance(self, caller: Caller, request: Rebalance) -> responses.RebalancePlan:
         """Show the migrations that a rebalance would perform, with their costs and gains."""
-        return await (await self._use(Drains)).rebalancer.plan(request, caller.principal)  # type: ignore[return-value]
+        return await (await self._use(Drains)).rebalancer.plan(request, caller.principal)

@@ -20,7 +20,7 @@ class Replicas(Group):
     @operation("replica.list", "GET /replicas", action="vm.read")
     async def list_replicas(self, caller: Caller, request: Nothing) -> responses.ReplicaList:
         """List the replicas that this node stores of other nodes' VMs."""
-        return await (await self._use(VmReplication)).replicas.list()  # type: ignore[return-value]
+        return await (await self._use(VmReplication)).replicas.list()
 
     @operation("replica.clone", "POST /replicas/{replica}/clone")
     async def clone(self, caller: Caller, request: CloneReplica) -> responses.TaskStarted:
@@ -32,4 +32,4 @@ class Replicas(Group):
     @operation("replica.delete", "DELETE /replicas/{replica}")
     async def delete(self, caller: Caller, request: OfReplica) -> responses.Deleted:
         """Delete a replica. If its VM is still replicated, the next round recreates it."""
-        return await (await self._use(VmReplication)).replicas.delete(request.replica)  # type: ignore[return-value]
+        return await (await self._use(VmReplication)).replicas.delete(request.replica)

@@ -21,19 +21,19 @@ class Trash(Group):
     @operation("trash.list", "GET /trash", action="vm.read")
     async def list_entries(self, caller: Caller, request: Nothing) -> responses.TrashList:
         """List this node's trash: data from restores, rollbacks, fail-overs and disk removals."""
-        return await (await self._use(Storage)).trash.list()  # type: ignore[return-value]
+        return await (await self._use(Storage)).trash.list()
 
     @operation("cluster.trash.list", "GET /cluster/trash", action="vm.read")
     async def list_in_cluster(self, caller: Caller, request: Nothing) -> responses.ClusterTrash:
         """List the trash of all reachable nodes."""
-        entries = list((await (await self._use(Storage)).trash.list())["entries"])
+        entries = (await (await self._use(Storage)).trash.list())["entries"]
         others, missing = await (await self._use(Nodes)).forwarder.gather(
             "trash.list", request, caller.principal
         )
-        entries += [entry for _, answer in others for entry in answer["entries"]]
+        entries += [entry for _, response in others for entry in response["entries"]]
         return {
             "entries": sorted(entries, key=lambda entry: entry["created_at"]),
-            "missing_nodes": [one.to_json() for one in missing],  # type: ignore[misc]
+            "missing_nodes": [one.to_json() for one in missing],
         }
 
     @operation("trash.restore", "POST /trash/{entry}/restore")

@@ -51,7 +51,7 @@ class VmOperations(Group):
     @operation("vm.list", "GET /vms", action="vm.read")
     async def list_vms(self, caller: Caller, request: Nothing) -> responses.VmList:
         """List this node's VMs, without their disks, NICs and snapshots."""
-        return {"vms": list((await self._use(Vms)).vms.list())}  # type: ignore[arg-type]
+        return {"vms": list((await self._use(Vms)).vms.list())}
 
     @operation("vm.read", "GET /vms/{vm}")
     async def view(self, caller: Caller, request: OfVm) -> responses.Vm:
@@ -59,26 +59,26 @@ class VmOperations(Group):
         vms = (await self._use(Vms)).vms
         failover = self._orchestration.feature(VmFailover).loaded
         stranded = await failover.stranded.view(request.vm) if failover else None
-        return stranded or await vms.view(request.vm)  # type: ignore[return-value]
+        return stranded or await vms.view(request.vm)
 
     @operation("vm.create", "POST /vms")
     async def create(self, caller: Caller, request: CreateVm) -> responses.TaskStarted:
         """Create and start a VM, on the best node unless one is given; the task's result is the VM.
         Refused at once if a name, image, port or size is unusable, or the host lacks memory."""
         scheduler = (await self._use(Scheduling)).scheduler
-        return await scheduler.create(request, str(caller), caller.principal, here=caller.here)  # type: ignore[return-value]
+        return await scheduler.create(request, str(caller), caller.principal, here=caller.here)
 
     @operation("vm.import.plan", "POST /vms/import/plan", action="vm.create", dry_run="always")
     async def plan_import(
         self, caller: Caller, request: import_requests.PlanImport
     ) -> responses.ImportPlan:
         """Show the VM that an import from another hypervisor would create, and what it would lose."""
-        return await (await self._use(Scheduling)).foreign_imports.plan(request)  # type: ignore[return-value]
+        return await (await self._use(Scheduling)).foreign_imports.plan(request)
 
     @operation("vm.edit", "PATCH /vms/{vm}")
     async def edit(self, caller: Caller, request: EditVm) -> responses.Vm:
         """Update the given settings of a VM. `restart_needed` shows whether a restart is required."""
-        return await (await self._use(Scheduling)).scheduler.edit(request)  # type: ignore[return-value]
+        return await (await self._use(Scheduling)).scheduler.edit(request)
 
     @operation("vm.delete", "DELETE /vms/{vm}")
     async def delete(self, caller: Caller, request: DeleteVm) -> responses.TaskStarted:
@@ -107,12 +107,12 @@ class VmOperations(Group):
     @operation("vm.pause", "POST /vms/{vm}/pause")
     async def pause(self, caller: Caller, request: OfVm) -> responses.Vm:
         """Pause a VM's vCPUs. Its memory is preserved."""
-        return await (await self._use(Vms)).vms.pause(request)  # type: ignore[return-value]
+        return await (await self._use(Vms)).vms.pause(request)
 
     @operation("vm.resume", "POST /vms/{vm}/resume")
     async def resume(self, caller: Caller, request: OfVm) -> responses.Vm:
         """Resume a paused VM."""
-        return await (await self._use(Vms)).vms.resume(request)  # type: ignore[return-value]
+        return await (await self._use(Vms)).vms.resume(request)
 
     @operation("vm.snapshot", "POST /vms/{vm}/snapshots")
     async def snapshot(self, caller: Caller, request: TakeSnapshot) -> responses.TaskStarted:
@@ -157,7 +157,7 @@ class VmOperations(Group):
     )
     async def plan_migration(self, caller: Caller, request: MigrateVm) -> responses.MovePlan:
         """Check whether a VM can migrate to a node, and estimate size and duration (dry run)."""
-        return await (await self._use(Migration)).source.dry_run(request)  # type: ignore[return-value]
+        return await (await self._use(Migration)).source.dry_run(request)
 
     @operation("vm.disk.add", "POST /vms/{vm}/disks")
     async def add_disk(self, caller: Caller, request: AddDisk) -> responses.TaskStarted:
@@ -212,20 +212,20 @@ class VmOperations(Group):
     @operation("vm.exec", "POST /vms/{vm}/exec", lasts="timeout")
     async def execute(self, caller: Caller, request: Execute) -> responses.Executed:
         """Run a command in the guest through the guest agent and return its output."""
-        return await (await self._use(Vms)).access.execute(request)  # type: ignore[return-value]
+        return await (await self._use(Vms)).access.execute(request)
 
     @operation("vm.log", "GET /vms/{vm}/log")
     async def log(self, caller: Caller, request: ReadLog) -> responses.ConsoleLog:
         """Get the tail of a VM's serial console log."""
-        return await (await self._use(Vms)).access.log(request)  # type: ignore[return-value]
+        return await (await self._use(Vms)).access.log(request)
 
     @operation("vm.cloud_init", "GET /vms/{vm}/cloud-init")
     async def cloud_init(self, caller: Caller, request: OfVm) -> responses.CloudInit:
         """Get a VM's SSH keys and user data, which may hold secrets."""
-        return (await self._use(Vms)).vms.cloud_init(request)  # type: ignore[return-value]
+        return (await self._use(Vms)).vms.cloud_init(request)
 
     @operation("vm.usage", "GET /vms/{vm}/usage", action="vm.read")
     async def usage(self, caller: Caller, request: ReadVmUsage) -> responses.UsageHistory:
         """Get a VM's CPU, memory, disk and network usage history on this node."""
         vm = await (await self._use(Vms)).vms.view(request.vm)
-        return (await self._use(VmMetrics)).usage.view(request.span, vm["id"])  # type: ignore[return-value]
+        return (await self._use(VmMetrics)).usage.view(request.span, vm["id"])

@@ -5,11 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
 from novacron.orchestration.backups import core, restore_plan
@@ -34,6 +33,9 @@ from novacron.vm.backups.reader import BackupReader
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.storage.pools import LOCAL
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_OUTLINE_ATTEMPTS: Final = 50
 """How many of a cluster's newest backups are tried: one may be damaged or made without a quorum."""
@@ -70,7 +72,7 @@ class _Outcome:
     def __init__(self, plan: Plan, failures: list[str]) -> None:
         self.failures = failures
         self.notes = [*plan.notes]
-        self.vms: list[JsonObject] = []
+        self.vms: list[responses.RestoredVm] = []
         self.new_vms: list[Lineage] = []
         self.networks: list[str] = []
         self.schedules: list[str] = []
@@ -232,7 +234,7 @@ class ClusterRestores:
         one: PlannedVm,
         where: Place,
         notes: list[str],
-    ) -> tuple[Place, Mapping[str, Any]]:
+    ) -> tuple[Place, responses.NewVmResult]:
         """Restore a VM in its place, or else here: another node may not reach the target."""
         vm, own = one.vm, self._nodes.own
         single = RestoreBackup(
@@ -240,7 +242,7 @@ class ClusterRestores:
         )
         changes = PlannedChanges(name=vm.name, nics=vm.nics, autostart=vm.autostart)
 
-        async def restore_on(node: Node) -> Mapping[str, Any]:
+        async def restore_on(node: Node) -> responses.NewVmResult:
             arguments = RestoreTask(id=new_id(), request=single, changes=changes)
             return await self._nodes.restore(task, node, arguments, vm.name)
 
@@ -299,7 +301,7 @@ def _predict(plan: Plan, request: RestoreAllBackups, survey: Survey, outcome: _O
 
 def _vm_view(
     request: RestoreAllBackups, one: PlannedVm, where: Place, before_start: Sequence[str]
-) -> JsonObject:
+) -> responses.RestoredVm:
     return {
         "name": one.vm.name,
         "node": where.node_name,
@@ -310,7 +312,9 @@ def _vm_view(
     }
 
 
-def _result(request: RestoreAllBackups, plan: Plan, outcome: _Outcome) -> JsonObject:
+def _result(
+    request: RestoreAllBackups, plan: Plan, outcome: _Outcome
+) -> responses.RestoreAllResult:
     vms = sorted(outcome.vms, key=lambda one: (one["deleted"], one["name"].lower()))
     return {
         "dry_run": request.dry_run,

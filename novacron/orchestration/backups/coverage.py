@@ -7,15 +7,17 @@ VM may live on, here or in another cluster, and its schedule lets them expire.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from novacron.component import JsonObject
 from novacron.orchestration.backups import core, findings
 from novacron.orchestration.backups.records import BackupStatus, Finding, Schedule, Target
 from novacron.orchestration.backups.schedules import OVERDUE_SECONDS, is_overdue
 from novacron.orchestration.backups.targets import backup_view
 from novacron.record import Record
 from novacron.vm.backups.index import Backup, Index, plausible
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 STATES: Final = ("damaged", "unknown", "failed", "no backup", "overdue", "unscheduled", "ok")
 """A VM has the first that applies."""
@@ -55,7 +57,7 @@ def vm_view(
     status: BackupStatus,
     targets: Sequence[tuple[Listing, Sequence[Finding]]],
     now: float,
-) -> JsonObject:
+) -> responses.VmBackupState:
     covering = [one for _, one in sorted(schedules.items()) if one.covers(vm.id, vm.tags)]
     active = [one for one in covering if not one.paused]
     expected = {*status.errors, *(one.target for one in active)}
@@ -129,7 +131,7 @@ def _copy_view(
     found: Sequence[Finding],
     *,
     reachable: bool,
-) -> JsonObject:
+) -> responses.VmInBackupTarget:
     return {
         "target": target,
         "reachable": reachable,
@@ -138,7 +140,7 @@ def _copy_view(
     }
 
 
-def _finding_view(finding: Finding, whole: Sequence[Backup]) -> JsonObject:
+def _finding_view(finding: Finding, whole: Sequence[Backup]) -> responses.BackupVerificationResult:
     return {
         "verified_at": finding.at,
         "outcome": finding.outcome,

@@ -6,12 +6,11 @@ import secrets
 import time
 from collections import defaultdict
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups.library import BackupLibrary, byte_progress
 from novacron.orchestration.backups.network_definitions import definition_of, definitions_for
@@ -36,6 +35,9 @@ from novacron.vm.backups.manifest import ClusterOutline
 from novacron.vm.backups.writer import BackupWriter, bitmap_name
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_PARALLEL_BACKUPS: Final = 2  # per target, so that a dead one holds up no other
 OUTLINE_SECONDS: Final = 5.0
@@ -84,7 +86,7 @@ class BackupCreation:
         lock = self._locks.setdefault((arguments.vm, target), trio.Lock())
         try:
             async with lock, self._slots[target]:
-                backup, details = await self._back_up(task, arguments)
+                backup, read_bytes, full_reads = await self._back_up(task, arguments)
         except Exception as exc:
             self._library.update_status(arguments.vm, partial(_record_failure, arguments, str(exc)))
             raise
@@ -96,14 +98,21 @@ class BackupCreation:
                 status.done[arguments.schedule] = arguments.due_at
 
         self._library.update_status(arguments.vm, record_success)
-        await task.commit(result={"backup": backup_view(target, backup), **details})
+        result: responses.BackupCreationResult = {
+            "backup": backup_view(target, backup),
+            "read_bytes": read_bytes,
+            "full_reads": full_reads,
+        }
+        await task.commit(result=result)
 
-    async def _back_up(self, task: TaskContext, arguments: BackupTask) -> tuple[Backup, JsonObject]:
+    async def _back_up(
+        self, task: TaskContext, arguments: BackupTask
+    ) -> tuple[Backup, int, dict[str, str]]:
         repository, index = await self._library.open(task, arguments.target, arguments.vm)
         # The node that made it may have been lost before it could say so.
         for earlier in index.backups if arguments.schedule else ():
             if (earlier.schedule, earlier.due_at) == (arguments.schedule, arguments.due_at):
-                return earlier, {"read_bytes": 0, "full_reads": {}}
+                return earlier, 0, {}
         vm, id = self._inventory.find_vm(arguments.vm), secrets.token_hex(8)
         if directory := repository.directory:
             await self._pools.admit_write(directory, 0, f"a backup of {vm.name}")
@@ -130,7 +139,7 @@ class BackupCreation:
         backup = await writer.commit(backup, vm, capture.state, networks, outline)
         task.progress("merging overlays")
         await self._snapshots.wait_deleted(vm, snapshot)
-        return backup, {"read_bytes": writer.read_bytes, "full_reads": writer.full_reads}
+        return backup, writer.read_bytes, writer.full_reads
 
     async def _check_still_owned(self, vm: Vm, snapshot: str) -> None:
         """Raise VmError if another node may have merged into the snapshot while it was read."""

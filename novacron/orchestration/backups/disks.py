@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
 from novacron.files.stored import new_id
 from novacron.orchestration.backups.attachments import BackupAttachments
@@ -35,6 +36,9 @@ from novacron.vm.live import attached_backup
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.backup_chains import check_restored
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 Step = Callable[[TaskContext, Vm], Awaitable[None]]
 
@@ -135,7 +139,7 @@ class BackupDisks:
 
     async def _apply(
         self, task: TaskContext, vm: Vm, step: Step, kind: type[ApplyTask] = ApplyTask
-    ) -> Mapping[str, object]:
+    ) -> Mapping[str, Any]:
         """Run *step* with the VM held, and return the result that it commits."""
         arguments = kind(id=vm.id, parent=task.task.id)
         self._steps[arguments.parent] = step
@@ -163,12 +167,17 @@ class BackupDisks:
                 changes = {"pool": pool.name, "file": file, "size_bytes": one.size_bytes}
                 # A new id: it shares no file with the disk's snapshots, replica or image.
                 disks[disk.model_copy(update=changes | {"id": new_id(), "image": None})] = one
-            result = await self._apply(task, vm, partial(self._swap_disks, reader, disks))
+            swapped = await self._apply(task, vm, partial(self._swap_disks, reader, disks))
+        restored = cast("responses.SnapshotRestoreResult", swapped)
         backup = backup_view(arguments.target, reader.backup)
         removed = sorted(pools.keys() - {disk.name for disk in disks})
-        notes = [*reader.doubts, *filter(None, [str(result.get("warning") or "")])]
-        result = {**result, "backup": backup, "removed_disks": removed}
-        await task.commit(result=result | as_warning(notes))
+        notes = [*reader.doubts, *filter(None, [restored.get("warning")])]
+        result: responses.BackupReplaceResult = {
+            **restored,
+            "backup": backup,
+            "removed_disks": removed,
+        }
+        await task.commit(result={**result, **as_warning(notes)})
 
     async def _swap_disks(
         self, reader: BackupReader, disks: Mapping[Disk, RestoredDisk], task: TaskContext, vm: Vm
@@ -213,8 +222,13 @@ class BackupDisks:
             await self._attachments.attach(now, reader.chain(disks[name]))
             await step.commit(result={"name": now.name, "serial": attached_backup.SERIAL})
 
-        result = await self._apply(task, vm, plug, PlugTask)
-        await task.commit(result={**result, "backup": backup_view(arguments.target, reader.backup)})
+        plugged = await self._apply(task, vm, plug, PlugTask)
+        result: responses.BackupAttachResult = {
+            "name": plugged["name"],
+            "serial": plugged["serial"],
+            "backup": backup_view(arguments.target, reader.backup),
+        }
+        await task.commit(result=result)
 
     async def _run_detach(self, task: TaskContext, arguments: DetachTask) -> None:
         task.progress("waiting for the guest to release the disk")

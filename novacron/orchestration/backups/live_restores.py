@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, cast
+
 from novacron.orchestration.backups.live_copies import LiveCopies
 from novacron.orchestration.backups.requests import RestoreBackup
 from novacron.orchestration.host import Host
@@ -13,6 +15,9 @@ from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class LiveRestoreTask(TaskArguments):
@@ -62,7 +67,7 @@ class LiveRestores:
             StartTask(id=vm.id), vm.name, caller=task.task.caller, holds=[vm.id], resumes=True
         )
         started = await run_child(self._tasks, start, task)
-        result = dict(restored.result)
+        result = cast("responses.NewVmResult", restored.result).copy()
         try:
             check_done(started)
         except VmError as exc:

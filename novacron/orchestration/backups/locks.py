@@ -5,11 +5,10 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import TARGETS
@@ -24,6 +23,9 @@ from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.locks import Holder, Lock, ResticNode, describe_holders, unlock_advice
 from novacron.vm.backups.processes import Processes, State
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 PEER_TIMEOUT_SECONDS: Final = 5.0
 SWEEP_INTERVAL_SECONDS: Final = 60.0
@@ -148,11 +150,20 @@ class TargetLocks:
         await locks.remove(removed)
         kept = [one for one in holders if one not in removed]
         view = partial(_lock_view, target.name)
-        await task.commit(result={"removed": [*map(view, removed)], "kept": [*map(view, kept)]})
+        result: responses.UnlockResult = {
+            "removed": [*map(view, removed)],
+            "kept": [*map(view, kept)],
+        }
+        await task.commit(result=result)
 
 
-def _lock_view(target: str, holder: Holder) -> JsonObject:
-    return holder.lock._asdict() | {
+def _lock_view(target: str, holder: Holder) -> responses.BackupLock:
+    return {
+        "id": holder.lock.id,
+        "host": holder.lock.host,
+        "pid": holder.lock.pid,
+        "renewed_at": holder.lock.renewed_at,
+        "exclusive": holder.lock.exclusive,
         "node": holder.node or None,
         "state": holder.state,
         "holder": str(holder),

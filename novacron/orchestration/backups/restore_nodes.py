@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
@@ -22,6 +22,9 @@ from novacron.tasks.queue import ENDED, TaskContext
 from novacron.tasks.record import Task, check_done
 from novacron.vm.errors import VmNotFoundError, VmUnresponsiveError
 from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 POLL_SECONDS: Final = 2.0
 SILENCE_SECONDS: Final = 60.0
@@ -101,13 +104,14 @@ class RestoreNodes:
 
     async def restore(
         self, parent: TaskContext, node: Node, arguments: RestoreTask, name: str
-    ) -> Mapping[str, Any]:
+    ) -> responses.NewVmResult:
         """Restore a VM on *node*, and return the task's result.
 
         Raises its error, or OutcomeUnknownError if the node may still be at work.
         """
         if node.id == self.own.id:
-            return (await run_subtask(self._tasks, parent, arguments, name, arguments.id)).result
+            done = await run_subtask(self._tasks, parent, arguments, name, arguments.id)
+            return cast("responses.NewVmResult", done.result)
         request = Begin(arguments=arguments, name=name, caller=parent.task.caller)
         try:
             view = (await BEGIN.call(self._peers, node.id, request)).task
@@ -126,7 +130,7 @@ class RestoreNodes:
             raise
         done = Task.model_validate(view)
         check_done(done)
-        return done.result
+        return cast("responses.NewVmResult", done.result)
 
     async def _next_view(self, node: Node, view: dict[str, Any]) -> dict[str, Any]:
         request = OfRestore(task=view["id"], version=view["version"])
@@ -192,9 +196,10 @@ def _lost_track(node: Node, exc: NovaCronError) -> OutcomeUnknownError:
     )
 
 
-def _with_stopped(host: hosts.Host, vms: list[dict[str, Any]]) -> hosts.Host:
+def _with_stopped(host: hosts.Host, vms: list[responses.VmSummary]) -> hosts.Host:
     stopped = [vm for vm in vms if vm["state"] == "stopped"]
-    cpus, memory = (sum(vm.get(key, 0) for vm in stopped) for key in (hosts.CPUS, hosts.MEMORY))
+    cpus = sum(vm.get("cpus", 0) for vm in stopped)
+    memory = sum(vm.get("memory_bytes", 0) for vm in stopped)
     free = {
         hosts.CPUS: host.free[hosts.CPUS] - cpus,
         hosts.MEMORY: host.free[hosts.MEMORY] - memory,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from novacron.files.stored import Stored, new_id
 from novacron.orchestration.backups.library import BackupLibrary, byte_progress
@@ -25,6 +25,9 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import LOCAL, Pools
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class PlannedChanges(Stored):
@@ -103,7 +106,10 @@ class BackupRestores:
             )
 
         notes = [] if changes else self._notes(request, index, reader)
-        result = {"backup": backup_view(request.target, reader.backup)} | as_warning(notes)
+        result: responses.VmOrigin = {
+            "backup": backup_view(request.target, reader.backup),
+            **as_warning(notes),
+        }
         await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, result)
 
     def _notes(self, request: RestoreBackup, index: Index, reader: BackupReader) -> list[str]:

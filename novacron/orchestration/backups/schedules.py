@@ -7,10 +7,10 @@ import time
 import zoneinfo
 from collections.abc import Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.orchestration.backups import core, findings
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import SCHEDULES, Schedule
@@ -20,6 +20,9 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.references import find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 OVERDUE_SECONDS = 6 * 3600  # as in the alert
 _RETENTION = {"keep_last", "keep_daily", "keep_weekly", "keep_monthly"}
@@ -38,13 +41,13 @@ class BackupSchedules:
         self._inventory = inventory
         self._neighbours = neighbours
 
-    async def list(self) -> JsonObject:
+    async def list(self) -> responses.BackupScheduleList:
         await self._library.cluster.load()
         return {
             "schedules": [self._view(one) for _, one in sorted(self._library.schedules.items())]
         }
 
-    async def set(self, request: SetBackupSchedule) -> JsonObject:
+    async def set(self, request: SetBackupSchedule) -> responses.BackupSchedule:
         """Create or replace a schedule. Raises VmError, or StateError without a quorum."""
         if request.all == bool(request.vms or request.tags):
             raise VmInvalidError(
@@ -70,7 +73,7 @@ class BackupSchedules:
         saved = await collections.update(SCHEDULES, new.name, partial(_replacing, new))
         return self._view(saved or new)
 
-    async def set_paused(self, name: str, paused: bool) -> JsonObject:
+    async def set_paused(self, name: str, paused: bool) -> responses.BackupSchedule:
         """Pause or resume a schedule. Raises VmNotFoundError, or StateError without a quorum."""
 
         def change(old: Schedule | None) -> Schedule:
@@ -83,7 +86,7 @@ class BackupSchedules:
         assert saved is not None
         return self._view(saved)
 
-    async def delete(self, name: str) -> JsonObject:
+    async def delete(self, name: str) -> responses.Deleted:
         """Delete a schedule. Its backups stay, and no longer expire."""
 
         def remove(old: Schedule | None) -> None:
@@ -118,16 +121,29 @@ class BackupSchedules:
             schedule.target, findings.describe(failed, schedule.target) if failed else ""
         )
 
-    def _view(self, schedule: Schedule) -> JsonObject:
+    def _view(self, schedule: Schedule) -> responses.BackupSchedule:
         names = self._vm_names()
-        tags = {vm["id"]: vm.get("tags", ()) for one in self._neighbours.cached() for vm in one.vms}
+        tags: dict[str, Sequence[str]] = {
+            vm["id"]: vm.get("tags", ()) for one in self._neighbours.cached() for vm in one.vms
+        }
         tags |= {id: vm.tags for id, vm in self._inventory.vms.items()}
         covered = {id: name for id, name in names.items() if schedule.covers(id, tags[id])}
         covered |= schedule.vms or {}
         unused = [tag for tag in schedule.tags if not any(tag in some for some in tags.values())]
         errors = {names[id]: self._problem(schedule, id) for id in covered.keys() & names.keys()}
-        shown = {"name", "target", "tags", "at", "days", "time_zone", "verify", "paused"}
-        return schedule.model_dump(mode="json", include=shown | _RETENTION) | {
+        return {
+            "name": schedule.name,
+            "target": schedule.target,
+            "tags": [*schedule.tags],
+            "at": schedule.at,
+            "days": [*schedule.days],
+            "time_zone": schedule.time_zone,
+            "keep_last": schedule.keep_last,
+            "keep_daily": schedule.keep_daily,
+            "keep_weekly": schedule.keep_weekly,
+            "keep_monthly": schedule.keep_monthly,
+            "verify": schedule.verify,
+            "paused": schedule.paused,
             "all": schedule.vms is None,
             "managed_by": schedule.managed_by,
             "vms": sorted(names[id] for id in schedule.vms or () if id in names),

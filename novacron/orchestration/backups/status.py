@@ -6,11 +6,10 @@ import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups import coverage
 from novacron.orchestration.backups.coverage import KnownVm, Listing
@@ -23,6 +22,9 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.references import find
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_LISTINGS_PER_TARGET: Final = 2  # not in all, or a dead target would make others seem so
 UNCACHED_SECONDS = 12.0  # of the 22 s in which a target must respond
@@ -45,7 +47,7 @@ class BackupOverview:
             partial(trio.CapacityLimiter, MAX_LISTINGS_PER_TARGET)
         )
 
-    async def read(self, request: ReadBackupStatus) -> JsonObject:
+    async def read(self, request: ReadBackupStatus) -> responses.BackupOverview:
         """Raises VmNotFoundError for an unknown VM. A target's failure is part of the response."""
         await self._library.cluster.load()
         await self._neighbours.query_all(NODE_SECONDS)
@@ -141,7 +143,7 @@ class BackupOverview:
         listing = coverage.listing_of(target, index, free_bytes, problems, time.time())
         return listing._replace(is_cached=is_cached)
 
-    def _backups(self, listings: Sequence[Listing], vm_id: str) -> list[JsonObject]:
+    def _backups(self, listings: Sequence[Listing], vm_id: str) -> list[responses.VmBackup]:
         views = [
             backup_view(one.target.name, backup, whole=not one.listed.missing_files(backup))
             for one in listings
@@ -151,7 +153,7 @@ class BackupOverview:
         return sorted(views, key=lambda one: one["created_at"])
 
 
-def _target_view(listing: Listing) -> JsonObject:
+def _target_view(listing: Listing) -> responses.CheckedBackupTarget:
     return {
         "name": listing.target.name,
         "location": listing.target.location.url,

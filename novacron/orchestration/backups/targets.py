@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import SCHEDULES, TARGETS, Target
@@ -18,6 +17,9 @@ from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import Backup
 from novacron.vm.backups.location import Location
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnresponsiveError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 RESPONSE_SECONDS = 22.0
 """For a call that is not a task; with restic's exit it stays below ``api.request_timeout``."""
@@ -43,11 +45,11 @@ class BackupTargets:
         tasks.register(DeleteBackupTask, self._run_delete, idle=True)
         tasks.register(PruneTargetTask, self._run_prune, idle=True)
 
-    async def list(self) -> JsonObject:
+    async def list(self) -> responses.BackupTargetList:
         await self._library.cluster.load()
         return {"targets": [_target_view(one) for _, one in sorted(self._library.targets.items())]}
 
-    async def add(self, request: AddBackupTarget) -> JsonObject:
+    async def add(self, request: AddBackupTarget) -> responses.AddedBackupTarget:
         """Open or create the repository. Adding the same location again updates its secrets."""
         options = request.model_dump(exclude={"name", "location"})
         target = Target(
@@ -72,9 +74,9 @@ class BackupTargets:
             # A known target without a repository is probably just not mounted.
             created = await self._library.repository(target).open(create=known is None)
         await collections.update(TARGETS, target.name, replace)
-        return _target_view(target) | {"created": created}
+        return {**_target_view(target), "created": created}
 
-    async def remove(self, name: str) -> JsonObject:
+    async def remove(self, name: str) -> responses.Deleted:
         """Forget a target and its secrets; its backups stay."""
         name = (await self._library.find_target(name)).name
         collections = await self._library.cluster.start()
@@ -88,7 +90,7 @@ class BackupTargets:
         await collections.update(TARGETS, name, lambda _: None)
         return {"deleted": name}
 
-    async def list_backups(self, request: ListBackups) -> JsonObject:
+    async def list_backups(self, request: ListBackups) -> responses.VmBackupList:
         target = await self._library.find_target(request.target)
         with responding(target, self._library.restic_node.name):
             async with self._listings:
@@ -114,7 +116,8 @@ class BackupTargets:
         await holds.check_unheld(f"cannot delete backup {arguments.backup}", backup=found[0].id)
         task.progress("deleting the backup and freeing space")
         await repository.delete(index, found, held=holds.files)
-        await task.commit(result={"backup": backup_view(repository.name, found[0])})
+        result: responses.BackupResult = {"backup": backup_view(repository.name, found[0])}
+        await task.commit(result=result)
 
     async def prune(self, name: str, caller: str) -> Task:
         target = await self._library.find_target(name)
@@ -126,7 +129,8 @@ class BackupTargets:
         repository, index = await self._library.open(task, arguments.target)
         task.progress("freeing space")
         await repository.delete(index, (), is_full=True, held=self._library.holds.files)
-        await task.commit(result={"free_bytes": await repository.free_bytes()})
+        result: responses.PruneResult = {"free_bytes": await repository.free_bytes()}
+        await task.commit(result=result)
 
 
 @contextlib.contextmanager
@@ -141,11 +145,11 @@ def responding(target: Target, node: str) -> Iterator[None]:
         )
 
 
-def _target_view(target: Target) -> JsonObject:
+def _target_view(target: Target) -> responses.BackupTarget:
     return {"name": target.name, "location": target.location.url}
 
 
-def backup_view(target: str, backup: Backup, *, whole: bool = True) -> JsonObject:
+def backup_view(target: str, backup: Backup, *, whole: bool = True) -> responses.VmBackup:
     return {
         "id": backup.id,
         "target": target,

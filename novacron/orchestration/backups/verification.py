@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
 from novacron.orchestration.backups import core
@@ -28,6 +27,9 @@ from novacron.vm.live import disk_setup
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import PolicySettings
 from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 POLL_INTERVAL_SECONDS: Final = 0.25
 
@@ -72,8 +74,10 @@ class BackupVerification:
 
     async def _run(self, task: TaskContext, arguments: VerifyTask) -> None:
         request = arguments.request
+        result: responses.VerificationResult
         if request.source is None:
-            await task.commit(result={"backups": await self._check_target(task, request.target)})
+            result = {"backups": await self._check_target(task, request.target)}
+            await task.commit(result=result)
             return
         target = await self._library.find_target(request.target)
         attempt = Attempt(request.boot, arguments.schedule, arguments.run_at)
@@ -89,7 +93,7 @@ class BackupVerification:
             if vm_id:
                 self._log.add_failure(target, vm_id, attempt, exc)
             raise
-        result: JsonObject = {"backup": backup_view(request.target, backup)}
+        result = {"backup": backup_view(request.target, backup)}
         async with self._log.reading(target, backup, attempt):
             reader = await BackupReader.open(repository, index, backup, byte_progress(task))
             # Chosen with the cache: without it, a damaged backup would pass unseen for an older one.

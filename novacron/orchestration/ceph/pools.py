@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from typing import TYPE_CHECKING
 
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
-from novacron.component import JsonObject
 from novacron.orchestration.ceph.requests import AddPool, RemovePool
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.controller import Controller
@@ -13,6 +13,9 @@ from novacron.orchestration.storage.pools import PoolService
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.storage.rbd.saved_pools import SavedRbdPools, initialize_pool
 from novacron.vm.storage.rbd.settings import CephSettings, parse_settings
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class CephPool(SharedRecord):
@@ -44,7 +47,7 @@ class CephPools:
             after=cluster.wait_started,
         )
 
-    async def add(self, request: AddPool) -> JsonObject:
+    async def add(self, request: AddPool) -> responses.Pool:
         name, what = request.name, f"cannot add pool {request.name}"
         settings = parse_settings(
             request.rbd_pool, request.ceph_config, request.keyring, request.ceph_user
@@ -77,7 +80,7 @@ class CephPools:
         await self._saved.save(name, settings)
         return await self._service.describe_pool(self._saved.servers[name].pool)
 
-    async def remove(self, request: RemovePool) -> JsonObject:
+    async def remove(self, request: RemovePool) -> responses.Deleted:
         if (server := self._saved.servers.get(request.pool)) is None:
             raise VmNotFoundError(
                 f"pool {request.pool} was not added with `pool add`",

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.maintenance import why_stop_costs_quorum
-from novacron.component import JsonObject
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.drains.records import Drain, Undrain
 from novacron.orchestration.drains.requests import DrainNode
@@ -37,6 +36,7 @@ from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.placement.core import Fleet
 
 log = logging.getLogger("novacron.orchestration")
@@ -176,30 +176,34 @@ class NodeDrainer:
             await self._departures.announce(shuts_down=False)
         return await self._tasks.enqueue(Undrain(), "", caller=caller)
 
-    async def plan(self, request: DrainNode) -> JsonObject:
+    async def plan(self, request: DrainNode) -> responses.DrainPlan:
         """Return where a drain would migrate each VM and hand each gateway, changing nothing."""
-        moves = []
+        moves: list[responses.PlannedMove] = []
         times = DrainTimeEstimator(self._peers, self._migration)
         others = await self._build_destination_fleet(request.to)
         for vm in self._vms_to_drain(for_shutdown=request.for_shutdown):
             node, why, _ = await self._choose_destination(vm, others)
+            low, high = await times.estimate_vm_migration(vm.id, node)
             moves.append({"vm": vm.name, "node": node.name if node else None, "why": why})
-            moves[-1] |= await times.estimate_vm_migration(vm.id, node)
-        gateways = await self._gateways.plan(await self._find_destination(request.to))
-        warning = await self._warn_of_quorum(for_shutdown=request.for_shutdown)
-        return {"moves": moves} | ({"gateways": gateways} if gateways else {}) | warning
+            moves[-1] |= {"seconds_low": low, "seconds_high": high}
+        plan: responses.DrainPlan = {"moves": moves}
+        if gateways := await self._gateways.plan(await self._find_destination(request.to)):
+            plan["gateways"] = gateways
+        if warning := await self._warn_of_quorum(for_shutdown=request.for_shutdown):
+            plan["warning"] = warning
+        return plan
 
-    async def _warn_of_quorum(self, *, for_shutdown: bool) -> dict[str, str]:
-        """Return the field ``warning`` if the cluster needs this node for its quorum."""
+    async def _warn_of_quorum(self, *, for_shutdown: bool) -> str:
+        """Return a warning if the cluster needs this node for its quorum."""
         state = self._context.state
         # A host that is shutting down has no choice, and no time to spare.
         if for_shutdown or state is None or self._context.is_standalone:
-            return {}
+            return ""
         why = "cannot tell whether the quorum survives stopping this node; see `novacron cluster status`"
         with trio.move_on_after(QUORUM_CHECK_SECONDS), contextlib.suppress(NovaCronError):
             if state.available:
                 why = why_stop_costs_quorum(await state.describe(), self._context.own.id)
-        return {"warning": why} if why else {}
+        return why
 
     async def _run_drain_task(self, context: TaskContext, arguments: Drain) -> None:
         for_shutdown = arguments.for_shutdown
@@ -240,7 +244,7 @@ class NodeDrainer:
             f"gateway of {name}": one["why"] for name, one in gateways.items() if not one["node"]
         }
         warning = await self._warn_of_quorum(for_shutdown=for_shutdown)
-        also = f". Warning: {warning['warning']}" if warning else ""
+        also = f". Warning: {warning}" if warning else ""
         if stayed:
             raise VmError(
                 f"{len(stayed)} of {total} VMs are still on this node",
@@ -255,12 +259,18 @@ class NodeDrainer:
                 why=_format_why_vms_stayed(kept),
                 remedy=f"see which nodes have the network with `novacron network show`{also}",
             )
-        handed_over = {"gateways": list(gateways.values())} if gateways else {}
-        await context.commit(result={"moved": moved, **handed_over, **warning})
+        result: responses.DrainResult = {"moved": moved}
+        if gateways:
+            result["gateways"] = list(gateways.values())
+        if warning:
+            result["warning"] = warning
+        await context.commit(result=result)
 
-    async def _hand_over_gateways(self, context: TaskContext, to: str | None) -> JsonObject:
+    async def _hand_over_gateways(
+        self, context: TaskContext, to: str | None
+    ) -> dict[str, responses.PlannedHandover]:
         """Hand this node's gateways to other nodes; return each outcome by the network's name."""
-        outcomes: JsonObject = {}
+        outcomes = {}
         networks = await self._gateways.own_networks()
         for done, network in enumerate(networks):
             step = f"handing over the gateway of {network.name}"
@@ -408,7 +418,8 @@ class NodeDrainer:
                 ]
             except NovaCronError as exc:
                 stayed.append(f"{node.name}: {exc}")
-        await context.commit(result={"returned": sorted(returned), "stayed": stayed})
+        result: responses.UndrainResult = {"returned": sorted(returned), "stayed": stayed}
+        await context.commit(result=result)
 
     async def _return_vms(self, node: str, request: ReturnRequest) -> ReturnResponse:
         """Migrate back the VMs that *node*'s drain sent here; with ``look``, only report."""

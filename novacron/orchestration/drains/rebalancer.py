@@ -6,11 +6,10 @@ import contextlib
 import logging
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError, UnansweredError
 from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.drains.requests import Rebalance
@@ -37,6 +36,7 @@ from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.placement.core import Fleet
 
 log = logging.getLogger("novacron.orchestration")
@@ -60,10 +60,9 @@ class _PlannedMigration(Record):
     source: Node
     target: Node
     step: Step
-    cost: JsonObject
-    """The result of ``vm.migrate.plan``."""
+    cost: responses.MovePlan
 
-    def to_json(self) -> JsonObject:
+    def to_json(self) -> responses.RebalanceMove:
         return {
             "vm": self.name,
             "from_node": self.source.name,
@@ -72,7 +71,7 @@ class _PlannedMigration(Record):
             "before": [round(share, 4) for share in self.step.before],
             "after": [round(share, 4) for share in self.step.after],
             "live": self.cost["live"],
-            "bytes": sum(self.cost[part] for part in ("memory_bytes", "disk_bytes", "image_bytes")),
+            "bytes": self.cost["memory_bytes"] + self.cost["disk_bytes"] + self.cost["image_bytes"],
         }
 
 
@@ -127,7 +126,7 @@ class Rebalancer:
         except NovaCronError as exc:
             report_error(exc, f"migrate {move.name} to {move.target.name}")
 
-    async def plan(self, request: Rebalance, principal: Principal) -> JsonObject:
+    async def plan(self, request: Rebalance, principal: Principal) -> responses.RebalancePlan:
         """Return the migrations that a rebalance would perform, with their costs and gains."""
         layout = await self._read_cluster_layout(request)
         refused: dict[tuple[str, str], str] = {}
@@ -158,7 +157,7 @@ class Rebalancer:
         """Rebalance the cluster, rereading its state before each migration."""
         request, principal = arguments.wanted, Principal(*arguments.principal)
         refused: dict[tuple[str, str], str] = {}
-        moved: dict[str, JsonObject] = {}
+        moved: dict[str, responses.RebalanceMove] = {}
         failed: dict[str, str] = {}
         while True:
             context.progress("checking node load")
@@ -175,8 +174,12 @@ class Rebalancer:
             else:
                 moved[move.vm] = move.to_json()
                 failed.pop(move.vm, None)
-        result = {"moves": list(moved.values()), "refused": _refusal_reasons(refused)}
-        await context.commit(result=result | {"failed": list(failed.values())})
+        result: responses.RebalanceResult = {
+            "moves": list(moved.values()),
+            "refused": _refusal_reasons(refused),
+            "failed": list(failed.values()),
+        }
+        await context.commit(result=result)
 
     async def _read_cluster_layout(self, request: Rebalance) -> _Layout:
         neighbours = await self._neighbours.query_all()
@@ -223,12 +226,13 @@ class Rebalancer:
 
     async def _dry_run_migration(
         self, source: str, move: MigrateVm, principal: Principal | None
-    ) -> JsonObject:
+    ) -> responses.MovePlan:
         if principal is None or source == self._neighbours.own.id:
             cost = await self._migration.dry_run(move)
         else:
             node = self._neighbours.find(source)
-            cost = await self._forwarder.forward(node, "vm.migrate.plan", move, principal)
+            response = await self._forwarder.forward(node, "vm.migrate.plan", move, principal)
+            cost = cast("responses.MovePlan", response)
         for check in cost["checks"]:
             if not check["fits"]:
                 raise VmConflictError(check["what"], why=check["why"], remedy=check["remedy"])
@@ -252,7 +256,7 @@ class Rebalancer:
                 )
                 task = response["task"]
             try:
-                task = await self._wait_for_task(None if here else move.source, task, principal)  # type: ignore[arg-type, assignment]
+                task = await self._wait_for_task(None if here else move.source, task, principal)
             except trio.Cancelled:
                 with trio.CancelScope(shield=True), contextlib.suppress(NovaCronError):
                     await self._cancel_task_on_node(
@@ -269,19 +273,21 @@ class Rebalancer:
             return f"{move.name} to {move.target.name}: {exc}"
         if task["state"] == "done":
             return ""
-        error = task["error"] or {}  # type: ignore[var-annotated]
-        why = error.get("why") or error.get("what") or f"the migration ended as {task['state']}"
+        error = task["error"]
+        why = (
+            error and (error["why"] or error["what"])
+        ) or f"the migration ended as {task['state']}"
         return f"{move.name} to {move.target.name}: {why}"
 
     async def _wait_for_task(
-        self, node: Node | None, task: JsonObject, principal: Principal
-    ) -> JsonObject:
+        self, node: Node | None, task: responses.Task, principal: Principal
+    ) -> responses.Task:
         while task["state"] not in ENDED:
             if node is None:
-                task = (await self._tasks.wait_ended(task["id"])).view()  # type: ignore[assignment]
+                task = (await self._tasks.wait_ended(task["id"])).view()
             else:
                 watch = WatchTask(task=task["id"], wait=LONG_POLL_SECONDS, version=task["version"])
-                task = await read_with_retry(
+                response = await read_with_retry(
                     partial(
                         self._forwarder.forward,
                         node,
@@ -291,6 +297,7 @@ class Rebalancer:
                         extra_seconds=LONG_POLL_SECONDS,
                     )
                 )
+                task = cast("responses.Task", response)
         return task
 
     async def _cancel_task_on_node(

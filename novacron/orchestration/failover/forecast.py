@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VmRecord
 from novacron.orchestration.failover.takeovers import STOPPED_REPLICA
@@ -36,6 +35,9 @@ from novacron.record import Record
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 OBSTACLES_SECONDS: Final = 2 * QUERY_TIMEOUT_SECONDS
 
 
@@ -58,7 +60,7 @@ class Survivor(Record):
     """A node that is up."""
 
     status: HostStatus
-    vms: Sequence[JsonObject]
+    vms: Sequence[responses.VmSummary]
     obstacles: Obstacles
 
 
@@ -96,10 +98,10 @@ class FailoverForecast:
     def serve_obstacle_queries(self) -> None:
         OBSTACLES.serve(self._peers, self._list_takeover_obstacles)
 
-    async def simulate_losses(self, voters: Mapping[str, bool]) -> list[JsonObject]:
+    async def simulate_losses(self, voters: Mapping[str, bool]) -> list[responses.NodeLoss]:
         """Simulate the loss of each node that is up. *voters* maps voter ids to their health."""
         survivors = await self.query_survivors(await self._neighbours.query_all(), ())
-        found = []
+        found: list[responses.NodeLoss] = []
         for lost in sorted(survivors, key=lambda one: one.status.name.lower()):
             serving = sum(serves for id, serves in voters.items() if id != lost.status.id)
             keeps_quorum = not voters or 2 * serving > len(voters)
@@ -161,7 +163,7 @@ class FailoverForecast:
         ]
 
     async def place_vms(
-        self, vms: Sequence[JsonObject], survivors: Sequence[Survivor]
+        self, vms: Sequence[responses.VmSummary], survivors: Sequence[Survivor]
     ) -> dict[str, FailoverOutcome]:
         """Return the node on which each of the listed VMs would restart, by VM id."""
         if not vms:
@@ -181,9 +183,9 @@ class FailoverForecast:
             if vm.get("replica") and not runs:
                 found[id] = FailoverOutcome(why=STOPPED_REPLICA)
                 continue
-            if vm.get("replica"):
+            if replica := vm.get("replica"):
                 # Only the replica's holder can run the VM, and does so even if cordoned.
-                able = [one for one in survivors if one.status.name == vm["replica"]["node"]]
+                able = [one for one in survivors if one.status.name == replica["node"]]
                 order, excluded = [one.status.id for one in able], {}
                 for node in order:
                     free = {name: left[hosts.host_index(node)] for name, left in hosts.free.items()}
@@ -214,9 +216,9 @@ class FailoverForecast:
                 found[id] = FailoverOutcome(why=why or f"{subject} is up")
         return found
 
-    def _host_ports(self, vms: Iterable[JsonObject]) -> set[tuple[str, int]]:
+    def _host_ports(self, vms: Iterable[responses.VmSummary]) -> set[tuple[str, int]]:
         """Return the ports that *vms* need on their host, unlike those that a gateway publishes."""
-        found = set()
+        found: set[tuple[str, int]] = set()
         for vm in vms:
             ports = vm.get("publish", ())
             if vm.get("networks") and (record := self._catalog.view().get(vm["id"])):
@@ -289,7 +291,7 @@ class FailoverForecast:
         return ""
 
 
-def _required_resources(vm: JsonObject) -> Need:
+def _required_resources(vm: responses.VmSummary) -> Need:
     need = need_of_listed(vm)
     if vm.get("wanted") != "running":
         need = need._replace(amounts=dict.fromkeys(need.amounts, 0))

@@ -17,7 +17,6 @@ from novacron.cluster.fence.heartbeat import FENCED, HEARTBEAT_PREFIX
 from novacron.cluster.fence.owners import UNOWNED
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmRecord, takeover_key
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
@@ -32,6 +31,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
+from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
@@ -40,6 +40,7 @@ from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnav
 from novacron.vm.spec import Taken, Vm, next_generation
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.cluster.collections.service import Collections
 
 DEBOUNCE_SECONDS: Final = 0.5
@@ -288,14 +289,14 @@ class VmRecovery:
                     why=f"{exc.what}: {exc.why}" if exc.why else exc.what,
                     remedy=exc.remedy,
                 ) from exc
-        result: JsonObject = {
+        result: responses.RecoveryResult = {
             "id": vm.id,
             "name": vm.name,
             "node": self._own.name,
             "running": vm.id in self._power.guests,
-            "copied_at": vm.taken and vm.taken.replica_at,
+            "copied_at": vm.taken.replica_at if vm.taken else None,
         }
-        await context.commit(result=result | ({"warning": "; ".join(notes)} if notes else {}))
+        await context.commit(result={**result, **as_warning(notes)})
 
     async def _claim_vm(self, plan: _RecoveryPlan) -> Vm:
         """Record this node as the VM's owner, in the cluster state and in the VM's pool."""
@@ -371,7 +372,7 @@ class VmRecovery:
         await self._reservations.release_forgotten(id)
         await context.commit(result={"id": id, "name": record.name})
 
-    def node_removed(self, node: str) -> list[JsonObject]:
+    def node_removed(self, node: str) -> list[responses.VmFate]:
         """Return the outcome for each VM of a removed *node*.
 
         Records of VMs with disks on that host are deleted; the node republishes them if it rejoins.
@@ -455,9 +456,13 @@ def failover_spec(record: VmRecord, vm: Vm) -> Description:
     )
 
 
-def _vm_fate_after_node_removal(id: str, record: VmRecord) -> JsonObject:
-    fate = "lost" if record.obstacle else "restarts" if record.fails_over else "recoverable"
-    return {"id": id, "name": record.name, "fate": fate, "why": record.obstacle}
+def _vm_fate_after_node_removal(id: str, record: VmRecord) -> responses.VmFate:
+    return {
+        "id": id,
+        "name": record.name,
+        "fate": "lost" if record.obstacle else "restarts" if record.fails_over else "recoverable",
+        "why": record.obstacle,
+    }
 
 
 def _peers_that_reach(node: str, up: Sequence[Neighbour]) -> str:

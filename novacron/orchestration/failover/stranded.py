@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.component import JsonObject
 from novacron.orchestration.catalog.records import VmRecord
 from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.failover.forecast import FailoverForecast, FailoverOutcome
@@ -26,6 +25,9 @@ from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.views import details, summary
 from novacron.tasks.references import find
 from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 AWAITING_LEASE: Final = (
     "the VM fails over 12 seconds after its node fails, or ten minutes after a clean stop"
@@ -88,7 +90,7 @@ class StrandedVms:
             return {
                 id: record
                 for id, record in records.items()
-                if matches_vm(reference, {"id": id, "name": record.name})
+                if matches_vm(reference, id, record.name)
                 and _matches_node(node, record.node, record.node_name)
             }
 
@@ -122,7 +124,7 @@ class StrandedVms:
         if _matches_node(node, own.id, own.name) and self._inventory.matching(reference):
             return True
         return any(
-            matches_vm(reference, vm)
+            matches_vm(reference, vm["id"], vm["name"])
             for one in neighbours
             if one.state == "answers" and _matches_node(node, one.node.id, one.node.name)
             for vm in one.vms
@@ -149,8 +151,8 @@ class StrandedVms:
             remedy=self._recovery_advice(record),
         )
 
-    async def list(self, neighbours: Sequence[Neighbour]) -> list[JsonObject]:
-        """Return summaries of the stranded VMs, in the format of ``vm list``."""
+    async def list(self, neighbours: Sequence[Neighbour]) -> list[responses.VmSummary]:
+        """Return summaries of the stranded VMs."""
         records = self._stranded_records(neighbours)
         listed = {}
         for id, record in records.items():
@@ -184,19 +186,19 @@ class StrandedVms:
             vm["stranded"] = True
         return [*listed.values()]
 
-    async def view(self, id: str) -> JsonObject | None:
+    async def view(self, id: str) -> responses.Vm | None:
         """Return a stranded VM's details as ``vm show`` does, or None if it is not stranded."""
         record = self._catalog.view().get(id)
         if record is None or id in self._inventory.vms:
             return None
         for listed in await self.list(self._neighbours.cached()):
             if listed["id"] == id:
-                rest = {"console_log": "", "possible_loss_seconds": None}
-                return listed | details(record.vm(), None, {}, "") | rest
+                shown = details(listed, record.vm(), None, {}, "")
+                return shown | {"console_log": "", "possible_loss_seconds": None}
         return None
 
-    def _vm_list_entry(self, record: VmRecord) -> JsonObject:
-        replica = None
+    def _vm_list_entry(self, record: VmRecord) -> responses.VmSummary:
+        replica: responses.ReplicaView | None = None
         if record.replicated:
             holder = self._catalog.name_of(record.holder) or None
             replica = {"node": holder, "copied_at": None, "sent_bytes": 0, "why": record.obstacle}

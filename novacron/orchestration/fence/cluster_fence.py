@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import logging
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.files.stored import Stored
 from novacron.orchestration.fence import MARK_KIND
@@ -19,6 +18,9 @@ from novacron.orchestration.vms.replica_status import ReplicationStatus
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.failover")
 
@@ -153,6 +155,6 @@ class ClusterFence:
             return ""
         return "waiting for a quorum; until then, another node may be running the VM"
 
-    def replica(self, vm: Vm) -> JsonObject | None:
+    def replica(self, vm: Vm) -> responses.ReplicaView | None:
         """Return the location and age of the VM's replica, or None if it is not replicated."""
         return self._replication.view(vm)

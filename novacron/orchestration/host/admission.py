@@ -8,11 +8,10 @@ import logging
 import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
@@ -50,6 +49,9 @@ from novacron.vm.qemu.machine_types import check_machine_type
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.vm")
 
@@ -545,8 +547,7 @@ class VmAdmission:
                 key="vm.cpu_overcommit",
             )
 
-    def view(self, running: Sequence[Vm]) -> JsonObject:
-        """Return the node's cordon state and capacity as JSON."""
+    def view(self, running: Sequence[Vm]) -> responses.Commitment:
         cordon = self._active_cordon
         return {
             "cordoned": cordon is not None,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from novacron.component import JsonObject
+    from novacron import responses
     from novacron.orchestration.host.hooks import Hooks
     from novacron.tasks.queue import Task
     from novacron.vm.spec import Vm
@@ -63,7 +63,7 @@ class Fence:
             return leases.doubt(vm.id)
         return ""
 
-    def replica(self, vm: Vm) -> JsonObject | None:
+    def replica(self, vm: Vm) -> responses.ReplicaView | None:
         """Return the location and age of the VM's replica, or None if it is not replicated."""
         leases = self._hook.loaded
         return None if leases is None else leases.replica(vm)

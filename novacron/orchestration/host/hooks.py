@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     import trio
 
-    from novacron.component import JsonObject
+    from novacron import responses
     from novacron.orchestration.requests import CreateVm
     from novacron.tasks.queue import Task
     from novacron.vm.networks.driver import PortOpener
@@ -106,7 +106,7 @@ class Leases(Protocol):
 
     def doubt(self, id: str) -> str: ...
 
-    def replica(self, vm: Vm) -> JsonObject | None: ...
+    def replica(self, vm: Vm) -> responses.ReplicaView | None: ...
 
 
 class Ownership(Protocol):

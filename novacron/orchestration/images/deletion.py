@@ -9,12 +9,11 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron.cluster.state.errors import StateError, StateUnavailableError
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.images.local import ImageInUseError, Images
@@ -29,6 +28,9 @@ from novacron.orchestration.requests import OfVm
 from novacron.security import Principal
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 HOLD_SECONDS: Final = 60.0
 """A hold expires, because the deleting node may fail."""
@@ -72,7 +74,7 @@ class ImageDeletion:
         HOLD.serve(peers, self._hold_images_if_unused)
         RELEASE.serve(peers, self._release_hold_and_reconcile)
 
-    async def delete_local(self, reference: str, principal: Principal) -> JsonObject:
+    async def delete_local(self, reference: str, principal: Principal) -> responses.Deleted:
         """Delete this node's copy of an image; in a shared pool, that deletes it for all nodes."""
         image = self._inventory.image(reference)
         file = self._locator.file_record(image)
@@ -88,7 +90,7 @@ class ImageDeletion:
             await self._delete_copies_if_unused(copies, found, principal)
         return {"deleted": image.id}
 
-    async def delete_everywhere(self, reference: str, principal: Principal) -> JsonObject:
+    async def delete_everywhere(self, reference: str, principal: Principal) -> responses.Deleted:
         """Delete an image on all nodes. Raises NovaCronError: unknown, in use, or no quorum."""
         found = await self._survey.collect(principal)
         copies = self._survey.group(reference, found)

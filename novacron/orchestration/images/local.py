@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import AsyncIterable, Callable, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -32,6 +33,9 @@ from novacron.vm.storage.images.names import (
 )
 from novacron.vm.storage.images.sums import is_checksum_url, read_checksum
 from novacron.vm.storage.volumes import Volume
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_DOWNLOAD_ATTEMPTS = 3
 CHECKSUM_TIMEOUT_SECONDS = 20.0  # below the API's limit for a request
@@ -116,7 +120,7 @@ class Images:
         host.tasks.register(FetchTask, self._download_and_import_image)
         host.tasks.register_undo(RemoveImage, self._remove, safe_later=True)
 
-    def list(self, request: ListImages) -> Sequence[JsonObject]:
+    def list(self, request: ListImages) -> Sequence[responses.Image]:
         """List the matching images, sorted by name."""
         return [
             self._image_as_json(image)
@@ -124,7 +128,7 @@ class Images:
             if request.kind in (None, image.kind) and request.sha256 in (None, image.sha256)
         ]
 
-    async def list_published(self) -> Sequence[JsonObject]:
+    async def list_published(self) -> Sequence[responses.PublishedImage]:
         """List the catalog. Raises VmInvalidError if vm.image_catalog is unreadable."""
         return [
             {"name": name, "image": stored_name(name), "url": parse(entry.url).display}
@@ -134,14 +138,13 @@ class Images:
     async def find_published(self, name: str) -> publishers.PublishedImage:
         return await publishers.find(name, self._catalog_file)
 
-    def view(self, reference: str) -> JsonObject:
-        """Return an image's record and the VMs that use it as JSON."""
+    def view(self, reference: str) -> responses.Image:
         return self._image_as_json(self._inventory.image(reference))
 
-    def _image_as_json(self, image: Image) -> JsonObject:
-        return image.model_dump(exclude={"file"}) | {"used_by": self._inventory.users(image.id)}
+    def _image_as_json(self, image: Image) -> responses.Image:
+        return {**image_view(image), "used_by": self._inventory.users(image.id)}
 
-    async def delete(self, reference: str) -> JsonObject:
+    async def delete(self, reference: str) -> responses.Deleted:
         """Delete an image. Raises VmConflictError if it is in use, or PoolUnavailableError."""
         image = self._inventory.image(reference)
         if image.pool in self._pools.given_up:
@@ -362,6 +365,21 @@ class Images:
 
 def _volume_of(image: Image) -> Volume:
     return Volume(image.pool, store.image_file(image))
+
+
+def image_view(image: Image) -> responses.ImageFile:
+    return {
+        "id": image.id,
+        "name": image.name,
+        "kind": image.kind,
+        "pool": image.pool,
+        "format": image.format,
+        "sha256": image.sha256,
+        "size_bytes": image.size_bytes,
+        "file_bytes": image.file_bytes,
+        "created_at": image.created_at,
+        "source": image.source,
+    }
 
 
 def _image_task_result(image: Image) -> JsonObject:

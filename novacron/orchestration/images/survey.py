@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from pydantic import ValidationError
 
-from novacron.component import JsonObject
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.images.local import image_view
 from novacron.orchestration.images.locator import (
     Copy,
     ImageLocator,
@@ -23,6 +24,9 @@ from novacron.record import Record
 from novacron.security import Principal
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Image
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class ImageUser(Record):
@@ -102,7 +106,9 @@ class ImageSurvey:
             meant = resolve(names[reference.lower()], found.copies)
         return next(group for group in group_copies(found.copies) if meant[0] in group)
 
-    async def list_cluster_images(self, request: ListImages, principal: Principal) -> JsonObject:
+    async def list_cluster_images(
+        self, request: ListImages, principal: Principal
+    ) -> responses.ClusterImageList:
         found = await self.collect(principal)
         return {
             "images": [
@@ -113,26 +119,26 @@ class ImageSurvey:
             ]
         }
 
-    async def describe_image(self, reference: str, principal: Principal) -> JsonObject:
+    async def describe_image(self, reference: str, principal: Principal) -> responses.ClusterImage:
         found = await self.collect(principal)
         return self._image_group_as_json(self.group(reference, found), found)
 
-    def _image_group_as_json(self, group: Sequence[Copy], found: ImageSurveyResult) -> JsonObject:
+    def _image_group_as_json(
+        self, group: Sequence[Copy], found: ImageSurveyResult
+    ) -> responses.ClusterImage:
         users, members = found.users_of_copies(group), self._locator.members()
-        files: dict[str, JsonObject] = {}
+        files: dict[str, responses.ImageCopy] = {}
         for copy in group:
-            empty = {
-                "id": copy.image.id,
-                "pool": copy.image.pool,
-                "shared": copy.shared,
-                "nodes": [],
-            }
-            file = files.setdefault(copy.image.id, empty)
+            id, pool = copy.image.id, copy.image.pool
+            file = files.setdefault(
+                id, {"id": id, "pool": pool, "shared": copy.shared, "nodes": []}
+            )
             if copy.node.id in members:
                 file["nodes"] = sorted([*file["nodes"], copy.node.name])
         # A copy known only from a host report lacks the details.
         image = next((copy.image for copy in group if copy.image.pool), group[0].image)
-        return image.model_dump(exclude={"file"}) | {
+        return {
+            **image_view(image),
             "reference": unique_reference(group, found.copies),
             "nodes": sorted({name for file in files.values() for name in file["nodes"]}),
             "copies": list(files.values()),

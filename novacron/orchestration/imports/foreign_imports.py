@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
@@ -37,7 +37,9 @@ from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.volumes import new_name
 
-PLANNED_FIELDS = {"name", "cpus", "memory_bytes", "firmware", "chipset", "os", "secure_boot", "tpm"}
+if TYPE_CHECKING:
+    from novacron import responses
+
 MAX_NOTES = 100
 MAX_NOTE_CHARACTERS = 300
 
@@ -67,53 +69,44 @@ class ForeignImports:
         self._platform = platform
         host.tasks.register(ImportForeign, self._create_vm)
 
-    async def plan(self, request: PlanImport) -> JsonObject:
+    async def plan(self, request: PlanImport) -> responses.ImportPlan:
         """Describe the VM that an import would create. Raises VmError if it would be refused."""
         if request.descriptor.lstrip().startswith("{"):
             return await self._plan_export(request)
         source = await trio.to_thread.run_sync(read_descriptor, request.descriptor)
         vm, omitted = await self._build_admitted_vm(source, request)
-        is_local = vm.clock == "local" or (vm.clock == "auto" and source.windows)
-        origins = [_describe_nic(one) for one in source.nics] + [""] * len(vm.nics)
-        return vm.model_dump(include=PLANNED_FIELDS) | {
-            "clock": "local" if is_local else "utc",
-            "boot_order": [*vm.boot_order] or [vm.disks[0].name],
-            "disks": [
-                {"name": disk.name, "bus": disk.bus, "source": one.label, "files": [*one.files]}
-                | {"size_bytes": one.size_bytes, "format": one.format}
-                for disk, one in zip(vm.disks, source.disks, strict=True)
-            ],
-            "nics": [
-                {"network": nic.network or nic.kind, "model": nic.model, "mac": nic.mac}
-                | {"source": origin}
-                for nic, origin in zip(vm.nics, origins, strict=False)
-            ],
-            "not_carried_over": [*omitted],
-        }
+        disks: list[responses.ImportedDisk] = [
+            {
+                "name": disk.name,
+                "bus": disk.bus,
+                "source": one.label,
+                "files": [*one.files],
+                "size_bytes": one.size_bytes,
+                "format": one.format,
+            }
+            for disk, one in zip(vm.disks, source.disks, strict=True)
+        ]
+        origins = [_describe_nic(one) for one in source.nics]
+        return _plan_view(vm, disks, origins, omitted, is_windows=source.windows)
 
-    async def _plan_export(self, request: PlanImport) -> JsonObject:
+    async def _plan_export(self, request: PlanImport) -> responses.ImportPlan:
         if request.networks or request.cpus or request.memory_bytes:
             why = "an export keeps its networks, vCPUs and memory"
             raise import_error(why, "change them after the import")
         pool = request.pool if "pool" in request.model_fields_set else None
         vm, omitted = await self._imports.preview(request.descriptor, request.name or "", pool)
-        is_local = vm.clock == "local" or (vm.clock == "auto" and vm.os == "windows")
-        disks = [*writable_disks(vm)]
-        return vm.model_dump(include=PLANNED_FIELDS) | {
-            "clock": "local" if is_local else "utc",
-            "boot_order": [*vm.boot_order] or [disk.name for disk in disks[:1]],
-            "disks": [
-                {"name": disk.name, "bus": disk.bus, "size_bytes": disk.size_bytes}
-                | {"source": "the export", "files": [disk_member_name(disk)], "format": "qcow2"}
-                for disk in disks
-            ],
-            "nics": [
-                {"network": nic.network or nic.kind, "model": nic.model, "mac": nic.mac}
-                | {"source": ""}
-                for nic in vm.nics
-            ],
-            "not_carried_over": [*omitted],
-        }
+        disks: list[responses.ImportedDisk] = [
+            {
+                "name": disk.name,
+                "bus": disk.bus,
+                "size_bytes": disk.size_bytes,
+                "source": "the export",
+                "files": [disk_member_name(disk)],
+                "format": "qcow2",
+            }
+            for disk in writable_disks(vm)
+        ]
+        return _plan_view(vm, disks, [], omitted, is_windows=vm.os == "windows")
 
     async def receive(self, request: SendVm, caller: str, content: FileSource) -> Task:
         """Receive a package, and queue the task that makes it a stopped VM. Raises VmError."""
@@ -149,10 +142,10 @@ class ForeignImports:
             pool = self._pools.get(planned.pool)
             staged = await staging.unpack(self._pools, pool, staged, progress)
             disks = (await _read_source(staged)).disks
-            result = as_warning(await verify_files(staged, disks, progress))
-            await self._imports.create_vm(
-                task, planned.id, planned.name, pool, unpack, result | {"not_carried_over": omitted}
-            )
+            origin: responses.VmOrigin = {}
+            origin.update(as_warning(await verify_files(staged, disks, progress)))
+            origin["not_carried_over"] = omitted
+            await self._imports.create_vm(task, planned.id, planned.name, pool, unpack, origin)
         finally:
             await staged.discard()
 
@@ -201,6 +194,40 @@ class ForeignImports:
 async def _read_source(staged: staging.StagedFiles) -> ForeignVm:
     text = await staged.read_text(find_descriptor(staged.names))
     return await trio.to_thread.run_sync(read_descriptor, text)
+
+
+def _plan_view(
+    vm: Vm,
+    disks: list[responses.ImportedDisk],
+    nic_sources: list[str],
+    omitted: Iterable[str],
+    *,
+    is_windows: bool,
+) -> responses.ImportPlan:
+    is_local = vm.clock == "local" or (vm.clock == "auto" and is_windows)
+    return {
+        "cpus": vm.cpus,
+        "memory_bytes": vm.memory_bytes,
+        "firmware": vm.firmware,
+        "chipset": vm.chipset,
+        "os": vm.os,
+        "secure_boot": vm.secure_boot,
+        "tpm": vm.tpm,
+        "name": vm.name,
+        "clock": "local" if is_local else "utc",
+        "boot_order": [*vm.boot_order] or [disk["name"] for disk in disks[:1]],
+        "disks": disks,
+        "nics": [
+            {
+                "network": nic.network or nic.kind,
+                "model": nic.model,
+                "mac": nic.mac,
+                "source": source,
+            }
+            for nic, source in zip(vm.nics, nic_sources + [""] * len(vm.nics), strict=False)
+        ],
+        "not_carried_over": [*omitted],
+    }
 
 
 def _describe_nic(nic: ForeignNic) -> str:

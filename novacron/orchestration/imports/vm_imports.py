@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
 from functools import partial
+from typing import TYPE_CHECKING
 
 from novacron.cluster.state.errors import StateUnavailableError
-from novacron.component import JsonObject
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.failover_checks import notes_on_protection
@@ -40,6 +40,9 @@ from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import LOCAL
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 Adapt = Callable[[Vm], Awaitable[Vm]]
 Unpack = Callable[[Adapt], Awaitable[archive.UnpackedVm]]
@@ -152,21 +155,21 @@ class VmImports:
         name: str,
         pool: Pool | PoolChoice,
         unpack: Unpack,
-        result: JsonObject,
+        origin: responses.VmOrigin,
     ) -> None:
-        """Create the stopped VM *id*, which *task* holds, and commit with more than *result*.
+        """Create the stopped VM *id*, which *task* holds, and commit with more than *origin*.
 
         The VM need not be able to run here; the result's ``before_start`` says what it lacks.
         """
         if isinstance(pool, Pool):
             await task.record_undo(RemoveImport(id=id, pool=pool.name))
-        notes: list[str] = [*filter(None, [result.get("warning")])]
+        notes: list[str] = [*filter(None, [origin.get("warning")])]
         vm, unpacked_images = await unpack(partial(self._assign_identity, name, notes))
         # Unpacking is slow: the name may have been taken meanwhile.
         await self._admission.admit_stopped(vm)
         notes += pool.notes if isinstance(pool, PoolChoice) else ()
         notes += await notes_on_secure_boot(self._pools, vm)
-        result = result | {"before_start": await self._before_start(vm)}
+        before_start = await self._before_start(vm)
         new_images: list[Image] = []
         duplicates = {}
         for image in unpacked_images:
@@ -199,10 +202,12 @@ class VmImports:
                         why=f"image {reused.name}, which the VM needs, was deleted during the import",
                         remedy="run the import again",
                     )
+            shown = summary(vm, self._power, "", "")
+            result: responses.NewVmResult = {**origin, "before_start": before_start, "vm": shown}
             await task.commit(
                 *map(self._inventory.image_to_record, named),
                 self._inventory.to_record(vm),
-                result=result | {"vm": summary(vm, self._power, "", "")} | as_warning(notes),
+                result=result | as_warning(notes),
             )
             for image in named:
                 self._inventory.cache_image(image)

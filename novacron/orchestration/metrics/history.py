@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import math
 from array import array
+from typing import TYPE_CHECKING
 
 import msgpack  # type: ignore[import-untyped]
 
-from novacron.component import JsonObject
+if TYPE_CHECKING:
+    from novacron import responses
 
 HOST_SUBJECT = "host"
 FIGURES = ("cpu_percent", "memory_bytes", "read_bps", "written_bps", "received_bps", "sent_bps")
@@ -66,18 +68,30 @@ class UsageSampleHistory:
             series = self._series.setdefault((subject, figure, span), _UsageSeries(_GAP * steps))
             series.add_sample(int(now // seconds), value)
 
-    def samples_as_json(self, subject: str, span: str, now: float) -> JsonObject:
+    def samples_as_json(self, subject: str, span: str, now: float) -> responses.UsageHistory:
         seconds, steps = SPANS[span]
         last = int(now // seconds)
         never = _UsageSeries(_GAP * steps)
         columns = [
             self._series.get((subject, name, span), never).means_ending_at(last) for name in FIGURES
         ]
-        samples = []
+        samples: list[responses.UsageSample] = []
         for step, row in enumerate(zip(*columns, strict=True), last - steps + 1):
             if not all(map(math.isnan, row)):
-                means = (None if math.isnan(mean) else round(mean, 1) for mean in row)
-                samples.append({"at": step * seconds, **dict(zip(FIGURES, means, strict=True))})
+                cpu, memory, read, written, received, sent = (
+                    None if math.isnan(mean) else round(mean, 1) for mean in row
+                )
+                samples.append(
+                    {
+                        "at": step * seconds,
+                        "cpu_percent": cpu,
+                        "memory_bytes": memory,
+                        "read_bps": read,
+                        "written_bps": written,
+                        "received_bps": received,
+                        "sent_bps": sent,
+                    }
+                )
         return {
             "start": (last - steps + 1) * seconds,
             "end": last * seconds,

@@ -8,11 +8,11 @@ import os
 import time
 from collections.abc import Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
 from novacron import observe
-from novacron.component import JsonObject
 from novacron.durable import write_atomically
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import Controller
@@ -21,6 +21,9 @@ from novacron.orchestration.metrics.history import HOST_SUBJECT, UsageSampleHist
 from novacron.vm.errors import VmError
 from novacron.vm.networks.drivers import USER_ADDRESS
 from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS, Guest
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -116,7 +119,7 @@ class UsageSampler:
             for guest in guests:
                 nursery.start_soon(self._sample_vm_logging_errors, guest)
 
-    def view(self, span: str, subject: str = HOST_SUBJECT) -> JsonObject:
+    def view(self, span: str, subject: str = HOST_SUBJECT) -> responses.UsageHistory:
         """Return the usage history of the host, or of the VM with id *subject*."""
         return self._history.samples_as_json(subject, span, time.time())
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
+from typing import TYPE_CHECKING
 
-from novacron.component import JsonObject
 from novacron.dwcp.pba.allocation import BandwidthClaim
 from novacron.dwcp.pba.flows import MIGRATION_WEIGHT
 from novacron.dwcp.pba.forecasts import Band
@@ -24,6 +24,9 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 FULL_LINK_SHARE = 0.999
 """Share of the link at which a migration has it to itself, allowing for rounding."""
 
@@ -37,7 +40,7 @@ async def dry_run(
     guest: Guest | None,
     *,
     patient: bool,
-) -> JsonObject:
+) -> responses.MovePlan:
     """Check whether a VM can migrate to *node*, and estimate the duration and downtime.
 
     *guest* is set for a live migration. See :func:`link_band` for *patient*.
@@ -47,14 +50,17 @@ async def dry_run(
     load = await estimate_load(hypervisor, node, offer, response, guest)
     # An older release returns no checks; it raises an error instead.
     checks = [_check_to_json(one) for one in response.checks]
-    found: JsonObject = {
+    disk_bytes, snapshot_bytes, image_bytes = _file_bytes_to_send(node, offer, response)
+    found: responses.MovePlan = {
         "vm": offer.machine.name,
         "node": node.name,
         "live": guest is not None,
         "fits": all(one["fits"] for one in checks),
         "checks": checks,
         "memory_bytes": load.memory,
-        **_file_bytes_to_send(node, offer, response),
+        "disk_bytes": disk_bytes,
+        "snapshot_bytes": snapshot_bytes,
+        "image_bytes": image_bytes,
         "wire_bytes": load.total_wire_bytes,
         "link_predicted": False,
         "promised": None,
@@ -106,30 +112,33 @@ async def dry_run(
     }
 
 
-def _check_to_json(check: CheckResult) -> JsonObject:
-    """Return the result of one migration preflight check as JSON."""
-    refusal = (check.error or Refusal()).model_dump(exclude={"code"})
-    return {"part": check.part, "text": check.text, "fits": check.error is None, **refusal}
+def _check_to_json(check: CheckResult) -> responses.MoveCheck:
+    refusal = check.error or Refusal()
+    return {
+        "part": check.part,
+        "text": check.text,
+        "fits": check.error is None,
+        "what": refusal.what,
+        "why": refusal.why,
+        "remedy": refusal.remedy,
+    }
 
 
 async def estimate_load(
     hypervisor: Hypervisor, node: Node, offer: Offer, response: OfferResponse, guest: Guest | None
 ) -> MigrationLoad:
     """Return the bytes to send to *node*, given its *response* to the offer."""
-    files = sum(_file_bytes_to_send(node, offer, response).values())
+    files = sum(_file_bytes_to_send(node, offer, response))
     if guest is None:
         return MigrationLoad(files, 0, 0)
     # Only the pages that the guest has touched count: the rest cost nothing to send.
     return MigrationLoad(files, *await hypervisor.estimate_memory(guest, compressed_size))
 
 
-def _file_bytes_to_send(node: Node, offer: Offer, response: OfferResponse) -> dict[str, int]:
-    return {
-        "disk_bytes": response.disk_bytes,
-        "snapshot_bytes": sum(
-            offer.bytes_of(file) for file in files_to_send(offer, response, node.name)
-        ),
-        "image_bytes": sum(
-            offer.bytes_of(one) for one in offer.images if one.id in response.missing
-        ),
-    }
+def _file_bytes_to_send(node: Node, offer: Offer, response: OfferResponse) -> tuple[int, int, int]:
+    """Return the bytes of disks, snapshots and images."""
+    return (
+        response.disk_bytes,
+        sum(offer.bytes_of(file) for file in files_to_send(offer, response, node.name)),
+        sum(offer.bytes_of(one) for one in offer.images if one.id in response.missing),
+    )

@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.dwcp import guest_memory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.dwcp.pba.flows import MigrationFlow
@@ -32,6 +32,9 @@ from novacron.vm.live import migration, mirroring
 from novacron.vm.live.migration import MigrationLimits, RamProgress
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 CACHE_SHARE = 0.5
 """Share of free memory that may cache sent pages, so that changes can be sent as deltas."""
@@ -58,7 +61,7 @@ class MemorySource:
         indexes: Sequence[Path],
         lanes: int,
         flow: MigrationFlow,
-    ) -> AsyncIterator[JsonObject]:
+    ) -> AsyncIterator[responses.MigrationFigures]:
         """Send the guest's memory, then yield with the guest paused and memory and disks in sync.
 
         The streams close after the block, so that closing them adds no downtime.

@@ -6,16 +6,19 @@ import contextlib
 import math
 import time
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
-from novacron.component import JsonObject
 from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.orchestration.migration.records import Migrate, Promise
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.peers import Peers
 from novacron.vm.errors import VmConflictError
 
+if TYPE_CHECKING:
+    from novacron import responses
 
-def build_promise(request: MigrateVm, plan: JsonObject, requested_at: float) -> Promise:
+
+def build_promise(request: MigrateVm, plan: responses.MovePlan, requested_at: float) -> Promise:
     """Return a migration's deadline and rate promise; VmConflictError if it cannot be met."""
     deadline_seconds, low = request.deadline_seconds, plan["seconds_low"]
     if deadline_seconds is not None and low is not None and low > deadline_seconds:
@@ -55,10 +58,16 @@ def reserve_bandwidth(
         yield flow
 
 
-def promise_outcome(promise: Promise | None, flow: MigrationFlow) -> JsonObject:
+def promise_outcome(promise: Promise, flow: MigrationFlow) -> responses.MigrationPromise:
     """Return the promised and measured figures for a finished migration's result."""
-    if promise is None:
-        return {}
     early = None if flow.deadline_at is None else round(flow.deadline_at - time.time(), 3)
-    measured = {"early_seconds": early, "rate_bps": round(flow.mean_bps())}
-    return {"promise": promise.model_dump(mode="json") | measured}
+    return {
+        "deadline_at": promise.deadline_at,
+        "floor_bps": promise.floor_bps,
+        "promised": promise.promised,
+        "seconds_low": promise.seconds_low,
+        "seconds_high": promise.seconds_high,
+        "wire_bytes": promise.wire_bytes,
+        "early_seconds": early,
+        "rate_bps": round(flow.mean_bps()),
+    }

@@ -10,10 +10,10 @@ import logging
 import time
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.database.host_records import Remove
 from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.errors import NovaCronError
@@ -76,6 +76,9 @@ from novacron.vm.storage.backup_chains import check_restored
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import pools_of
 from novacron.vm.storage.transfer import SnapshotFile
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.vm")
 
@@ -165,7 +168,7 @@ class MigrationSource:
         await self._send_offer(node, offer, dry_run=True)
         return node
 
-    async def dry_run(self, params: MigrateVm, *, patient: bool = True) -> JsonObject:
+    async def dry_run(self, params: MigrateVm, *, patient: bool = True) -> responses.MovePlan:
         """Check whether a migration is possible, and estimate its size and duration."""
         vm, node, offer = await self._offer_for_request(params)
         guest = self._power.guests.get(vm.id) if offer.running else None
@@ -317,7 +320,7 @@ class MigrationSource:
         id: str,
         watch: DestinationWatch,
         flow: MigrationFlow,
-    ) -> JsonObject:
+    ) -> responses.MigrationResult:
         node = Node(arguments.node, arguments.node_name)
         check_not_handed_over(self._inventory.find_vm(arguments.id))
         await self._restores.clean_up_now(task, arguments.id)
@@ -371,7 +374,7 @@ class MigrationSource:
             self._pools, guest, vm, prepared.changes_only, shared, live=not stopped
         )
         terms = MigrationLimits(arguments.max_downtime, arguments.limit_bps)
-        result: JsonObject = {"id": vm.id, "name": vm.name, "node": node.name}
+        result: responses.MigrationResult = {"id": vm.id, "name": vm.name, "node": node.name}
         carry = partial(carry_disk, self._peers, node.id, f"vm.disk.{move.id}")
         async with (
             mirroring.proxy_socket(guest.directory, carry) as socket,
@@ -399,7 +402,8 @@ class MigrationSource:
                 memory = self._memory.sending(
                     task, guest, node, move, terms, indexes, min(lanes, prepared.lanes), flow
                 )
-                result |= await sending.enter_async_context(memory)
+                figures = await sending.enter_async_context(memory)
+                result = {**result, **figures}
             # From here on the destination may own the VM, so only its response counts.
             watch.stop_watching()
             # Record the handover first, so that even a restarted source does not run the VM.
@@ -413,11 +417,14 @@ class MigrationSource:
                 result["downtime_seconds"] = round(downtime, 3)
                 result["memory_seconds"] = round(resumed_at - memory_began, 3)
         result["seconds"] = round(trio.current_time() - began, 3)
-        result |= promises.promise_outcome(arguments.promise, flow)
+        if arguments.promise is not None:
+            result["promise"] = promises.promise_outcome(arguments.promise, flow)
         await self._remove_copy(task, vm, move, result)
         return result
 
-    async def _remove_copy(self, task: TaskContext, vm: Vm, move: Move, result: JsonObject) -> None:
+    async def _remove_copy(
+        self, task: TaskContext, vm: Vm, move: Move, result: responses.MigrationResult
+    ) -> None:
         """Remove the source's copy of a migrated VM; the record goes even if a pool is missing."""
         with trio.CancelScope(shield=True):
             await self._history.send_rest(vm, move)
@@ -490,7 +497,11 @@ class MigrationSource:
             raise
         metrics.MIGRATIONS.inc("done" if taken else "failed")
         if taken:
-            result = {"id": vm.id, "name": vm.name, "node": move.node_name}
+            result: responses.MigrationResult = {
+                "id": vm.id,
+                "name": vm.name,
+                "node": move.node_name,
+            }
             await self._remove_copy(task, vm, move, result)
             return
         await self._reclaim_vm(arguments)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from novacron.component import JsonObject
 from novacron.dwcp.pba.forecasts import Band
 from novacron.errors import NovaCronError
 from novacron.orchestration.migration.forecast import estimate_duration, link_band
@@ -32,10 +31,12 @@ class DrainTimeEstimator:
         self._migration = migration
         self._probed: dict[str, Band] = {}
 
-    async def estimate_vm_migration(self, vm: str, node: Node | None) -> JsonObject:
-        unknown = {"seconds_low": None, "seconds_high": None}
+    async def estimate_vm_migration(
+        self, vm: str, node: Node | None
+    ) -> tuple[float | None, float | None]:
+        """Return the best-case and worst-case seconds, as far as they are known."""
         if node is None:
-            return unknown
+            return None, None
         try:
             load = await self._migration.estimate_load(MigrateVm(vm=vm, to=node.id))
             band = self._probed.get(node.id)
@@ -46,6 +47,6 @@ class DrainTimeEstimator:
                 if not predicted:
                     self._probed[node.id] = band
         except NovaCronError:  # e.g. an older release; the plan is valid without times
-            return unknown
+            return None, None
         low, _, high = estimate_duration(load, band)
-        return {"seconds_low": low, "seconds_high": high}
+        return low, high

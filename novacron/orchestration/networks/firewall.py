@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.firewall_rules import (
@@ -29,6 +28,7 @@ from novacron.vm.networks.drivers import managed_nics
 from novacron.vm.spec import Firewall, FirewallRule, Vm
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.orchestration.networks.requests import (
         AddFirewallRule,
         EditFirewall,
@@ -60,12 +60,12 @@ class Firewalls:
         self._hooks = hooks
         self._vms = VmFilters(topology, inventory)
 
-    async def read(self, request: OfVm) -> JsonObject:
+    async def read(self, request: OfVm) -> responses.VmFirewall:
         if managed_nics(self._inventory.find_vm(request.vm)):
             await self._host.load_records()
         return self._view(self._inventory.find_vm(request.vm))
 
-    async def add_rule(self, request: AddFirewallRule) -> JsonObject:
+    async def add_rule(self, request: AddFirewallRule) -> responses.VmFirewall:
         """Add a rule, unless the VM already has it. Raises VmError."""
         _check_has_filtered_nic(self._inventory.find_vm(request.vm))
         rule = await self._build_rule(request)
@@ -82,7 +82,7 @@ class Firewalls:
             governs=governs,
         ).model_copy(update=await self._peer_fields((request.peer or "any").strip()))
 
-    async def remove_rule(self, request: RemoveFirewallRule) -> JsonObject:
+    async def remove_rule(self, request: RemoveFirewallRule) -> responses.VmFirewall:
         """Remove a rule. The policy stays, so that removing the last allow opens nothing."""
 
         def remove(firewall: Firewall, vm: Vm) -> Firewall:
@@ -97,7 +97,7 @@ class Firewalls:
 
         return await self._change(request, remove)
 
-    async def edit(self, request: EditFirewall) -> JsonObject:
+    async def edit(self, request: EditFirewall) -> responses.VmFirewall:
         """Set the policies and rules, after removing everything if asked to. Raises VmError."""
         policies = request.model_dump(include={"inbound", "outbound"}, exclude_none=True)
         if request.rules or "deny" in policies.values():
@@ -112,7 +112,7 @@ class Firewalls:
 
     async def _change(
         self, request: OfVm, change: Callable[[Firewall, Vm], Firewall]
-    ) -> JsonObject:
+    ) -> responses.VmFirewall:
         def with_firewall(vm: Vm) -> Vm:
             firewall = change(vm.firewall or Firewall(), vm)
             # None, so that the VM fits older releases again.
@@ -187,7 +187,7 @@ class Firewalls:
             else "see `novacron vm list`, or give an address, a subnet or network:NAME",
         )
 
-    def _view(self, vm: Vm) -> JsonObject:
+    def _view(self, vm: Vm) -> responses.VmFirewall:
         from novacron.orchestration.networks.effective_firewall import Directory
         from novacron.orchestration.networks.firewall_view import firewall_view
 

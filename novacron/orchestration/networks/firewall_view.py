@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Literal
 
 from novacron.orchestration.networks.addresses import blocked_vlans
 from novacron.orchestration.networks.effective_firewall import (
@@ -14,7 +14,7 @@ from novacron.orchestration.networks.effective_firewall import (
 )
 from novacron.orchestration.networks.firewall_rules import format_published, format_traffic
 from novacron.orchestration.networks.host_description import describe_ports
-from novacron.vm.networks.description import Port, PrivateNetwork, Rule
+from novacron.vm.networks.description import Policy, Port, PrivateNetwork, Rule
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.networks.implied_rules import (
     FIREWALL_RULES,
@@ -25,11 +25,17 @@ from novacron.vm.networks.implied_rules import (
 from novacron.vm.networks.trunks import format_trunk
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Vm
 
-Line = dict[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
+
+    Line = responses.EffectiveFirewallRule
+
 _Ports = Sequence[tuple[Nic, Port, PrivateNetwork | None]]
 
 
-def firewall_view(vm: Vm, directory: Directory, vm_names: Mapping[str, str]) -> dict[str, Any]:
+def firewall_view(
+    vm: Vm, directory: Directory, vm_names: Mapping[str, str]
+) -> responses.VmFirewall:
     """Return the response of the firewall's operations. *vm_names* are by id."""
     firewall = vm.firewall or Firewall()
     nics = [nic for nic in vm.nics if nic.network]
@@ -38,7 +44,7 @@ def firewall_view(vm: Vm, directory: Directory, vm_names: Mapping[str, str]) -> 
         effective = effective_firewall(firewall, nics, directory)
         lines = [_rule_line(one, nics, vm_names) for one in effective.rules]
     except ValueError:
-        lines = [_line("implied", "deny", "both", "any", reason="a rule is invalid")]
+        lines = [_line("implied", "deny", "both", "any", "a rule is invalid")]
         notes.append("a rule or the record of its peer is invalid; the node's log names it")
     ports = describe_ports(nics, firewall, directory)
     notes += [*_notes_on_networks(nics, directory), *_notes_on_rules(firewall, nics, directory)]
@@ -62,16 +68,24 @@ def firewall_view(vm: Vm, directory: Directory, vm_names: Mapping[str, str]) -> 
     }
 
 
-def _line(origin: str, action: str, direction: str, traffic: str, **fields: object) -> Line:
-    line = {"origin": origin, "action": action, "direction": direction, "traffic": traffic}
+def _line(
+    origin: Literal["anti-spoofing", "implied", "rule", "published"],
+    action: Policy,
+    direction: Literal["in", "out", "both"],
+    traffic: str,
+    reason: str,
+) -> Line:
     return {
         "number": None,
-        **line,
+        "origin": origin,
+        "action": action,
+        "direction": direction,
+        "traffic": traffic,
         "peer": None,
         "addresses": [],
         "nics": [],
-        "reason": "",
-    } | fields
+        "reason": reason,
+    }
 
 
 def _nic_names(chosen: Sequence[Nic], nics: Sequence[Nic]) -> list[str]:
@@ -87,15 +101,17 @@ def _anti_spoofing_lines(ports: _Ports, nics: Sequence[Nic]) -> Iterator[Line]:
         for frames in dropped_frames(port, network):
             dropping[frames].append(nic)
     for (direction, traffic, reason), chosen in dropping.items():
-        names = _nic_names(chosen, nics)
-        yield _line("anti-spoofing", "deny", direction, traffic, nics=names, reason=reason)
+        line = _line("anti-spoofing", "deny", direction, traffic, reason)
+        yield line | {"nics": _nic_names(chosen, nics)}
 
 
 def _implied_lines(ports: _Ports, nics: Sequence[Nic]) -> Iterator[Line]:
     filtered = [(nic, network) for nic, port, network in ports if has_firewall(port)]
     for rule in FIREWALL_RULES if filtered else ():
-        direction = "both" if len(rule.statements) > 1 else next(iter(rule.statements))
-        line = _line("implied", rule.action, direction, rule.traffic, reason=rule.reason)
+        direction: Literal["in", "out", "both"] = (
+            "both" if len(rule.statements) > 1 else next(iter(rule.statements))
+        )
+        line = _line("implied", rule.action, direction, rule.traffic, rule.reason)
         if not rule.with_gateway:
             yield line | {"nics": _nic_names([nic for nic, _ in filtered], nics)}
             continue
@@ -108,17 +124,20 @@ def _implied_lines(ports: _Ports, nics: Sequence[Nic]) -> Iterator[Line]:
 
 def _rule_line(effective: EffectiveRule, nics: Sequence[Nic], vm_names: Mapping[str, str]) -> Line:
     rule, source = effective.rule, effective.source
-    return _line(
+    traffic = format_traffic(FirewallRule(protocol=rule.protocol, ports=rule.ports))
+    line = _line(
         "published" if source is None else "rule",
         rule.action,
         rule.direction,
-        format_traffic(FirewallRule(protocol=rule.protocol, ports=rule.ports)),
-        number=effective.number,
-        peer=source and _format_peer(source, vm_names),
-        addresses=_addresses(rule),
-        nics=_nic_names([effective.nic] if effective.nic else nics, nics),
-        reason=effective.reason,
+        traffic,
+        effective.reason,
     )
+    return line | {
+        "number": effective.number,
+        "peer": _format_peer(source, vm_names) if source else None,
+        "addresses": _addresses(rule),
+        "nics": _nic_names([effective.nic] if effective.nic else nics, nics),
+    }
 
 
 def _addresses(rule: Rule) -> list[str]:

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.component import JsonObject
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.networks import gateway_core
 from novacron.orchestration.networks.gateway_lease import GatewayLease
@@ -27,6 +26,7 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.vm.networks.kernel.conntrack import Connection
 
 log = logging.getLogger("novacron.orchestration")
@@ -134,7 +134,7 @@ class GatewayHandover:
         names = sorted(owners.keys() & networks.keys())
         return [networks[name] for name in names if owners[name].node == self._own.id]
 
-    async def plan(self, to: Node | None) -> list[JsonObject]:
+    async def plan(self, to: Node | None) -> list[responses.PlannedHandover]:
         """Return where a drain would hand each gateway, preferring the node *to*."""
         moves = []
         planned: list[str] = []
@@ -149,7 +149,7 @@ class GatewayHandover:
 
     async def evacuate(
         self, network: GuestNetwork, to: Node | None, without: Collection[str] = ()
-    ) -> JsonObject:
+    ) -> responses.PlannedHandover:
         """Hand a gateway to the best node that takes it; return the outcome like :meth:`plan`.
 
         *without* has the ids of the nodes that a host shutdown rules out.
@@ -349,7 +349,7 @@ def _connection_model() -> type[Connection]:
     return Connection
 
 
-def _move(network: GuestNetwork, node: Node | None, why: str) -> JsonObject:
+def _move(network: GuestNetwork, node: Node | None, why: str) -> responses.PlannedHandover:
     return {"network": network.name, "node": node.name if node else None, "why": why}
 
 

@@ -34,6 +34,7 @@ from novacron.vm.qemu import loopback_guard
 from novacron.vm.spec import Nic, Vm
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.orchestration.networks.requests import AddNic, EditNic, OfNic
 
 
@@ -73,7 +74,7 @@ class Nics:
         topology: NetworkTopology,
         reservations: NicReservations,
         settings: PortSettings,
-        view: Callable[[str], Awaitable[JsonObject]],
+        view: Callable[[str], Awaitable[responses.Vm]],
     ) -> None:
         self._inventory = host.inventory
         self._pools = host.pools
@@ -211,7 +212,7 @@ class Nics:
         if (guest := await self._overlays.reconciled_guest(vm.id)) is not None:
             await nic_hot_plug.plug(self._hypervisor, guest, vm, nic)
 
-    async def edit(self, request: EditNic) -> JsonObject:
+    async def edit(self, request: EditNic) -> responses.Vm:
         """Change a NIC's filter at once, and return the VM's details. Raises VmError."""
         changes = request.model_dump(
             include={"anti_spoofing", "limit_bits_per_second"}, exclude_none=True
@@ -306,9 +307,9 @@ def _with_new_nic(vm: Vm, nic: Nic, managed_by: str | None) -> Vm:
     return _with_nics(vm, (*vm.nics, nic)).with_manager(managed_by, nic.id)
 
 
-def _result(vm: Vm, nic: Nic, warning: str) -> JsonObject:
-    result = {"id": vm.id, "name": vm.name, "nic": nic_view(nic)}
-    return result | ({"warning": warning} if warning else {})
+def _result(vm: Vm, nic: Nic, warning: str) -> responses.NicResult:
+    result: responses.NicResult = {"id": vm.id, "name": vm.name, "nic": nic_view(nic)}
+    return result | {"warning": warning} if warning else result
 
 
 def _check_no_published_ports(vm: Vm, nic: Nic) -> None:

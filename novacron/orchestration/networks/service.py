@@ -5,13 +5,12 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import trio
 
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateUnavailableError
-from novacron.component import JsonObject
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks import definition, host_fit
@@ -25,12 +24,14 @@ from novacron.orchestration.networks.survey import NodeSurvey
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node
+from novacron.orchestration.vms.views import port_view
 from novacron.parsing.address import host_of
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.networks.description import DNS_SUFFIX
 from novacron.vm.networks.trunks import format_trunk
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
 
 MAX_NAMED_VMS: Final = 10
@@ -70,7 +71,7 @@ class NetworkAdministration:
         self._hosts = hosts
         self._gateways = gateways
 
-    async def create(self, request: CreateNetwork) -> JsonObject:
+    async def create(self, request: CreateNetwork) -> responses.GuestNetwork:
         """Create a network on all nodes that can have it. A refusal changes nothing."""
         network = await self.check_new(request)
         what = f"cannot create network {network.name}"
@@ -83,7 +84,7 @@ class NetworkAdministration:
         await self._hosts.wait_applied(network.name)
         return await self.view(network.name)
 
-    async def plan(self, request: CreateNetwork) -> JsonObject:
+    async def plan(self, request: CreateNetwork) -> responses.GuestNetwork:
         return self._describe(await self.check_new(request), 0) | {"nodes": []}
 
     async def check_new(self, request: CreateNetwork) -> GuestNetwork:
@@ -95,7 +96,7 @@ class NetworkAdministration:
         await self._check_outside_addresses(draft.outside_addresses, what)
         return host_fit.fitted(draft, request, await self._hosts.survey(draft))
 
-    async def edit(self, request: EditNetwork) -> JsonObject:
+    async def edit(self, request: EditNetwork) -> responses.GuestNetwork:
         """Change a network's settings, and then its gateway node."""
         before = await self._reservations.find_network(request.network)
         name, what = before.name, f"cannot change network {before.name}"
@@ -134,7 +135,7 @@ class NetworkAdministration:
         await self._hosts.wait_applied(name)
         return await self.view(name)
 
-    async def delete(self, name: str) -> JsonObject:
+    async def delete(self, name: str) -> responses.DeletedNetwork:
         """Delete a network that no NIC and no firewall rule uses."""
         name = (await self._reservations.find_network(name)).name
         what = f"cannot delete network {name}"
@@ -164,15 +165,15 @@ class NetworkAdministration:
         await change_network(self._topology, name, remove, with_nics=True)
         return {"name": name}
 
-    async def view(self, name: str) -> JsonObject:
+    async def view(self, name: str) -> responses.GuestNetwork:
         network = await self._reservations.find_network(name)
         blocked = self._blocked_vlans(network)
-        nics = [
+        nics: list[responses.NetworkNic] = [
             {
                 "vm": nic.vm_name,
                 "mac": mac,
                 "addresses": [*nic.addresses],
-                "publish": [port.model_dump() for port in nic.publish],
+                "publish": [port_view(port) for port in nic.publish],
                 "blocked_vlans": blocked.get(mac) or None,
             }
             for mac, nic in sorted(self._topology.nics.items(), key=lambda one: one[1].vm_name)
@@ -180,7 +181,7 @@ class NetworkAdministration:
         ]
         return self._describe(network, len(nics)) | {"nics": nics}
 
-    async def list(self) -> JsonObject:
+    async def list(self) -> responses.NetworkList:
         await self._topology.cluster.load()
         counts = Counter(nic.network for nic in self._topology.nics.values())
         networks = sorted(self._topology.networks.items())
@@ -196,11 +197,13 @@ class NetworkAdministration:
             if nic.network == network.name
         }
 
-    def _describe(self, network: GuestNetwork, nic_count: int) -> JsonObject:
+    def _describe(self, network: GuestNetwork, nic_count: int) -> responses.GuestNetwork:
         private = network.kind == "private"
         gateway = self._topology.gateways.get(network.name) if private else None
         nodes = sorted(self._nodes(), key=lambda node: node.name)
-        return network.model_dump(mode="json", include=set(GuestNetwork.model_fields)) | {
+        # The record's fields are public as they are, and in their order, which depends on the values.
+        stored = network.model_dump(mode="json", include=set(GuestNetwork.model_fields))
+        return cast("responses.GuestNetwork", stored) | {
             "domain": f"{network.name}.{DNS_SUFFIX}" if private else None,
             "gateway_node": gateway.node_name if gateway else None,
             "encryption_why": network.encryption_why
@@ -213,7 +216,7 @@ class NetworkAdministration:
             "nodes": [self._describe_node(network, node) for node in nodes],
         }
 
-    def _describe_node(self, network: GuestNetwork, node: Node) -> JsonObject:
+    def _describe_node(self, network: GuestNetwork, node: Node) -> responses.NetworkNode:
         if why := self._why_lacking(network, node):
             return {"name": node.name, "ready": False, "why": why}
         record = self._topology.nodes[node.id]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from pydantic import BeforeValidator
 
@@ -22,8 +22,13 @@ def _named_vms(listed: object) -> object:
     ]
 
 
-ListedVms = Annotated[list[dict[str, Any]], BeforeValidator(_named_vms)]
-"""VMs as their node's API lists them."""
+if TYPE_CHECKING:
+    from novacron import responses
+
+    ListedVms = list[responses.VmSummary]
+else:
+    # Not validated as that type: other releases list more or fewer fields.
+    ListedVms = Annotated[list[dict[str, Any]], BeforeValidator(_named_vms)]
 
 
 class HostQuery(PeerMessage):

@@ -6,15 +6,23 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from novacron.component import JsonObject
 from novacron.parsing.text import format_size
 from novacron.record import Record
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 Severity = Literal["critical", "unknown", "warning"]
 
-WORST_FIRST: Final = ("critical", "unknown", "warning", "healthy")
+WORST_FIRST: Final[Sequence[responses.ConditionState]] = (
+    "critical",
+    "unknown",
+    "warning",
+    "healthy",
+)
 """What was not checked may be critical, so it ranks above a warning."""
 FILLING_FRACTION: Final = 0.1
 """Of the size that is still free, as in the alert NovaCronPoolFilling."""
@@ -50,7 +58,7 @@ class Store(Record):
     fault: str = ""
     """Why nothing can be written although there is space."""
 
-    def to_json(self) -> JsonObject:
+    def to_json(self) -> responses.StorageUse:
         size, free = self.size_bytes, self.free_bytes
         return {
             "name": self.name,
@@ -62,18 +70,21 @@ class Store(Record):
         }
 
 
-def worst(states: Iterable[str]) -> str:
+def worst(states: Iterable[str]) -> responses.ConditionState:
     """Return the worst of *states*. One that only a later release knows counts as unknown."""
     found = {state if state in WORST_FIRST else "unknown" for state in states}
     return next((state for state in WORST_FIRST if state in found), "healthy")
 
 
-def verdict(reasons: Iterable[Reason], storage: Iterable[Store] = ()) -> JsonObject:
+def verdict(reasons: Iterable[Reason], storage: Iterable[Store] = ()) -> responses.NodeCondition:
     """Return a node's condition as the API shows it, with the worst reason first."""
     ordered = sorted(reasons, key=lambda one: WORST_FIRST.index(one.severity))
     return {
         "state": worst(one.severity for one in ordered),
-        "reasons": [one._asdict() for one in ordered],
+        "reasons": [
+            {"code": one.code, "severity": one.severity, "text": one.text, "remedy": one.remedy}
+            for one in ordered
+        ],
         "storage": [one.to_json() for one in storage],
     }
 
@@ -120,8 +131,8 @@ def component_reasons(degraded: Sequence[JsonObject], found: Collection[str]) ->
 
 
 def with_quorum_exposure(
-    vms: Sequence[JsonObject], voters: Collection[str], without: Collection[str]
-) -> Sequence[JsonObject]:
+    vms: Sequence[responses.VmSummary], voters: Collection[str], without: Collection[str]
+) -> Sequence[responses.VmSummary]:
     """Mark the fail-over *vms* as exposed if the *voters* have no quorum *without* those nodes."""
     if 2 * sum(one not in without for one in voters) > len(voters):
         return vms
@@ -133,7 +144,10 @@ def with_quorum_exposure(
 
 
 def vm_reasons(
-    vms: Iterable[JsonObject], busy: Collection[str], down_nodes: Collection[str], now: float
+    vms: Iterable[responses.VmSummary],
+    busy: Collection[str],
+    down_nodes: Collection[str],
+    now: float,
 ) -> Iterator[Reason]:
     """Yield the faults of listed *vms*; VMs with the same fault share a reason.
 
@@ -156,7 +170,7 @@ def vm_reasons(
 
 
 def _vm_faults(
-    vm: JsonObject, is_busy: bool, down_nodes: Collection[str], now: float
+    vm: responses.VmSummary, is_busy: bool, down_nodes: Collection[str], now: float
 ) -> Iterator[Reason]:
     state, why = vm["state"], vm["why"]
     # A pause by an operator has no reason.
@@ -174,7 +188,7 @@ def _vm_faults(
     if vm["exposed"]:
         yield Reason("vm.no_failover", "warning", f"without fail-over: {vm['exposed']}")
     if replica := vm["replica"]:
-        limit_seconds = 2 * vm["replicate_seconds"] + REPLICA_GRACE_SECONDS
+        limit_seconds = 2 * (vm["replicate_seconds"] or 0) + REPLICA_GRACE_SECONDS
         why = replica["why"]
         if not why and replica["node"] in down_nodes:
             why = f"it is on {replica['node']}, which is unreachable"

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError, TransientError, UnavailableError
 from novacron.orchestration.peers import Node, PeerStartingError, UnknownRequestError
 from novacron.record import Record
 from novacron.vm.errors import VmUnresponsiveError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 _UNKNOWN_OPERATION: Final = "api.stream"
 """The error code with which every release refuses a forwarded call that it does not know."""
@@ -21,7 +23,7 @@ class MissingNode(Record):
     refused: bool = False
     """Whether a retry would get the same error, e.g. for an object that the node lacks."""
 
-    def to_json(self) -> JsonObject:
+    def to_json(self) -> responses.MissingNode:
         return {
             "node_id": self.node.id,
             "name": self.node.name,

@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 import trio
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.cluster_records import ClusterRecords
@@ -27,6 +26,9 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -142,7 +144,7 @@ class VmNameRegistry:
                     raise _name_taken_error(name, claim)
             await trio.sleep(RETRY_SECONDS)
 
-    async def release(self, name: str) -> JsonObject:
+    async def release(self, name: str) -> responses.ReleasedName:
         """Release the name of a VM on an unreachable node; the VM is a duplicate if it returns.
 
         Raises VmNotFoundError if no VM has the name, VmConflictError if its node is reachable.

@@ -319,7 +319,7 @@ class Neighbours:
             response = responses[one.node.id]
             if isinstance(response, NovaCronError):
                 one = one._replace(state="silent", why=str(response))
-                matching = [vm for vm in one.vms if matches_vm(reference, vm)]
+                matching = [vm for vm in one.vms if matches_vm(reference, vm["id"], vm["name"])]
             elif isinstance(response, Room):
                 matching = []
             else:
@@ -428,11 +428,11 @@ def find_node(nodes: Sequence[Node], reference: str) -> Node:
     )
 
 
-def matches_vm(reference: str, vm: Mapping[str, str]) -> bool:
+def matches_vm(reference: str, id: str, name: str) -> bool:
     """Return whether *reference* is the VM's name, id or id prefix."""
     lowered = reference.lower()
-    return vm["name"].lower() == lowered or (
-        len(lowered) >= MIN_ID_PREFIX_LENGTH and vm["id"].startswith(lowered)
+    return name.lower() == lowered or (
+        len(lowered) >= MIN_ID_PREFIX_LENGTH and id.startswith(lowered)
     )
 
 

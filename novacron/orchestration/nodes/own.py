@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron import __version__
-from novacron.component import JsonObject
 from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.network import fastest_bps, probe_interfaces
 from novacron.errors import NovaCronError
@@ -28,6 +27,9 @@ from novacron.orchestration.vms.service import VmService
 from novacron.vm.qemu.installation import installed_packages
 from novacron.vm.storage.pool import Pool
 from novacron.vm.versions import SPEC_VERSION
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 POOL_TIMEOUT_SECONDS: Final = 0.2
 """Then a pool's last known usage is reported: a hung mount must not make the node look down."""
@@ -88,7 +90,9 @@ class OwnHost:
         self._vms_number = self._events.number
         return self._vms
 
-    def _changes_since(self, number: int) -> tuple[Sequence[JsonObject], tuple[str, ...]] | None:
+    def _changes_since(
+        self, number: int
+    ) -> tuple[Sequence[responses.VmSummary], tuple[str, ...]] | None:
         """Return the VMs changed and the ids removed since version *number*; None if unknown."""
         if self._events.lost(number - 1):
             return None

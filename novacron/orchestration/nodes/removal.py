@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
-from novacron.component import JsonObject
 from novacron.network import Network
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 
 async def remove_node(
     node: Node, network: Network, neighbours: Neighbours, fence: Callable[[str], Awaitable[None]]
-) -> list[JsonObject]:
+) -> list[responses.VmSummary]:
     """Remove a dead *node*; return its last reported VMs that no peer has taken over.
 
     *fence* lets other nodes take its VMs over once its lease expires.

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from novacron.component import JsonObject
+if TYPE_CHECKING:
+    from novacron import responses
 
 RUNNING_STATES: Final = ("running", "paused")
 """States in which a VM uses vCPUs and memory."""
@@ -16,27 +17,27 @@ class VmList:
 
     __slots__ = ("_by_id", "_index")
 
-    def __init__(self, vms: Iterable[JsonObject] = ()) -> None:
-        self._by_id: dict[str, JsonObject] = {}
+    def __init__(self, vms: Iterable[responses.VmSummary] = ()) -> None:
+        self._by_id: dict[str, responses.VmSummary] = {}
         self._index: dict[tuple[str, str], frozenset[str]] = {}
         self._apply_changes(vms, ())
 
-    def __iter__(self) -> Iterator[JsonObject]:
+    def __iter__(self) -> Iterator[responses.VmSummary]:
         return iter(self._by_id.values())
 
     def __len__(self) -> int:
         return len(self._by_id)
 
-    def get(self, id: str) -> JsonObject | None:
+    def get(self, id: str) -> responses.VmSummary | None:
         return self._by_id.get(id)
 
-    def vms_named(self, name: str) -> list[JsonObject]:
+    def vms_named(self, name: str) -> list[responses.VmSummary]:
         return self._lookup_in_index("name", name.lower())
 
-    def running(self) -> list[JsonObject]:
+    def running(self) -> list[responses.VmSummary]:
         return self._lookup_in_index("running")
 
-    def relevant_to(self, name: str, related: Iterable[str]) -> list[JsonObject]:
+    def relevant_to(self, name: str, related: Iterable[str]) -> list[responses.VmSummary]:
         """Return the VMs that affect placing VM *name*, whose affinity rules name *related*."""
         found = [
             *self._lookup_in_index("away_from", name.lower()),
@@ -45,17 +46,21 @@ class VmList:
         found += [vm for other in related for vm in self.vms_named(other)]
         return list({vm["id"]: vm for vm in found}.values())
 
-    def with_changes(self, changed: Iterable[JsonObject], removed: Iterable[str]) -> VmList:
+    def with_changes(
+        self, changed: Iterable[responses.VmSummary], removed: Iterable[str]
+    ) -> VmList:
         new = VmList()
         new._by_id, new._index = self._by_id.copy(), self._index.copy()
         new._apply_changes(changed, removed)
         return new
 
-    def _lookup_in_index(self, field: str, value: str = "") -> list[JsonObject]:
+    def _lookup_in_index(self, field: str, value: str = "") -> list[responses.VmSummary]:
         """Return the VMs whose indexed *field* has *value*, sorted by id."""
         return [self._by_id[id] for id in sorted(self._index.get((field, value), ()))]
 
-    def _apply_changes(self, changed: Iterable[JsonObject], removed: Iterable[str]) -> None:
+    def _apply_changes(
+        self, changed: Iterable[responses.VmSummary], removed: Iterable[str]
+    ) -> None:
         new = {vm["id"]: vm for vm in changed}
         touched: dict[tuple[str, str], set[str]] = {}
 
@@ -75,7 +80,7 @@ class VmList:
         self._index.update((key, frozenset(ids)) for key, ids in touched.items() if ids)
 
 
-def _index_keys_of_vm(vm: JsonObject) -> Iterator[tuple[str, str]]:
+def _index_keys_of_vm(vm: responses.VmSummary) -> Iterator[tuple[str, str]]:
     """Yield the keys under which a VM list indexes this VM, such as its name."""
     yield "name", vm["name"].lower()
     if isinstance(away_from := vm.get("away_from"), list | tuple):

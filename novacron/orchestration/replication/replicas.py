@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pydantic import Field
 
-from novacron.component import JsonObject
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
@@ -23,6 +24,9 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage import replica_files
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.volumes import Volume
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class CloneReplicaTask(TaskArguments):
@@ -55,8 +59,8 @@ class Replicas:
         host.tasks.register(CloneReplicaTask, self._run_clone_task)
         host.tasks.register_undo(RemoveCloneFiles, self._remove_clone_files, safe_later=True)
 
-    async def list(self) -> JsonObject:
-        found = []
+    async def list(self) -> responses.ReplicaList:
+        found: list[responses.HeldReplica] = []
         for round in sorted(self._replica_store.rounds(), key=lambda one: one.machine.name.lower()):
             vm, used = round.machine, 0
             for disk in data_disks(vm):
@@ -73,7 +77,7 @@ class Replicas:
             )
         return {"replicas": found}
 
-    async def delete(self, reference: str) -> JsonObject:
+    async def delete(self, reference: str) -> responses.Deleted:
         id = self._find_replica(reference).machine.id
         await self._replica_store.remove(id)
         return {"deleted": id}
@@ -101,8 +105,13 @@ class Replicas:
                 task.progress(f"copying {disk.name}")
                 source = Volume(disk.pool, replica_files.replica_file(original.id, disk))
                 await driver_for(pools, disk.pool).copy_disk_from(copy.file, source)
-        result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
-        result |= as_warning(notes_on_clone(original, clone) + notes_on_tpm(original))
+        warning = as_warning(notes_on_clone(original, clone) + notes_on_tpm(original))
+        result: responses.ReplicaCloneResult = {
+            "id": clone.id,
+            "name": clone.name,
+            "copied_at": round.at,
+            **warning,
+        }
         async with self._admission.names.reserving(clone.name, clone.id):
             await task.commit(inventory.to_record(clone), result=result)
             inventory.cache(clone)

@@ -340,7 +340,7 @@ class Replication:
         if self._status.record_of_vm(id).nodes & self._peers.round_trips().keys():
             for one in await self._neighbours.query_all():
                 for vm in one.vms:
-                    if vm["id"] == id and vm.get("replica") and not vm["replica"]["node"]:
+                    if vm["id"] == id and (replica := vm.get("replica")) and not replica["node"]:
                         # The VM migrated there, and that node reuses the existing replica.
                         return
         await self._remove_stale_replicas(id)

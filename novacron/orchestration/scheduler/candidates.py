@@ -6,11 +6,10 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HostStatus
@@ -34,6 +33,7 @@ from novacron.vm.spec import Vm
 from novacron.vm.versions import required_version
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.placement.core import Fleet, PlacementDecision
 
 
@@ -50,7 +50,7 @@ def _fleet_sorted_by_name(hosts: Sequence[Host], full: float) -> Fleet:
     return Fleet(sorted(hosts, key=lambda host: (host.name.lower(), host.id)), full=full)
 
 
-def host_of(status: HostStatus, vms: Iterable[JsonObject], barred: str = "") -> Host:
+def host_of(status: HostStatus, vms: Iterable[responses.VmSummary], barred: str = "") -> Host:
     """Convert a host's status to a placement input. *barred* is why it accepts no VMs."""
     if status.cordoned:
         barred = "node is cordoned" + (f": {status.reason}" if status.reason else "")
@@ -90,7 +90,10 @@ def host_of(status: HostStatus, vms: Iterable[JsonObject], barred: str = "") -> 
 
 
 def host_of_neighbour(
-    one: Neighbour, *, needs_forwarding: bool = True, vms: Iterable[JsonObject] | None = None
+    one: Neighbour,
+    *,
+    needs_forwarding: bool = True,
+    vms: Iterable[responses.VmSummary] | None = None,
 ) -> Host:
     """Convert a peer's state to a placement input, counting only *vms* if given.
 
@@ -130,7 +133,7 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
     )
 
 
-def need_of_listed(vm: JsonObject) -> Need:
+def need_of_listed(vm: responses.VmSummary) -> Need:
     """Return the placement needs of a running VM from its list entry."""
     return Need(
         vm["name"],
@@ -153,13 +156,14 @@ def need_of_listed(vm: JsonObject) -> Need:
 
 def decision_to_json(
     name: str, decision: PlacementDecision, names: Mapping[str, str]
-) -> JsonObject:
+) -> responses.Placement:
     """Return the placement decision for VM *name* as JSON. *names* maps node ids to names."""
     best = decision.best_host
     return {
         "vm": name,
         "node": best.name if best else None,
-        "decided_by": decision.decided_by if best else None,
+        # Only the benchmarks rank hosts by other terms.
+        "decided_by": cast("responses.Criterion", decision.decided_by) if best else None,
         "candidates": [
             {
                 "node": candidate.host.name,

@@ -6,9 +6,8 @@ import contextlib
 import logging
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError, RemoteProtocolError
 from novacron.files.stored import Stored
 from novacron.orchestration.host import Host as LocalHost
@@ -47,6 +46,7 @@ from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
 from novacron.vm.storage.images.names import is_catalog_name
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.placement.core import PlacementDecision
     from novacron.security import Principal
 
@@ -114,7 +114,7 @@ class Scheduler:
 
     async def create(
         self, request: CreateVm, caller: str, principal: Principal, *, here: bool
-    ) -> JsonObject:
+    ) -> responses.TaskStarted:
         """Create a VM on the best node, or *here*; return its task. A refusal has no effect."""
         if here or not self._peers.all_nodes():
             neighbours = await self._neighbours.query_changes()
@@ -133,7 +133,8 @@ class Scheduler:
             try:
                 if node.id == self._neighbours.own.id:
                     return await self._create_vm_on_this_node(request, caller)
-                return await self._forwarder.forward(node, "vm.create", request, principal)
+                started = await self._forwarder.forward(node, "vm.create", request, principal)
+                return cast("responses.TaskStarted", started)
             except (VmUnresponsiveError, RemoteProtocolError):
                 # After a timeout or an internal error, the VM may have been created there anyway.
                 raise
@@ -141,7 +142,7 @@ class Scheduler:
                 refusal = refusal or exc
         raise refusal or self._no_capacity_error(request.name, decision)
 
-    async def plan_new(self, request: CreateVm, *, here: bool = False) -> JsonObject:
+    async def plan_new(self, request: CreateVm, *, here: bool = False) -> responses.Placement:
         """Return where :meth:`create` would place a new VM."""
         _, decision = await self._decide(request, here=here)
         return decision_to_json(request.name, decision, self._node_names())
@@ -284,7 +285,9 @@ class Scheduler:
     def _node_names(self) -> dict[str, str]:
         return {node.id: node.name for node in (self._neighbours.own, *self._peers.all_nodes())}
 
-    async def _create_vm_on_this_node(self, request: CreateVm, caller: str) -> JsonObject:
+    async def _create_vm_on_this_node(
+        self, request: CreateVm, caller: str
+    ) -> responses.TaskStarted:
         request = await self._fetcher.resolve_catalog_name(request)
         request, missing = await self._fetcher.locate(request)
         if not missing and not is_catalog_name(request.image):
@@ -336,7 +339,7 @@ class Scheduler:
         check_done(done)
         return done
 
-    async def edit(self, request: EditVm) -> JsonObject:
+    async def edit(self, request: EditVm) -> responses.Vm:
         """Edit a local VM, resolving its CPU model against all nodes."""
         if request.cpu_model is not None:
             model = await self._resolve_cpu_model(
@@ -345,7 +348,7 @@ class Scheduler:
             request = request.model_copy(update={"cpu_model": model})
         return await self._vms.edit(request)
 
-    async def plan(self, request: OfVm) -> JsonObject:
+    async def plan(self, request: OfVm) -> responses.Placement:
         """Rank all nodes, including this one, as hosts for a local VM."""
         vm_record = self._inventory.find_vm(request.vm)
         runs = vm_record.id in self._power.guests

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
@@ -18,6 +17,9 @@ from novacron.orchestration.shutdown.requests import ShutDownCluster
 from novacron.orchestration.vms.host_shutdown import dependents
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.vm.errors import VmConflictError, VmUnavailableError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 CALL_SECONDS: Final = 10.0
 POLL_SECONDS: Final = 0.5
@@ -42,11 +44,11 @@ class ShutdownCoordinator:
         self._local = local
         tasks.register(calls.ShutdownTask, self._run_task, idle=True)
 
-    async def plan(self) -> JsonObject:
+    async def plan(self) -> responses.ShutdownPlan:
         """Return the order of the running guests and the nodes that would stop."""
         statuses, unreachable = await self._read(self._all_nodes())
         steps = shutdown_steps(statuses)
-        vms = [
+        vms: list[responses.PlannedGuestShutdown] = [
             {"name": vm.name, "node": node.name, "step": steps[vm.id], "autostart": vm.autostart}
             for node, status in statuses.items()
             for vm in status.vms
@@ -65,7 +67,7 @@ class ShutdownCoordinator:
             calls.ShutdownTask(**request.model_dump()), "", caller=caller
         )
 
-    async def cancel(self) -> JsonObject:
+    async def cancel(self) -> responses.CancelledShutdown:
         """End a shutdown on every node that responds, wherever its task runs."""
         statuses, _ = await self._read(self._all_nodes())
         # A task that has asked a node for more in the meantime releases it again as it ends.
@@ -113,7 +115,12 @@ class ShutdownCoordinator:
                     await self._call_all(calls.CANCEL, self._local.cancel, others)
             raise
         failed = [f"{vm['name']}: {vm['why']}" for vm in vms if vm["result"] == "still_running"]
-        result = {"vms": vms, "nodes": [], "unreachable": _listed(skipped), "failed": failed}
+        result: responses.ShutdownResult = {
+            "vms": vms,
+            "nodes": [],
+            "unreachable": _listed(skipped),
+            "failed": failed,
+        }
         if failed:
             await context.commit(result=result)
             return
@@ -131,7 +138,7 @@ class ShutdownCoordinator:
 
     async def _shut_down_guests(
         self, context: TaskContext, nodes: Sequence[Node], arguments: calls.ShutdownTask
-    ) -> list[JsonObject]:
+    ) -> list[responses.GuestShutdown]:
         """Shut down each guest once those that start after it are down; return the outcomes."""
 
         async def request(ids: Mapping[Node, Sequence[str]]) -> None:
@@ -253,9 +260,9 @@ def shutdown_steps(statuses: Statuses) -> dict[str, int]:
 
 def _outcomes(
     statuses: Statuses, first: Mapping[str, set[str]], running: Mapping[str, str]
-) -> list[JsonObject]:
+) -> list[responses.GuestShutdown]:
     """Return how each guest has ended; *running* has the names of the others, by id."""
-    outcomes = []
+    outcomes: list[responses.GuestShutdown] = []
     for node, status in statuses.items():
         for vm in status.vms:
             result, why = vm.result, vm.why
@@ -270,7 +277,7 @@ def _outcomes(
     return sorted(outcomes, key=lambda vm: (vm["name"], vm["node"]))
 
 
-def _listed(failures: Mapping[Node, str]) -> list[JsonObject]:
+def _listed(failures: Mapping[Node, str]) -> list[responses.NodeLeftOut]:
     return [
         {"node": node.name, "why": failures[node]}
         for node in sorted(failures, key=lambda node: node.name)

@@ -6,6 +6,7 @@ A clone shares the original's image (if in the same pool) but no volume, so eith
 from __future__ import annotations
 
 from functools import partial
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
@@ -28,6 +29,9 @@ from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Disk, Nic, Snapshot, Vm, VmSpec
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.volumes import Volume
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class CreateClone(TaskArguments):
@@ -111,7 +115,8 @@ class Clones:
         clone = self._inventory.find_vm(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
         warning = as_warning(notes_on_clone(source, clone) + notes_on_tpm(source))
-        await task.commit(result={"vm": shown, "frozen": captured.frozen} | warning)
+        result: responses.NewVmResult = {"vm": shown, "frozen": captured.frozen}
+        await task.commit(result=result | warning)
 
     async def _copy_disk(self, task: TaskContext, source: Disk, copy: Disk) -> None:
         image = self._inventory.images.get(source.image) if source.image else None

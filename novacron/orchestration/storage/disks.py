@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import partial
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Unpack
 
 import trio
 
@@ -38,6 +38,9 @@ from novacron.vm.settings import DiskBus
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for, trash_of
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_NAME_LENGTH = 20
 """The limit of a virtio serial number, which is how the guest sees the disk's name."""
@@ -347,9 +350,14 @@ class Disks:
         )
 
     async def _save_disk_change(
-        self, context: TaskContext, vm: Vm, disk: Disk, change: Callable[[Vm], Vm], **more: object
+        self,
+        context: TaskContext,
+        vm: Vm,
+        disk: Disk,
+        change: Callable[[Vm], Vm],
+        **more: Unpack[responses.DiskChange],
     ) -> None:
-        result = {"id": vm.id, "name": vm.name, "disk": disk.name, **more}
+        result: responses.DiskResult = {"id": vm.id, "name": vm.name, "disk": disk.name, **more}
         await self._inventory.modify(vm.id, change, partial(context.commit, result=result))
 
 

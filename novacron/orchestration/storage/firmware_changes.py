@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import TYPE_CHECKING
 
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
@@ -35,6 +36,9 @@ from novacron.vm.devices.registry import validate_devices
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Snapshot, Vm
 from novacron.vm.storage.drivers import driver_for
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class ChangeFirmwareTask(TaskArguments):
@@ -106,7 +110,7 @@ class FirmwareChanges:
                 notes.append("the UEFI variables could not be read, so the boot entries are gone")
         if changed == vm and new == old:
             warning = as_warning(await notes_on_secure_boot(self._host.pools, vm))
-            await context.commit(result=_result(vm, []) | warning)
+            await context.commit(result=_result(vm, [], warning))
         else:
             await self._replace(context, vm, changed, old, new, notes)
 
@@ -176,7 +180,7 @@ class FirmwareChanges:
         if consumed is None:
             notes = notes + _consequences(vm, changed)
         warning = as_warning(notes + await notes_on_secure_boot(pools, changed))
-        commit = partial(context.commit, result=_result(changed, [trashed]) | warning)
+        commit = partial(context.commit, result=_result(changed, [trashed], warning))
         await self._host.inventory.modify(vm.id, with_new_firmware, commit)
         log_new_trash_entry(trashed)
 
@@ -229,6 +233,15 @@ def _consequences(before: Vm, after: Vm) -> list[str]:
     return notes
 
 
-def _result(vm: Vm, trashed: list[TrashEntry]) -> dict[str, object]:
-    trash = [entry.summary() for entry in trashed]
-    return {"id": vm.id, "name": vm.name, **firmware_of(vm), "trash": trash}
+def _result(
+    vm: Vm, trashed: list[TrashEntry], warning: responses.TaskNotes
+) -> responses.FirmwareResult:
+    return {
+        "id": vm.id,
+        "name": vm.name,
+        "firmware": vm.firmware,
+        "secure_boot": vm.secure_boot,
+        "chipset": vm.chipset,
+        "trash": [entry.summary() for entry in trashed],
+        **warning,
+    }

@@ -12,11 +12,10 @@ import json
 import logging
 import time
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.database.host_records import Put
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
@@ -29,6 +28,9 @@ from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.storage.given_up import find_former_directory
 from novacron.vm.storage.pool import GIVEN_UP_RECORD
 from novacron.vm.storage.pools import LOCAL, pools_of
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.vm")
 
@@ -50,7 +52,7 @@ class LostPools:
         inventory = self._inventory
         return find_losses(inventory.vms.values(), inventory.images, self._trash.entries())
 
-    async def give_up(self, request: GiveUpPool) -> JsonObject:
+    async def give_up(self, request: GiveUpPool) -> responses.PoolLosses:
         """Give up a pool on this node, and list what is lost. Can be repeated. Raises VmError."""
         name, others = request.pool, []
         self._check_known(name)
@@ -58,7 +60,7 @@ class LostPools:
             await self._check_gone(name)
             others = await self._other_nodes_without(name)
             self._check_no_vm_runs(name)
-        losses = [loss._asdict() for loss in self.losses() if loss.pool == name]
+        losses = [loss for loss in self.losses() if loss.pool == name]
         if not request.dry_run:
             with trio.CancelScope(shield=True):
                 body = json.dumps({"pool": name, "given_up_at": time.time()})
@@ -70,7 +72,7 @@ class LostPools:
             "pool": name,
             "node": self._node_name,
             "given_up": name in self._pools.given_up,
-            "losses": [{key: one[key] for key in ("kind", "name", "vm")} for one in losses],
+            "losses": [{"kind": one.kind, "name": one.name, "vm": one.vm} for one in losses],
             "other_nodes": others,
         }
 

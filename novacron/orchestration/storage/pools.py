@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.database.host_records import Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
@@ -22,6 +22,9 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pool import GIVEN_UP_RECORD, Pool
 from novacron.vm.storage.pool_check import Finding, compare
 from novacron.vm.storage.pools import LOCAL, PoolUnavailableError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MERGE_WAIT_SECONDS = 20.0
 """How long a repair waits for its merges; a longer one continues as a task."""
@@ -48,10 +51,10 @@ class PoolService:
         self._peers = context.peers
         self._fence = Fence(context.hooks)
 
-    async def describe_pools(self) -> list[JsonObject]:
+    async def describe_pools(self) -> list[responses.Pool]:
         return [await self.describe_pool(pool) for pool in list(self._pools.configured().values())]
 
-    async def accept(self, name: str) -> JsonObject:
+    async def accept(self, name: str) -> responses.Pool:
         """Accept the pool's current directory as its storage, also if given up. Raises VmError."""
         pool, was_given_up = self._pools.configured().get(name), name in self._pools.given_up
         pool = pool or self._pools.get(name)
@@ -67,7 +70,7 @@ class PoolService:
         await self._proofs.accept(pool)
         return await self.describe_pool(pool)
 
-    async def check(self, name: str | None = None, *, repair: bool = False) -> JsonObject:
+    async def check(self, name: str | None = None, *, repair: bool = False) -> responses.PoolReport:
         """Compare the files in one pool, or all, with the records. Raises VmNotFoundError."""
         reported: list[tuple[Finding, bool]] = []
         for pool in [self._pools.get(name)] if name else self._pools.all():
@@ -84,12 +87,12 @@ class PoolService:
             "findings": [self._finding_as_json(*one) for one in reported],
         }
 
-    async def describe_pool(self, pool: Pool) -> JsonObject:
-        view: JsonObject = {"size_bytes": None, "free_bytes": None, "why": ""}
+    async def describe_pool(self, pool: Pool) -> responses.Pool:
+        space, why = None, ""
         try:
-            view.update((await self._pools.space(pool))._asdict())
+            space = await self._pools.space(pool)
         except PoolUnavailableError as exc:
-            view["why"] = str(exc)
+            why = str(exc)
         status = self._pools.status(pool)
         return {
             "name": pool.name,
@@ -98,14 +101,23 @@ class PoolService:
             "shared": pool.shared,
             "state": "given-up" if pool.name in self._pools.given_up else status.state,
             "id": status.id or None,
-            **view,
+            "size_bytes": space.size_bytes if space else None,
+            "free_bytes": space.free_bytes if space else None,
+            "why": why,
         }
 
-    def _finding_as_json(self, finding: Finding, repaired: bool) -> JsonObject:
+    def _finding_as_json(self, finding: Finding, repaired: bool) -> responses.PoolFinding:
         """Describe a problem found by a storage pool check, and whether it was repaired."""
-        view = finding._asdict()
-        vm = self._inventory.vms.get(view.pop("owner"))
-        return {**view, "vm": vm.name if vm else None, "repaired": repaired}
+        vm = self._inventory.vms.get(finding.owner)
+        return {
+            "pool": finding.pool,
+            "kind": finding.kind,
+            "file": finding.file,
+            "summary": finding.summary,
+            "remedy": finding.remedy,
+            "vm": vm.name if vm else None,
+            "repaired": repaired,
+        }
 
     async def _find_confirmed_problems(self, pool: Pool) -> list[Finding]:
         """Return the mismatches between a pool's files and the records that two scans find."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -36,6 +36,9 @@ from novacron.vm.live import saved_memory
 from novacron.vm.spec import Hardware, Nic, Snapshot, Vm
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for, trash_of
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_TRASH_ENTRIES_PER_VM: Final = 500
 """Entries are part of the VM's record, which must fit in one message to a peer."""
@@ -154,7 +157,7 @@ class VmRestores:
         remaining_ids = {disk.id for disk in hardware.disks}
         notes = notes_on_restore(vm, target.hardware or vm, restored)
         notes += notes_on_protection(restored, self._inventory.images, self._pools.all())
-        result = {
+        result: responses.SnapshotRestoreResult = {
             "id": vm.id,
             "name": vm.name,
             "snapshot": None if target.displaced else target.name,
@@ -162,7 +165,8 @@ class VmRestores:
                 one.name for one in writable_disks(vm) if one.id not in remaining_ids
             ],
             "trash": [one.summary() for one in trashed],
-        } | as_warning(notes)
+            **as_warning(notes),
+        }
         await self._inventory.modify(
             vm.id,
             lambda now: without_snapshot(now, target.id) if target.displaced else now,

@@ -11,13 +11,12 @@ import logging
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 from pydantic import Field
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
-from novacron.component import JsonObject
 from novacron.database.host_records import Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.controller import Controller
@@ -33,6 +32,9 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu.access import DEFAULT_USER
 from novacron.vm.storage import shared_directory
 from novacron.vm.storage.pool import Pool, PoolUnavailableError, pool_unavailable_error
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.vm")
 
@@ -100,7 +102,7 @@ class SharedPools:
         record = self._cluster.view(SHARED_POOLS).get(name)
         return name in self._saved or bool(record and record.id)
 
-    async def add(self, request: AddSharedPool) -> JsonObject:
+    async def add(self, request: AddSharedPool) -> responses.AddedPool:
         """Check the directory on every node that is up, then add it. Raises VmError, StateError."""
         name, what = request.name, f"cannot add pool {request.name}"
         path = str(Path(request.path))
@@ -147,7 +149,7 @@ class SharedPools:
         ]
         nodes = sorted(node.name for node in (self._own, *checked) if node.id not in waiting)
         view = await self._service.describe_pool(self._pools.configured()[name])
-        return view | {"nodes": nodes, "notes": sorted(unchecked)}
+        return {**view, "nodes": nodes, "notes": sorted(unchecked)}
 
     async def _check_on_other_nodes(
         self, what: str, pool: Pool, path: str
@@ -232,7 +234,7 @@ class SharedPools:
             return theirs.available and theirs.id == id
         return False
 
-    async def remove(self, name: str, *, force: bool) -> JsonObject:
+    async def remove(self, name: str, *, force: bool) -> responses.Deleted:
         """Remove the pool from all nodes, and leave its files. Raises VmError, StateError."""
         if not force:
             try:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.record_size import check_room_for_snapshot
@@ -30,6 +30,9 @@ from novacron.vm.qemu import ram_padding
 from novacron.vm.spec import Snapshot, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 __all__ = ["Snapshots", "vm_at_snapshot"]
 
@@ -237,7 +240,7 @@ class Snapshots:
         """
         for name in pools_of_vm(vm) - self._pools.given_up:
             await self._pools.check(self._pools.get(name))
-        result: JsonObject = {"id": vm.id, "name": vm.name}
+        result: responses.VmResult = {"id": vm.id, "name": vm.name}
         files = [_saved_memory_path(vm, snapshot_id)]
         files += state_files.possible_copies(vm, snapshot_id)
         # A merge may have renamed its volumes since the task was submitted.

@@ -5,11 +5,10 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.database.host_records import Put
 from novacron.files.stored import new_id
 from novacron.orchestration.containment import contained
@@ -30,6 +29,9 @@ from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for, trash_of
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.trash")
 
@@ -91,12 +93,16 @@ class Trash:
         host.tasks.register(RestoreEntryTask, self._run_restore_task)
         host.tasks.register(PurgeEntryTask, self._run_purge_task, despite_rollback=True)
 
-    async def list(self) -> JsonObject:
+    async def list(self) -> responses.TrashList:
         """List the trash entries, oldest first."""
         return {"entries": [await self._entry_as_json(entry) for entry in self._store.entries()]}
 
-    async def _entry_as_json(self, entry: TrashEntry) -> JsonObject:
-        view = entry.summary() | {"node": self._node_name, "used_bytes": None}
+    async def _entry_as_json(self, entry: TrashEntry) -> responses.TrashEntry:
+        view: responses.TrashEntry = {
+            **entry.summary(),
+            "node": self._node_name,
+            "used_bytes": None,
+        }
         left = self._countdown.seconds_left.get(entry.id)
         if left is not None and self._counted_at is not None:
             view["expires_at"] = time.time() + left - (trio.current_time() - self._counted_at)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -23,6 +23,9 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Hardware, Snapshot, Vm
 from novacron.vm.storage import trash, volumes
 from novacron.vm.storage.drivers import trash_of
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 AnyHardware = TypeVar("AnyHardware", bound=Hardware)
 
@@ -89,12 +92,11 @@ class FolderRecovery:
             await state_files.fit_variables(self._pools, last, vm, own.state_files)
         unused = own.saved_files() + state_files.left_by_firmware(last, vm)
         await self.restores.clean_up_later(vm, files=unused)
+        result: responses.VmResult = {"id": vm.id, "name": vm.name, "trash": [], **warning}
         async with self._admission.names.reserving(vm.name, vm.id):
             with trio.CancelScope(shield=True):
                 await context.commit(
-                    self._inventory.to_record(vm),
-                    Remove(FOLDER_RECORD, folder.id),
-                    result={"id": vm.id, "name": vm.name, "trash": []} | warning,
+                    self._inventory.to_record(vm), Remove(FOLDER_RECORD, folder.id), result=result
                 )
                 self._inventory.cache(vm)
                 self.store.forget(folder.id)
@@ -132,11 +134,9 @@ class FolderRecovery:
             for file in folder.files:
                 await trash_of(pool).move(f"{folder.directories[pool.name]}/{file}", file)
             await trash_of(pool).remove(folder.directories[pool.name])
+            result: responses.FileRestoreResult = {"pool": pool.name, "files": list(folder.files)}
             # One transaction: a task resumed without its entry would fail despite succeeding.
-            await context.commit(
-                Remove(FOLDER_RECORD, folder.id),
-                result={"pool": pool.name, "files": list(folder.files)},
-            )
+            await context.commit(Remove(FOLDER_RECORD, folder.id), result=result)
             self.store.forget(folder.id)
 
 

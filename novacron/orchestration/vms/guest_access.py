@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.orchestration.host import Host
 from novacron.system.unix_sockets import connect
 from novacron.units import MIB
@@ -19,6 +18,7 @@ from novacron.vm.qemu.guest_agent import MAX_INPUT_BYTES
 from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.orchestration.requests import Execute, ReadLog
 
 
@@ -28,7 +28,7 @@ class GuestAccess:
         self._hypervisor = host.hypervisor
         self._power = host.power
 
-    async def execute(self, request: Execute) -> JsonObject:
+    async def execute(self, request: Execute) -> responses.Executed:
         """Run a program in the guest and return its exit code and complete output."""
         vm, guest = self._require_running_guest(request.vm)
         if guest.state == "paused":
@@ -37,17 +37,18 @@ class GuestAccess:
             )
         ended = await guest.agent.run(request.command, _decode_stdin(request), request.timeout)
         as_text = request.encoding == "text"
-        outputs = {"stdout": ended.stdout, "stderr": ended.stderr}
+        stdout, stderr = (
+            data.decode(errors="replace") if as_text else b64encode(data).decode()
+            for data in (ended.stdout, ended.stderr)
+        )
         return {
             "exit_code": ended.exit_code,
             "truncated": ended.truncated,
-            **{
-                name: data.decode(errors="replace") if as_text else b64encode(data).decode()
-                for name, data in outputs.items()
-            },
+            "stdout": stdout,
+            "stderr": stderr,
         }
 
-    async def log(self, request: ReadLog) -> JsonObject:
+    async def log(self, request: ReadLog) -> responses.ConsoleLog:
         """Return the tail of the VM's serial console log."""
         vm = self._inventory.find_vm(request.vm)
         directory = self._hypervisor.directory(vm.id)

@@ -24,6 +24,7 @@ from novacron.tasks.record import TaskArguments
 from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.ml.component import Ml
     from novacron.ml.engine import MlEngine
     from novacron.placement.core import Fleet
@@ -132,7 +133,7 @@ class LifetimePredictor:
     async def predict(
         self,
         fleet: Fleet,
-        listed: Mapping[str, Iterable[JsonObject]],
+        listed: Mapping[str, Iterable[responses.VmSummary]],
         new_vms: Sequence[VmLifetime] = (),
     ) -> dict[str, tuple[int, float]]:
         """Add to *fleet* a prediction of when each host will be empty.
@@ -164,16 +165,16 @@ class LifetimePredictor:
             self.lifetimes,
             lambda done: context.progress("training", round(100 * done), 100, "steps"),
         )
-        promoted = arguments.promote and result["better"]
-        if promoted:
+        if arguments.promote and result["better"]:
             await engine.model_named(name).promote(result["version"])
-        await context.commit(result=result | {"promoted": promoted})
+            result["promoted"] = True
+        await context.commit(result=result)
 
 
 def _predict_when_hosts_empty(
     fleet: Fleet,
     curves: SurvivalCurves,
-    listed: Mapping[str, Iterable[JsonObject]],
+    listed: Mapping[str, Iterable[responses.VmSummary]],
     new_vms: Sequence[VmLifetime],
 ) -> dict[str, tuple[int, float]]:
     """Set the fleet's forecast of when hosts empty; return each new VM's class and age."""

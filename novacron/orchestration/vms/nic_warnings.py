@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
-from novacron.component import JsonObject
 from novacron.parsing.address import join_address
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.networks.trunks import format_trunk, without
 from novacron.vm.spec import Hardware, Nic, Publish, Vm
 
+if TYPE_CHECKING:
+    from novacron import responses
 
-def as_warning(notes: Sequence[str]) -> JsonObject:
+
+def as_warning(notes: Sequence[str]) -> responses.TaskNotes:
     """Return the fields that add *notes* to a task's result."""
     return {"warning": "; ".join(notes)} if notes else {}
 

@@ -6,7 +6,7 @@ import contextlib
 import shutil
 from collections.abc import Collection
 from functools import partial
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import trio
 
@@ -30,6 +30,9 @@ from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 CREATE_DEADLINE_SECONDS = 600.0
 
@@ -104,10 +107,11 @@ class VmProvisioner:
         vm = self._inventory.find_vm(vm.id).model_copy(update=wanted)
         shown = summary(vm, self._power, "", self._hypervisor.accelerator_name)
         notes = [*notes_on_user_data(vm), *await notes_on_secure_boot(self._pools, vm)]
+        result: responses.NewVmResult = {"vm": shown}
         await self._inventory.modify(
             vm.id,
             lambda now: now.model_copy(update=wanted),
-            partial(context.commit, result={"vm": shown} | as_warning(notes)),
+            partial(context.commit, result=result | as_warning(notes)),
         )
 
     async def _undo_create(self, undo: UndoCreate) -> Trashed:
@@ -172,7 +176,8 @@ class VmProvisioner:
             await self._inventory.drop(vm.id)
             await self._reservations.release_deleted(vm)
             await self._inventory.forget_dependency(vm.id)
-            result = {"id": vm.id, "name": vm.name, "trash": [entry.summary() for entry in trashed]}
+            trash = [entry.summary() for entry in trashed]
+            result: responses.VmResult = {"id": vm.id, "name": vm.name, "trash": trash}
             await context.commit(lifetime_record(vm), result=result)
 
     async def remove_files(self, vm: Vm, skip_pools: Collection[str] = ()) -> None:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 from pydantic import FiniteFloat
 
-from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.files.stored import Stored
 from novacron.orchestration.peer_calls import PeerMessage
 from novacron.tasks.stored_records import load_records
 from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 KIND: Final = "replicated"
 
@@ -74,7 +76,7 @@ class ReplicationStatus:
         else:
             self.inherited[id] = state
 
-    def view(self, vm: Vm) -> JsonObject | None:
+    def view(self, vm: Vm) -> responses.ReplicaView | None:
         """Return the node, time and last error of the VM's replica as JSON."""
         if not vm.replicate_seconds:
             return None

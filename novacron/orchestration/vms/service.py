@@ -25,7 +25,7 @@ from novacron.orchestration.vms.device_models import (
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.orchestration.vms.secure_boot import secure_boot_view
+from novacron.orchestration.vms.secure_boot import describe_secure_boot
 from novacron.orchestration.vms.views import details, live_restore_view, summary
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
@@ -36,6 +36,7 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
 
 
@@ -54,7 +55,7 @@ class VmService:
         commands: VmPowerCommands,
     ) -> None:
         self._reservations = Reservations(context.hooks)
-        self._node = {"node": context.own.name}
+        self._node_name = context.own.name
         self._fence = Fence(context.hooks)
         self._inventory = host.inventory
         self._pools = host.pools
@@ -66,24 +67,24 @@ class VmService:
         self._commands = commands
         self._live_restores = context.hooks.live_restores
 
-    def list(self) -> Sequence[JsonObject]:
+    def list(self) -> Sequence[responses.VmSummary]:
         """List all VMs by name. Queries no QEMU, so a hung VM does not block the list."""
         return self.summarize(self._inventory.vms.values())
 
-    def summarize(self, vms: Iterable[Vm]) -> Sequence[JsonObject]:
+    def summarize(self, vms: Iterable[Vm]) -> Sequence[responses.VmSummary]:
         """Return the list entries of *vms*, sorted by name."""
         busy = self._tasks.all_busy()
         accelerator = self._hypervisor.accelerator_name
-        return [
-            summary(vm, self._power, busy.get(vm.id, ""), accelerator)
-            | self._node_and_failover_fields(vm, busy.get(vm.id, ""))
-            for vm in sorted(vms, key=lambda vm: vm.name.lower())
-        ]
+        found = []
+        for vm in sorted(vms, key=lambda vm: vm.name.lower()):
+            found.append(summary(vm, self._power, busy.get(vm.id, ""), accelerator))
+            self._add_node_and_failover(found[-1], vm, busy.get(vm.id, ""))
+        return found
 
     def overview(self) -> JsonObject:
         """Return the numbers of VMs by state, and the accelerator in use."""
         accelerator = self._hypervisor.accelerator
-        states = Counter(vm["state"] for vm in self.list())
+        states: Counter[str] = Counter(vm["state"] for vm in self.list())
         return {
             **{state: states[state] for state in ("running", "stopped")},
             **states,
@@ -95,7 +96,7 @@ class VmService:
         """Return whether *reference* matches a VM on this node."""
         return bool(self._inventory.matching(reference))
 
-    async def view(self, reference: str) -> JsonObject:
+    async def view(self, reference: str) -> responses.Vm:
         """Return the details of one VM, with its disks, NICs and snapshots."""
         vm = self._inventory.find_vm(reference)
         guest = self._power.guests.get(vm.id)
@@ -113,36 +114,32 @@ class VmService:
             for one in vm.disks
         ]
         vm = vm.model_copy(update={"disks": tuple(disks)})
-        copied_at = (self._fence.replica(vm) or {}).get("copied_at")
-        return {
-            **summary(
-                vm,
-                self._power,
-                self._tasks.all_busy().get(vm.id, ""),
-                self._hypervisor.accelerator_name,
-            ),
-            **details(vm, guest, used, str(self._hypervisor.directory(vm.id))),
-            **self._node_and_failover_fields(vm, self._tasks.busy(vm.id)),
-            **await secure_boot_view(self._pools, vm),
+        busy = self._tasks.all_busy().get(vm.id, "")
+        listed = summary(vm, self._power, busy, self._hypervisor.accelerator_name)
+        shown = details(listed, vm, guest, used, str(self._hypervisor.directory(vm.id)))
+        self._add_node_and_failover(shown, vm, self._tasks.busy(vm.id))
+        copied_at = shown["replica"]["copied_at"] if shown["replica"] else None
+        certificates, warning = await describe_secure_boot(self._pools, vm)
+        return shown | {
+            "secure_boot_certificates": certificates,
+            "secure_boot_warning": warning,
             "live_restore": live_restore_view(vm, self._live_restores.loaded),
             "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
         }
 
-    def cloud_init(self, request: OfVm) -> JsonObject:
+    def cloud_init(self, request: OfVm) -> responses.CloudInit:
         vm = self._inventory.find_vm(request.vm)
         return {"ssh_keys": [*vm.ssh_keys], "user_data": vm.user_data}
 
-    def _node_and_failover_fields(self, vm: Vm, busy: str) -> JsonObject:
+    def _add_node_and_failover(self, shown: responses.VmSummary, vm: Vm, busy: str) -> None:
         pending = self._tasks.pending_rollback(vm.id)
         # That no QEMU runs here does not show that the VM is stopped.
-        doubt = "" if busy or vm.id in self._power.guests else self._fence.doubt(vm)
-        return {
-            **({"state": "unknown", "why": doubt} if doubt else {}),
-            **self._node,
-            "pending_rollback": describe_pending(pending) if pending else "",
-            "exposed": self._fence.exposed(vm) or self._admission.releases.why_exposed(vm),
-            "replica": self._fence.replica(vm),
-        }
+        if not (busy or vm.id in self._power.guests) and (doubt := self._fence.doubt(vm)):
+            shown["state"], shown["why"] = "unknown", doubt
+        shown["node"] = self._node_name
+        shown["pending_rollback"] = describe_pending(pending) if pending else ""
+        shown["exposed"] = self._fence.exposed(vm) or self._admission.releases.why_exposed(vm)
+        shown["replica"] = self._fence.replica(vm)
 
     async def create(self, request: CreateVm, caller: str, machine_type: str = "") -> Task:
         """Validate and queue a VM creation, or raise VmError. *machine_type* defaults to newest."""
@@ -191,7 +188,7 @@ class VmService:
             vm, caller=caller, force=request.force, trash=request.trash
         )
 
-    async def edit(self, request: EditVm) -> JsonObject:
+    async def edit(self, request: EditVm) -> responses.Vm:
         """Change a VM's spec and return its details. Raises VmError, with nothing changed."""
         id = self._inventory.find_vm(request.vm).id
         if request.cpu_model is not None:
@@ -234,11 +231,11 @@ class VmService:
             return after.model_copy(update={"restart_needed": True})
         return after
 
-    async def pause(self, request: OfVm) -> JsonObject:
+    async def pause(self, request: OfVm) -> responses.Vm:
         await self._commands.pause(request)
         return await self.view(request.vm)
 
-    async def resume(self, request: OfVm) -> JsonObject:
+    async def resume(self, request: OfVm) -> responses.Vm:
         await self._commands.resume(request)
         return await self.view(request.vm)
 

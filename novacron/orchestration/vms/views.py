@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
+from typing import TYPE_CHECKING, Never, cast
 
-from novacron.component import JsonObject
 from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
 from novacron.vm.devices.boot_order import boot_name
@@ -14,10 +14,23 @@ from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import SETTINGS
-from novacron.vm.spec import Nic, Vm
+from novacron.vm.spec import Nic, Publish, Vm
 from novacron.vm.storage.backup_chains import restoring_disks
 
-_STATE_BY_TASK = {
+if TYPE_CHECKING:
+    from novacron import responses
+
+    # Unpacked into a view, the settings bring none of the optional keys that are added later.
+    class _ListedSettings(responses.ListedSettings, closed=True): ...
+
+    class _OtherSettings(responses.OtherSettings, total=False):
+        live_restore: Never
+        secure_boot_certificates: Never
+        secure_boot_warning: Never
+        possible_loss_seconds: Never
+
+
+_STATE_BY_TASK: dict[str, responses.VmState] = {
     "vm.create": "creating",
     "vm.clone": "creating",
     "vm.import": "creating",
@@ -33,8 +46,7 @@ _SETTING_NAMES = {
 }
 
 
-def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> JsonObject:
-    """Return the fields of a VM that appear in a list."""
+def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.VmSummary:
     guest = power.guests.get(vm.id)
     started = guest.started_at if guest else None
     taken = vm.last_takeover()
@@ -47,7 +59,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> JsonObject:
         "addresses": _addresses(vm, guest),
         # Earlier releases stored ports for bridged NICs, on which nothing listens.
         "publish": [
-            port.model_dump() for nic in vm.nics if nic.kind != "bridge" for port in nic.publish
+            port_view(port) for nic in vm.nics if nic.kind != "bridge" for port in nic.publish
         ],
         "networks": list(dict.fromkeys(nic.network for nic in vm.nics if nic.network)),
         "uptime_seconds": None if started is None else max(0.0, time.time() - started),
@@ -56,7 +68,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> JsonObject:
         "accelerator": accelerator if guest else None,
         "wanted": vm.wanted,
         "restart_needed": vm.restart_needed and guest is not None,
-        **_vm_settings_as_json(vm, listed=True),
+        **cast("_ListedSettings", _vm_settings_as_json(vm, listed=True)),
         "replicate_seconds": vm.replicate_seconds or None,
         "taken_from": taken.node_name if taken else None,
         "taken_at": taken.at if taken else None,
@@ -68,9 +80,12 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> JsonObject:
     }
 
 
-def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -> JsonObject:
-    """Return the extra fields of a VM's detail view. *used*: allocated bytes by disk id."""
+def details(
+    listed: responses.VmSummary, vm: Vm, guest: Guest | None, used: dict[str, int], directory: str
+) -> responses.Vm:
+    """Add a VM's details to its summary. *used*: allocated bytes by disk id."""
     return {
+        **listed,
         "disks": [
             {
                 "name": disk.name,
@@ -102,7 +117,7 @@ def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -
             }
             for snapshot in vm.visible_snapshots()
         ],
-        **_vm_settings_as_json(vm, listed=False),
+        **cast("_OtherSettings", _vm_settings_as_json(vm, listed=False)),
         "machine_type": vm.machine_type,
         "kernel": vm.kernel,
         "initrd": vm.initrd,
@@ -115,7 +130,7 @@ def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -
     }
 
 
-def live_restore_view(vm: Vm, copies: LiveRestores | None) -> JsonObject | None:
+def live_restore_view(vm: Vm, copies: LiveRestores | None) -> responses.LiveRestoreView | None:
     """Return the state of the copy from a backup, or None if the VM has its whole disks."""
     disks = restoring_disks(vm)
     if not disks or (chain := disks[0].restoring) is None:
@@ -130,7 +145,7 @@ def live_restore_view(vm: Vm, copies: LiveRestores | None) -> JsonObject | None:
     }
 
 
-def nic_view(nic: Nic) -> JsonObject:
+def nic_view(nic: Nic) -> responses.NicView:
     """Return a NIC's fields. Those that its kind of network lacks are null or false."""
     return {
         "name": boot_name(nic),
@@ -149,6 +164,15 @@ def nic_view(nic: Nic) -> JsonObject:
     }
 
 
+def port_view(port: Publish) -> responses.PublishedPortView:
+    return {
+        "protocol": port.protocol,
+        "host_address": port.host_address,
+        "host_port": port.host_port,
+        "guest_port": port.guest_port,
+    }
+
+
 def _reserved_addresses(nic: Nic) -> list[str]:
     return [address for address in (nic.ipv4, nic.ipv6) if address]
 
@@ -159,6 +183,7 @@ def _addresses(vm: Vm, guest: Guest | None) -> list[str]:
     return list(dict.fromkeys([*reserved, *(guest.addresses if guest else ())]))
 
 
-def _vm_settings_as_json(vm: Vm, *, listed: bool) -> JsonObject:
+def _vm_settings_as_json(vm: Vm, *, listed: bool) -> dict[str, object]:
+    """The keys are known only at run time; a test holds the response types to them."""
     values = {name: getattr(vm, name) for name in _SETTING_NAMES[listed]}
     return {name: list(one) if isinstance(one, tuple) else one for name, one in values.items()}

@@ -11,7 +11,7 @@ import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -28,6 +28,9 @@ from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.qemu.passed_files import PassedFiles
 from novacron.vm.qemu.processes import Process, is_running, wait_for_exit
 from novacron.vm.qemu.qmp import QmpError, QmpMonitor
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.vm")
 
@@ -47,7 +50,7 @@ LONG_PAUSE_SECONDS = 1.0
 CLOCK_RETRY_SECONDS = (0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0)
 """Between attempts to set the guest's clock: its agent may be busy, frozen or not yet started."""
 
-_STATES = {
+_STATES: dict[str, responses.VmState] = {
     "running": "running",
     "prelaunch": "starting",
     "inmigrate": "starting",
@@ -90,7 +93,7 @@ class Guest:
         self.directory = directory
         self.agent = GuestAgent(directory / AGENT, name)
         self.freezer = FilesystemFreezer(self.agent, directory, name)
-        self.state = "starting"
+        self.state: responses.VmState = "starting"
         self.why = ""
         self.freeze_reason = ""
         """Why the launcher's watchdog has frozen the process; empty if it has not."""
@@ -318,7 +321,7 @@ class Guest:
         self.freeze_reason = why
         self._set_state_from_qemu_status(self._status)
 
-    def _set_state_and_notify(self, state: str, why: str) -> None:
+    def _set_state_and_notify(self, state: responses.VmState, why: str) -> None:
         """Set the VM's run state and reason, and call the change callback if they differ."""
         if self.freeze_reason:
             state, why = "paused", self.freeze_reason

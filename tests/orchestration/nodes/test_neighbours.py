@@ -34,7 +34,9 @@ class Host:
             await trio.sleep_forever()
         vms = [{"id": id, "name": name, "state": "running"} for name, id in self.vms.items()]
         if asked.find is not None:
-            return HostReport(vms=[vm for vm in vms if matches_vm(asked.find, vm)])
+            return HostReport(
+                vms=[vm for vm in vms if matches_vm(asked.find, vm["id"], vm["name"])]
+            )
         host = HostStatus(self.name, self.name, "0.2.0").to_wire()
         return HostReport(host=host, number=7, vms=None if asked.number == 7 else vms)
 

@@ -7,16 +7,17 @@ an older node sees a normal snapshot. A deleted VM's record and directories beco
 from __future__ import annotations
 
 import time
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final
 
-from novacron.component import JsonObject
 from novacron.files.stored import Stored
 from novacron.record import Record
 from novacron.vm.devices.firmware import firmware_of
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.spec import Disk, Displaced, Hardware, Snapshot, Vm
 
-Kind = Literal["state", "disk", "firmware", "vm", "files"]
+if TYPE_CHECKING:
+    from novacron import responses
+
 DELETED: Final = "disk-remove"
 """The stored reason for all disks of a deleted VM. An older node could not read a new word."""
 
@@ -45,7 +46,7 @@ class TrashEntry(Record):
     folder: Folder | None
 
     @property
-    def kind(self) -> Kind:
+    def kind(self) -> responses.TrashKind:
         """What the entry holds: an earlier VM state, disk or firmware, a deleted VM or files."""
         if self.vm is None:
             return "files"
@@ -54,7 +55,7 @@ class TrashEntry(Record):
         return "vm" if self.folder is not None else self.displaced.scope
 
     @property
-    def reason(self) -> str:
+    def reason(self) -> responses.TrashReason:
         if self.kind == "firmware":
             return "firmware-change"
         is_deleted = (self.displaced.reason, self.displaced.scope) == (DELETED, "state")
@@ -71,7 +72,7 @@ class TrashEntry(Record):
         assert holder is not None
         return holder.id
 
-    def summary(self) -> JsonObject:
+    def summary(self) -> responses.TrashSummary:
         """Return the entry as it appears in a task result."""
         return {
             "id": self.id,
