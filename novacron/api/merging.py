@@ -10,39 +10,41 @@ import hashlib
 import heapq
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, Generic, TypeVar
 
-from novacron.component import JsonObject
 from novacron.record import Record
 from novacron.units import MIB
 
 MAX_PAGE_BYTES: Final = 4 * MIB
+Content = TypeVar("Content")
 
 
-class Row(Record):
+class Row(Record, Generic[Content]):
     time: float
     position: int  # From which the node's next page starts with this row.
-    content: JsonObject
+    content: Content
 
 
-class NodePage(Record):
+class NodePage(Record, Generic[Content]):
     """One node's rows, in its own order."""
 
-    rows: Sequence[Row]
+    rows: Sequence[Row[Content]]
     end: int  # The position after the last row.
     continues_at: float | None = None  # Time of the node's first unscanned row; None at the end.
 
 
-class MergedPage(Record):
-    rows: list[JsonObject]
+class MergedPage(Record, Generic[Content]):
+    rows: list[Content]
     positions: dict[str, int]
     more: bool
 
 
-def merge(pages: Mapping[str, NodePage], limit: int, *, newest_first: bool) -> MergedPage:
+def merge(
+    pages: Mapping[str, NodePage[Content]], limit: int, *, newest_first: bool
+) -> MergedPage[Content]:
     """Merge *pages*, keyed by node id, into at most *limit* rows and each node's new position."""
 
-    def iter_node_rows_with_time(node_id: str) -> Iterator[tuple[float, str, Row | None]]:
+    def iter_node_rows_with_time(node_id: str) -> Iterator[tuple[float, str, Row[Content] | None]]:
         """Yield (time, node id, row) for one node's page, then a marker if it has more rows."""
         page = pages[node_id]
         yield from ((row.time, node_id, row) for row in page.rows)
@@ -50,7 +52,7 @@ def merge(pages: Mapping[str, NodePage], limit: int, *, newest_first: bool) -> M
             # Rows of other nodes beyond this time must wait for this node's next page.
             yield page.continues_at, node_id, None
 
-    rows: list[JsonObject] = []
+    rows: list[Content] = []
     taken = dict.fromkeys(pages, 0)
     size_bytes, more = 0, False
     streams = map(iter_node_rows_with_time, sorted(pages))

@@ -7,9 +7,22 @@ Every time in it is in seconds since the kernel started the process, unless a fi
 import json
 from collections.abc import Iterator
 from types import UnionType
-from typing import Any, Final, Self, TypedDict, get_args, get_origin, is_typeddict
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Self,
+    TypedDict,
+    cast,
+    get_args,
+    get_origin,
+    is_typeddict,
+)
 
 from novacron.errors import BootError, InvalidError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 VERSION: Final = 1
 PHASES: Final = ("pre_init", "core", "services", "post_init")
@@ -152,6 +165,21 @@ class BootReport:
     def dumps(self, *, indent: int | None = None) -> str:
         """Serialize the boot report as JSON text."""
         return json.dumps(self.data, indent=indent, ensure_ascii=False, allow_nan=False)
+
+    def view(self) -> "responses.BootReport":
+        """Return the report for the API, with the fields that only its own release knows."""
+        return cast("responses.BootReport", self.data)
+
+    def summary(self) -> "responses.BootSummary":
+        """Return the boot's id, outcome, duration and failed components."""
+        return {
+            "boot_id": self.boot_id,
+            "started": self.started,
+            "state": self.state,
+            "seconds": self.seconds,
+            "degraded": [entry["name"] for entry in self.data["degraded"]],
+            "failure": (self.failure or {}).get("component"),
+        }
 
     @property
     def end_time(self) -> float:

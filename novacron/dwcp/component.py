@@ -6,7 +6,7 @@ import logging
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 import trio
 
@@ -38,6 +38,7 @@ from novacron.network import Network
 from novacron.security import Security
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.dwcp.acp.sampler import PathSampler
     from novacron.dwcp.pba.service import BandwidthService
 
@@ -204,6 +205,10 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         if serving is None:
             return {"why": self._why}
         return {"mode": self._network_mode_status(), **serving.statistics()}
+
+    def view(self) -> responses.DwcpView:
+        """Return the statistics for the API, which promises only some of their keys."""
+        return cast("responses.DwcpView", self.statistics())
 
     def _network_mode_status(self) -> dict[str, Any]:
         wanted = self._settings.mode

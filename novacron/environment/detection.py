@@ -29,6 +29,7 @@ from novacron.environment.probes import PROBES
 from novacron.environment.probes.network import fastest_bps
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.environment.modes.track import Mode, PathMode
     from novacron.environment.modes.watch import NetworkModeMonitor
 
@@ -134,7 +135,7 @@ class Environment(ObservableComponent):
         """Return whether a round trip of *newest_us* suggests that the path's mode may change."""
         return self._mode_tracker().path_mode_may_change(peer, newest_us)
 
-    def mode_report(self) -> JsonObject:
+    def mode_report(self) -> responses.ModeReport:
         """Return the node's mode, each path's measurements and scores, and recent switches."""
         self.review_modes()
         return self._mode_tracker().as_json()

@@ -9,12 +9,6 @@ from contextlib import suppress
 from novacron.environment.host_files import HostFiles
 
 
-def describe_host_boot() -> dict[str, str | float | None]:
-    """Return the fields of the node's status by which a client can tell a reboot."""
-    host = HostFiles()
-    return {"host_boot_id": host_boot_id(host), "host_uptime_seconds": host_uptime_seconds(host)}
-
-
 def host_boot_id(host: HostFiles) -> str | None:
     """Return the kernel's boot id; a container has one of its own."""
     with suppress(OSError):

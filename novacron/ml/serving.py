@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -14,6 +14,9 @@ from novacron.ml.errors import ModelNotFoundError, ModelRefusedError
 from novacron.ml.registry import SHIPPED, ModelRegistry, weights_sha256
 from novacron.observe import Counter, Gauge
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.ml")
 
@@ -203,7 +206,7 @@ class ServedModel:
             else:
                 gauge.set(value, self.name)
 
-    async def view(self, version: str | None = None) -> JsonObject:
+    async def view(self, version: str | None = None) -> responses.MlModel:
         """Describe the model with all versions, or only *version*. Raises ModelNotFoundError."""
         only = [await self._resolve_version(version)] if version else None
         versions = await trio.to_thread.run_sync(
@@ -214,13 +217,19 @@ class ServedModel:
             "version": self.version,
             "state": "missing" if self.version is None else "drifted" if self._drift else "active",
             "why": self.drift_or_corruption,
-            "quality": self.quality._asdict(),
+            "quality": {
+                "samples": self.quality.samples,
+                "loss": self.quality.loss,
+                "simple_loss": self.quality.simple_loss,
+                "coverage": self.quality.coverage,
+                "latency_seconds": self.quality.latency_seconds,
+            },
             "versions": versions,
         }
 
-    def _describe_version(self, version: str) -> JsonObject:
+    def _describe_version(self, version: str) -> responses.MlVersion:
         """Return an ML model version's metadata and checksum, or why they are unreadable."""
-        found: JsonObject = {"version": version, "card": {}, "problem": ""}
+        found: responses.MlVersion = {"version": version, "card": {}, "problem": ""}
         try:
             found["card"] = self._registry.card(version)
             found["card"]["sha256"] = weights_sha256(self._registry.weights(version))

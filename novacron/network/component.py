@@ -6,7 +6,7 @@ import logging
 from collections import ChainMap
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import trio
 
@@ -53,6 +53,9 @@ from novacron.protocol.session import LocalParty
 from novacron.security import Security
 from novacron.security.access.policy import RULES
 from novacron.security.errors import PeerRejectedError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 logger = logging.getLogger("novacron.network")
 
@@ -384,11 +387,16 @@ class Network(ObservableComponent, Component):
             "address": self.address,
             "listener": loop.statistics() if loop is not None else None,
             "sessions": len(self._registry),
+            **self.describe_peers(),
+        }
+
+    def describe_peers(self) -> responses.PeerList:
+        return {
             "peers": [session.describe() for session in self._registry.all_peers()],
             "seeds": [seed.statistics() for seed in self._seeds],
         }
 
-    def nodes(self) -> list[dict[str, Any]]:
+    def nodes(self) -> list[responses.MemberView]:
         """List all known nodes of the cluster, this one first."""
         if self._members is None:
             return []
@@ -396,6 +404,7 @@ class Network(ObservableComponent, Component):
         rows = [_node_listing_row(own, "this node", 0.0)]
         for member in sorted(self._members.all(), key=lambda each: (each.name, each.node_id)):
             node_id = member.node_id
+            state: responses.MemberState
             state = "connected" if self._registry.find(node_id) is not None else "no session"
             if node_id in self._registry.duplicate_ids:
                 state = "id in use twice"
@@ -501,7 +510,9 @@ class Network(ObservableComponent, Component):
             logger.warning("peer session lost: %s", error, extra=fields)
 
 
-def _node_listing_row(member: Member, state: str, seen_seconds: float) -> dict[str, Any]:
+def _node_listing_row(
+    member: Member, state: responses.MemberState, seen_seconds: float
+) -> responses.MemberView:
     return {
         "node_id": member.node_id,
         "name": member.name,

@@ -6,7 +6,7 @@ import enum
 import logging
 from collections.abc import Awaitable, Callable
 from random import random
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -16,6 +16,9 @@ from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession
 from novacron.pacing.retry import Backoff, RetryPolicy
 from novacron.parsing.address import join_address
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 logger = logging.getLogger("novacron.network")
 
@@ -141,7 +144,7 @@ class SeedDialer:
             while self._current_session() is None:
                 await self._registry.wait_changed()
 
-    def statistics(self) -> dict[str, Any]:
+    def statistics(self) -> responses.SeedView:
         """Return the seed's connection state, attempts, last error and time until the next dial."""
         return {
             "seed": self.name,

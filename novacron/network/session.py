@@ -11,7 +11,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -45,6 +45,9 @@ from novacron.protocol.messages import Error, Goodbye, Ping, Request, Response
 from novacron.protocol.session import LocalParty, SessionStateMachine
 from novacron.protocol.states import ENDED, Role, State
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 logger = logging.getLogger("novacron.network")
 
@@ -149,7 +152,7 @@ class PeerSession:
         """The id of the node that dialled."""
         return self._local.node_id if self.role is Role.INITIATOR else self.node_id
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> responses.PeerView:
         """Describe the session for the API and ``novacron peers``."""
         link = self.statistics()
         peer = self.peer

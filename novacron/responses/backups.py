@@ -2,7 +2,7 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
-from novacron.responses.fields import Default, Timestamp
+from novacron.responses.fields import Default, ManagedBy, Timestamp
 
 
 class BackupTarget(TypedDict):
@@ -150,7 +150,7 @@ class BackupSchedule(TypedDict):
         list[str],
         "VMs that are missing, or whose backup is overdue, failed or failed verification.",
     ]
-    managed_by: NotRequired[Annotated[str | None, "The name of the apply file that created it."]]
+    managed_by: NotRequired[ManagedBy]
 
 
 class BackupScheduleList(TypedDict):

@@ -7,10 +7,10 @@ from novacron.responses.node import MemberView
 from novacron.responses.tasks import Task
 from novacron.responses.vms import VmSummary
 
-Status = Literal["up", "unknown", "older"]
-_STATUS = (
-    "unknown: unreachable from this node. older: its release does not report its VMs to peers."
-)
+Status = Annotated[
+    Literal["up", "unknown", "older"],
+    "unknown: unreachable from this node. older: its release does not report its VMs to peers.",
+]
 
 
 class NodeAnswer(TypedDict):
@@ -18,7 +18,7 @@ class NodeAnswer(TypedDict):
 
     node_id: str
     name: str
-    status: Annotated[Status, _STATUS]
+    status: Status
     why: Annotated[str, "Why the node's current state is unknown; otherwise empty."]
     heard_at: Annotated[
         float | None,
@@ -79,7 +79,7 @@ class CountedVms(TypedDict):
 class ClusterNode(MemberView):
     """A node and its host. Values that the node never reported are null."""
 
-    status: Annotated[Status, _STATUS]
+    status: Status
     why: Annotated[str, "Why the node is not up; otherwise empty."]
     heard_at: Annotated[
         float | None,

@@ -8,7 +8,7 @@ from novacron.responses.fields import Object
 from novacron.responses.tasks import EventView
 
 
-class _OnNode(TypedDict):
+class OnNode(TypedDict):
     node: Annotated[str, "Name of the reporting node."]
     node_id: str
 
@@ -18,7 +18,7 @@ class _Paged(TypedDict):
     more: Annotated[bool, "Whether the responding nodes have another page of results."]
 
 
-class ClusterEvent(EventView, _OnNode):
+class ClusterEvent(EventView, OnNode):
     """An event on one node. Event numbers are per node."""
 
 
@@ -32,15 +32,15 @@ class ClusterEvents(_Paged):
     missing_nodes: MissingNodes
 
 
-class ClusterAlert(Alert, _OnNode):
+class ClusterAlert(Alert, OnNode):
     """An alert of one node."""
 
 
-class ClusterAlertReceiver(AlertReceiver, _OnNode):
+class ClusterAlertReceiver(AlertReceiver, OnNode):
     """An alert receiver of one node."""
 
 
-class ClusterAlertProblem(_OnNode):
+class ClusterAlertProblem(OnNode):
     """An alert rule that one node cannot use."""
 
     problem: str

@@ -3,6 +3,7 @@
 from typing import Annotated, Any, NamedTuple, TypeVar
 
 Timestamp = Annotated[float, "Seconds since the epoch."]
+ManagedBy = Annotated[str | None, "The name of the apply file that created it."]
 Object = dict[str, Any]
 """A JSON object whose keys the API does not promise."""
 

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from novacron.responses.fields import Timestamp
+from novacron.responses.fields import ManagedBy, Timestamp
 from novacron.responses.vms import PublishedPortView
 
 
@@ -59,7 +59,7 @@ class GuestNetwork(TypedDict):
     nic_count: int
     nics: Annotated[list[NetworkNic], "The NICs on the network; empty in lists."]
     nodes: list[NetworkNode]
-    managed_by: NotRequired[Annotated[str | None, "The name of the apply file that created it."]]
+    managed_by: NotRequired[ManagedBy]
     trunk: NotRequired[
         Annotated[str | None, "The VLANs that the trunks of a lan's NICs may use; null if none."]
     ]

@@ -5,6 +5,8 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 from novacron.responses.fields import Object, Timestamp, open_ended
 
 State = Literal["healthy", "degraded", "unhealthy", "unknown"]
+MemberState = Literal["this node", "connected", "no session", "id in use twice"]
+ClusterMode = Literal["embedded", "raft", "hybrid", "gossip", "unknown"]
 
 
 class NodeStatus(TypedDict):
@@ -214,7 +216,7 @@ class MemberView(TypedDict):
     node_id: str
     name: str
     address: Annotated[str, "The node's listen address; empty if unknown."]
-    state: Literal["this node", "connected", "no session", "id in use twice"]
+    state: MemberState
     seen_seconds: Annotated[float, "Time since any peer last saw the node."]
 
 
@@ -254,7 +256,7 @@ class ClusterView(TypedDict):
     """The membership and status of the cluster state store."""
 
     mode: Annotated[
-        Literal["embedded", "raft", "hybrid", "gossip", "unknown"],
+        ClusterMode,
         "gossip: this node cannot reach a leader, or is configured for gossip. hybrid: it reaches a leader and also a node in gossip mode.",
     ]
     why: str
@@ -274,6 +276,25 @@ class PathMode(TypedDict):
     mode: str | None
     measured: bool
     why: str
+
+
+class MeasuredPath(PathMode):
+    """A path as this release reports it. The API promises none of these fields."""
+
+    same_host: bool
+    samples: int
+    sampled_seconds_ago: float
+    round_trip_seconds: float | None
+    round_trip_minimum_seconds: float | None
+    jitter_seconds: float | None
+    loss: float | None
+    segments: int
+    ecn: bool | None
+    ce_share: float | None
+    rate_bps: float | None
+    rate_spread: float | None
+    rdma: bool | None
+    scores: dict[str, float] | None
 
 
 class ModeReport(TypedDict):

@@ -4,6 +4,8 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import Object
 
+EventKind = Literal["vm", "image", "task", "node"]
+
 
 class TaskProgress(TypedDict):
     """The progress of a task."""
@@ -61,7 +63,7 @@ class EventView(TypedDict):
 
     number: int
     time: Annotated[float, "Time of the event, in seconds since the epoch."]
-    kind: Literal["vm", "image", "task", "node"]
+    kind: EventKind
     subject: Annotated[str, "Id of the VM, image, task or node that changed."]
     name: str
     data: Annotated[Object, "New state of the VM, image, task or node."]

@@ -7,9 +7,7 @@ from novacron.responses.fields import Object
 Scope = Literal["node", "cluster"]
 
 
-class TokenView(TypedDict):
-    """A token, without its secret."""
-
+class TokenMetadata(TypedDict):
     id: str
     name: Annotated[str, "The token's purpose."]
     role: str
@@ -20,8 +18,15 @@ class TokenView(TypedDict):
     former_until: Annotated[
         str | None, "Until when the secret from before the last rotation is still accepted."
     ]
+
+
+class TokenOrigin(TypedDict):
     scope: Annotated[Scope, "Where the token is valid: on this node or cluster-wide."]
     created_by: NotRequired[Annotated[str | None, "Who created the token; cluster tokens only."]]
+
+
+class TokenView(TokenMetadata, TokenOrigin):
+    """A token, without its secret."""
 
 
 class TokenList(TypedDict):

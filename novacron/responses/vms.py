@@ -2,7 +2,7 @@
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from novacron.responses.fields import Default
+from novacron.responses.fields import Default, ManagedBy
 from novacron.responses.vm_settings import ListedSettings, OtherSettings
 
 
@@ -107,7 +107,7 @@ class VmSummary(ListedSettings):
     pending_rollback: NotRequired[
         Annotated[str, "The failed task that is not rolled back yet, and why; otherwise empty."]
     ]
-    managed_by: NotRequired[Annotated[str | None, "The name of the apply file that created it."]]
+    managed_by: NotRequired[ManagedBy]
 
 
 class DiskView(TypedDict):
@@ -127,7 +127,7 @@ class DiskView(TypedDict):
     ]
     limit_iops: NotRequired[Annotated[int | None, "Limit on reads and writes per second."]]
     limit_bytes_per_second: NotRequired[Annotated[int | None, "Limit on the bandwidth."]]
-    managed_by: NotRequired[Annotated[str | None, "The name of the apply file that created it."]]
+    managed_by: NotRequired[ManagedBy]
 
 
 class NicView(TypedDict):
@@ -162,7 +162,7 @@ class NicView(TypedDict):
         ]
     ]
     publishes: NotRequired[Annotated[bool, "Whether the VM's published ports lead to it."]]
-    managed_by: NotRequired[Annotated[str | None, "The name of the apply file that created it."]]
+    managed_by: NotRequired[ManagedBy]
 
 
 class SnapshotView(TypedDict):

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Mapping
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_EVENTS = 2048
 
@@ -19,10 +20,20 @@ MAX_EVENTS = 2048
 class Event(Record):
     number: int
     time: float
-    kind: str  # vm, image, task or node
+    kind: responses.EventKind
     subject: str  # the id of what changed
     name: str
-    data: Mapping[str, Any]
+    data: dict[str, Any]
+
+    def view(self) -> responses.EventView:
+        return {
+            "number": self.number,
+            "time": self.time,
+            "kind": self.kind,
+            "subject": self.subject,
+            "name": self.name,
+            "data": self.data,
+        }
 
 
 class Events:
@@ -38,7 +49,7 @@ class Events:
         """The number of the next event; it changes whenever anything is published."""
         return self._next
 
-    def publish(self, kind: str, subject: str, name: str, **data: Any) -> None:
+    def publish(self, kind: responses.EventKind, subject: str, name: str, **data: Any) -> None:
         """Append an event about a VM, image, task or node to the feed, and wake its readers."""
         self._buffer.append(Event(self._next, time.time(), kind, subject, name, data))
         self._next += 1
@@ -51,7 +62,7 @@ class Events:
         wait: float = 0.0,
         kind: str | None = None,
         name: str | None = None,
-    ) -> JsonObject:
+    ) -> responses.EventList:
         """Return the events after number *after*, waiting up to *wait* seconds for the first.
 
         None means only future events, and 0 all since the node started. No wait if any were lost.
@@ -61,7 +72,7 @@ class Events:
             while not (self.since(position, kind, name) or self.missed(position)):
                 await self._changed.wait()
         return {
-            "events": [event._asdict() for event in self.since(position, kind, name)],
+            "events": [event.view() for event in self.since(position, kind, name)],
             "next": self._next - 1,
             "lost": self.missed(position),
         }

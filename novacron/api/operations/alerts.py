@@ -18,17 +18,17 @@ class Alerts(Group):
     @operation("alert.list", "GET /alerts", action="alert.read", gathered=True)
     async def list_alerts(self, caller: Caller, request: Nothing) -> responses.AlertList:
         """List this node's firing and pending alerts, and their delivery status."""
-        return await (await self._require_alerting_service()).view()  # type: ignore[return-value]
+        return await (await self._require_alerting_service()).view()
 
     @operation("alert.rules", "GET /alerts/rules", action="alert.read")
     async def list_rules(self, caller: Caller, request: Nothing) -> responses.AlertRuleList:
         """List the alert rules that this node evaluates."""
-        return (await self._require_alerting_service()).rules()  # type: ignore[return-value]
+        return (await self._require_alerting_service()).rules()
 
     @operation("alert.test", "POST /alerts/test")
     async def test(self, caller: Caller, request: Nothing) -> responses.AlertDelivery:
         """Send a test alert to each configured receiver and report the results."""
-        return await (await self._require_alerting_service()).test(str(caller))  # type: ignore[return-value]
+        return await (await self._require_alerting_service()).test(str(caller))
 
     async def _require_alerting_service(self) -> Alerting:
         monitoring = self._services.monitoring

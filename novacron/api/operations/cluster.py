@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 import trio
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.failover.component import VmFailover
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.nodes.component import Nodes
@@ -48,12 +47,12 @@ class Cluster(Group):
         own = [
             vm
             for vm in vms.list()
-            if not any(_supersedes(theirs.get(vm["id"]), vm) for theirs in answering)
+            if not any(_supersedes(theirs.get(vm["id"]), vm) for theirs in answering)  # type: ignore[arg-type]
         ]
         return {
             "vms": own,  # type: ignore[typeddict-item]
-            "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),  # type: ignore[typeddict-item]
-            "nodes": [_peer_status_to_json(one) for one in neighbours],  # type: ignore[misc]
+            "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),  # type: ignore[arg-type]
+            "nodes": [_peer_status_to_json(one) for one in neighbours],
         }
 
     @operation("vm.name.release", "DELETE /cluster/vm-names/{name}", action="vm.edit")
@@ -102,12 +101,13 @@ class Cluster(Group):
         others, missing = await (await self._use(Nodes)).forwarder.gather(
             "task.list", request, caller.principal
         )
-        elsewhere = [
-            {**task, "node": node.name} for node, answer in others for task in answer["tasks"]
-        ]
+        elsewhere: list[responses.DistantTask] = []
+        for node, response in others:
+            tasks: list[responses.Task] = response["tasks"]
+            elsewhere += [{**task, "node": node.name} for task in tasks]
         return {
             "tasks": list(self._host.tasks.list(request.state)),
-            "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),  # type: ignore[arg-type]
+            "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),
             "missing_nodes": [one.to_json() for one in missing],  # type: ignore[misc]
         }
 
@@ -139,38 +139,51 @@ class Cluster(Group):
         for neighbour in neighbours.values():
             listed += neighbour.vms
         doubtful = (await self._use(Fencing)).suspect_nodes()
-        rows = []
+        rows: list[responses.ClusterNode] = []
         for row in network.nodes() if network is not None else []:
             id = row["node_id"]
             others = {names[other]: id in seen for other, seen in sees.items() if other != id}
-            found = dict(row)
-            if id == own.id:
-                found |= _host_fields(own._asdict()) | {"status": "up", "why": "", "heard_at": None}
-                found["vms"] = _count_running_and_all_vms(nodes.local_vms.list())
-                found["condition"] = own_condition
-            else:
-                one = neighbours.get(id)
-                found["condition"] = conditions.of_peer(id, one)
-                host = one.host._asdict() if one is not None and one.host is not None else {}
-                found |= _host_fields(host) | {
-                    "status": one.status if one is not None else "unknown",
-                    "why": one.why if one is not None else "the node has just joined",
-                    "heard_at": one.heard_at if one is not None else None,
-                    "vms": _count_running_and_all_vms(one.vms)
-                    if one is not None and host.get("sees")
-                    else None,
-                }
-            unreachable = found["status"] == "unknown"
-            found["taken_vms"] = {
-                vm["name"]: vm["node"]
-                for vm in listed
-                if unreachable and vm.get("taken_from") == row["name"] and vm["state"] != "unknown"
+            is_own = id == own.id
+            peer = neighbours.get(id)
+            host = own if is_own else peer.host if peer else None
+            status: responses.Status = "up" if is_own else peer.status if peer else "unknown"  # type: ignore[assignment]
+            reported = peer.vms if peer and host and host.sees else None
+            vms = nodes.local_vms.list() if is_own else reported
+            condition = own_condition if is_own else conditions.of_peer(id, peer)
+            unreachable = status == "unknown"
+            found: responses.ClusterNode = {
+                **row,
+                "cordoned": host.cordoned if host else None,
+                "reason": host.reason if host else None,
+                "until": host.until if host else None,
+                "memory_limit_bytes": host.memory_limit_bytes if host else None,
+                "memory_committed_bytes": host.memory_committed_bytes if host else None,
+                "cpus_limit": host.cpus_limit if host else None,
+                "cpus_committed": host.cpus_committed if host else None,
+                "mode": host.mode if host else None,
+                "version": host.version if host else None,
+                "labels": dict(host.labels) if host else None,
+                "cpus": host.cpus if host else None,
+                "memory_bytes": host.memory_bytes if host else None,
+                "status": status,
+                "why": "" if is_own else peer.why if peer else "the node has just joined",
+                "heard_at": peer.heard_at if peer else None,
+                "vms": None if vms is None else _count_running_and_all_vms(vms),  # type: ignore[arg-type]
+                "condition": condition,
+                "taken_vms": {
+                    vm["name"]: vm["node"]
+                    for vm in listed
+                    if unreachable
+                    and vm.get("taken_from") == row["name"]
+                    and vm["state"] != "unknown"
+                },
+                "in_doubt": unreachable and id in doubtful,
+                "seen_by": sorted(name for name, is_seen in others.items() if is_seen),
+                "not_seen_by": sorted(name for name, is_seen in others.items() if not is_seen),
             }
-            found["in_doubt"] = unreachable and id in doubtful
-            found["seen_by"] = sorted(name for name, is_seen in others.items() if is_seen)
-            found["not_seen_by"] = sorted(name for name, is_seen in others.items() if not is_seen)
-            rows.append(found)
-        return {"nodes": rows, "condition": conditions.worst_of(rows)}  # type: ignore[typeddict-item]
+            # The same row, in the released order of a peer's keys.
+            rows.append(found if is_own else {**row, "condition": condition, **found})
+        return {"nodes": rows, "condition": conditions.worst_of(rows)}
 
     @operation("node.remove", "DELETE /cluster/nodes/{node}")
     async def remove(self, caller: Caller, request: OfHost) -> responses.RemovedNode:
@@ -199,7 +212,7 @@ class Cluster(Group):
         return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}  # type: ignore[typeddict-item]
 
 
-def _supersedes(other: JsonObject | None, vm: JsonObject) -> bool:
+def _supersedes(other: responses.VmSummary | None, vm: responses.VmSummary) -> bool:
     """Return whether *other*, the same VM on another node, makes *vm* a returning node's leftover."""
     if other is None or other["state"] == "unknown":
         return False
@@ -208,61 +221,40 @@ def _supersedes(other: JsonObject | None, vm: JsonObject) -> bool:
 
 
 def _list_remote_vms(
-    here: set[str], neighbours: Iterable[Neighbour], stranded: Iterable[JsonObject]
-) -> list[JsonObject]:
+    here: set[str], neighbours: Iterable[Neighbour], stranded: Iterable[responses.VmSummary]
+) -> list[responses.VmSummary]:
     """Return the VMs of other nodes, sorted by name. A migrating VM is listed only once."""
-    found: dict[str, JsonObject] = {}
+    found: dict[str, responses.VmSummary] = {}
     for one in sorted(neighbours, key=lambda one: one.state == "answers"):
         for vm in one.vms:
             if vm["id"] in here:
                 continue
-            listed = {**vm, "node": one.node.name}
+            listed: responses.VmSummary = {**vm, "node": one.node.name}  # type: ignore[typeddict-item]
             if one.state == "answers" and _supersedes(found.get(vm["id"]), listed):
                 continue
             if one.state != "answers":
                 why = f"{one.node.name} is unreachable; the VM's last known state was {vm['state']}"
-                vm = {**vm, "state": "unknown", "why": why}
-            found[vm["id"]] = {**vm, "node": one.node.name}
-    for vm in stranded:
+                listed |= {"state": "unknown", "why": why}
+            found[vm["id"]] = listed
+    for vm in stranded:  # type: ignore[assignment]
         # Its node's last report also has its addresses and the age of its replica.
         reported = found.get(vm["id"], vm)
-        notes = {"why": vm["why"], "stranded": True}
-        found[vm["id"]] = reported | notes if reported["node"] == vm["node"] else vm
+        marked: responses.VmSummary = {**reported, "why": vm["why"], "stranded": True}  # type: ignore[typeddict-item]
+        found[vm["id"]] = marked if reported["node"] == vm["node"] else vm  # type: ignore[assignment]
     return sorted(found.values(), key=lambda vm: (vm["name"].lower(), vm["node"].lower()))
 
 
-def _peer_status_to_json(one: Neighbour) -> JsonObject:
+def _peer_status_to_json(one: Neighbour) -> responses.NodeAnswer:
     return {
         "node_id": one.node.id,
         "name": one.node.name,
-        "status": one.status,
+        "status": one.status,  # type: ignore[typeddict-item]
         "why": one.why,
         "heard_at": one.heard_at,
         "version": one.host.version if one.host is not None else None,
     }
 
 
-_HOST_FIELDS = (
-    "cordoned",
-    "reason",
-    "until",
-    "memory_limit_bytes",
-    "memory_committed_bytes",
-    "cpus_limit",
-    "cpus_committed",
-    "mode",
-    "version",
-    "labels",
-    "cpus",
-    "memory_bytes",
-)
-
-
-def _host_fields(host: Mapping[str, Any]) -> JsonObject:
-    """Return a host's capacity and status fields, with None for any it never reported."""
-    return {name: host.get(name) for name in _HOST_FIELDS}
-
-
-def _count_running_and_all_vms(vms: Iterable[Mapping[str, Any]]) -> JsonObject:
+def _count_running_and_all_vms(vms: Iterable[responses.VmSummary]) -> responses.CountedVms:
     states = Counter(vm["state"] for vm in vms)
     return {"running": states["running"], "all": states.total()}

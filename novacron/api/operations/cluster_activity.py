@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from novacron.api.operations.alerts import Alerts
 from novacron.api.operations.operation import Group, operation, wait_for_orchestration
 from novacron.api.operations.trust import Trust
-from novacron.component import JsonObject
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -28,19 +27,19 @@ class ClusterActivity(Group):
         blocks until an event occurs.
         """
 
-        async def read_local_events(caller: Caller, request: ReadEvents) -> JsonObject:
+        async def read_local_events(caller: Caller, request: ReadEvents) -> responses.EventList:
             await wait_for_orchestration(self._services)
             events = self._host.events
             return await events.read(request.after, request.wait, request.kind, request.name)
 
         reader = await self._open_cluster_reader(caller, request.node)
-        return await reader.read_merged_events(request, read_local_events)  # type: ignore[return-value]
+        return await reader.read_merged_events(request, read_local_events)
 
     @operation("cluster.alert.list", "GET /cluster/alerts", action="alert.read")
     async def list_alerts(self, caller: Caller, request: ReadCluster) -> responses.ClusterAlerts:
         """List the firing and pending alerts of all nodes, and the state of their receivers."""
         reader = await self._open_cluster_reader(caller, request.node)
-        return await reader.read_merged_alerts(Alerts(self._services).list_alerts)  # type: ignore[return-value]
+        return await reader.read_merged_alerts(Alerts(self._services).list_alerts)
 
     @operation("cluster.audit.list", "GET /cluster/audit", action="audit.read")
     async def list_audit_records(
@@ -51,7 +50,7 @@ class ClusterActivity(Group):
         While `more` is true, pass the response's `cursor` to any node to get older records.
         """
         reader = await self._open_cluster_reader(caller, request.node)
-        return await reader.read_merged_audit_log(request, Trust(self._services).list_audit_records)  # type: ignore[return-value]
+        return await reader.read_merged_audit_log(request, Trust(self._services).list_audit_records)
 
     async def _open_cluster_reader(self, caller: Caller, only: str | None) -> ClusterReader:
         """Return a reader of the events, alerts and audit logs of all nodes, or of the node *only*."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
 import trio
 
@@ -26,8 +26,9 @@ from novacron.orchestration.requests import ReadEvents
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
+    from novacron import responses
     from novacron.api.operations.caller import Caller
-    from novacron.api.operations.operation import Handler, Services
+    from novacron.api.operations.operation import Services
     from novacron.api.operations.requests import ReadClusterAudit
     from novacron.orchestration.nodes.forwarder import Forwarder
     from novacron.orchestration.requests import ReadClusterEvents
@@ -40,6 +41,9 @@ _EXHAUSTED: Final = 0  # The position in an audit log that has no older records.
 _SEVERITIES: Final = {"critical": 0, "warning": 1}
 
 _Part = TypeVar("_Part")
+_Response = TypeVar("_Response")
+Local = Callable[["Caller", Any], Awaitable[_Response]]
+"""The handler that gives this node's part."""
 
 
 class _NodeResults(Generic[_Part]):
@@ -47,9 +51,9 @@ class _NodeResults(Generic[_Part]):
         self.parts: dict[Node, _Part] = {}
         self.missing: list[MissingNode] = []
 
-    def missing_nodes_to_json(self) -> list[JsonObject]:
+    def missing_nodes_to_json(self) -> responses.MissingNodes:
         """Return the nodes that did not respond to a cluster-wide query as JSON, sorted by name."""
-        return [one.to_json() for one in sorted(self.missing, key=lambda one: one.node.name)]
+        return [one.to_json() for one in sorted(self.missing, key=lambda one: one.node.name)]  # type: ignore[misc]
 
 
 class ClusterReader:
@@ -79,7 +83,9 @@ class ClusterReader:
         nodes = [own, *others]
         return cls(caller, own, [find_node(nodes, only)] if only else nodes, forwarder)
 
-    async def read_merged_events(self, request: ReadClusterEvents, local: Handler) -> JsonObject:
+    async def read_merged_events(
+        self, request: ReadClusterEvents, local: Local[responses.EventList]
+    ) -> responses.ClusterEvents:
         cursor = PageCursor("e", request.cursor)
         filters = request.model_dump(include={"kind", "name"}, exclude_none=True)
         deadline = trio.current_time() + request.wait
@@ -107,7 +113,9 @@ class ClusterReader:
                 }
             await trio.sleep_until(min(deadline, trio.current_time() + POLL_INTERVAL_SECONDS))
 
-    async def read_merged_alerts(self, local: Handler) -> JsonObject:
+    async def read_merged_alerts(
+        self, local: Local[responses.AlertList]
+    ) -> responses.ClusterAlerts:
         requests = dict.fromkeys(self._nodes, Nothing())
         found = await self._gather(
             "alert.list", requests, local, _tag_alerts_with_node, TIMEOUT_SECONDS
@@ -121,7 +129,9 @@ class ClusterReader:
             "missing_nodes": found.missing_nodes_to_json(),
         }
 
-    async def read_merged_audit_log(self, request: ReadClusterAudit, local: Handler) -> JsonObject:
+    async def read_merged_audit_log(
+        self, request: ReadClusterAudit, local: Local[responses.AuditPage]
+    ) -> responses.ClusterAudit:
         cursor = PageCursor("a", request.cursor)
         filters = request.model_dump(exclude={"cursor", "node"}, exclude_defaults=True)
         requests = {
@@ -147,8 +157,8 @@ class ClusterReader:
         self,
         operation: str,
         requests: Mapping[Node, BaseModel],
-        local: Handler,
-        read: Callable[[Node, JsonObject], _Part],
+        local: Local[_Response],
+        read: Callable[[Node, _Response], _Part],
         timeout_seconds: float,
     ) -> _NodeResults[_Part]:
         """Query all nodes concurrently: this node through *local*, peers through *operation*."""
@@ -171,66 +181,71 @@ class ClusterReader:
         return found
 
     async def _query_node(
-        self, node: Node, operation: str, request: BaseModel, local: Handler, timeout_seconds: float
-    ) -> JsonObject | MissingNode:
+        self,
+        node: Node,
+        operation: str,
+        request: BaseModel,
+        local: Local[_Response],
+        timeout_seconds: float,
+    ) -> _Response | MissingNode:
         if node == self._own:
             with trio.move_on_after(timeout_seconds):
                 try:
-                    return await local(self._caller, request)  # type: ignore[return-value]
+                    return await local(self._caller, request)
                 except NovaCronError as exc:
                     return missing_from_error(node, exc)
             return missing_from_timeout(node, timeout_seconds)
         if self._forwarder is None:
             why = f"{self._own.name} cannot query other nodes while its component nodes is not running"
             return MissingNode(node, "unreachable", why)
-        return await self._forwarder.try_forward(
+        result = await self._forwarder.try_forward(
             node, operation, request, self._caller.principal, timeout_seconds
         )
+        return cast("_Response | MissingNode", result)  # _gather reports a malformed one.
 
 
-def _add_node_fields(node: Node, row: JsonObject) -> JsonObject:
-    """Return a copy of *row* with the name and id of the node that it came from."""
-    return {**row, "node": node.name, "node_id": node.id}
+def _origin(node: Node) -> responses.OnNode:
+    return {"node": node.name, "node_id": node.id}
 
 
-def _events_page(node: Node, response: JsonObject) -> tuple[NodePage, bool]:
+def _events_page(
+    node: Node, response: responses.EventList
+) -> tuple[NodePage[responses.ClusterEvent], bool]:
     """Return a node's page of events, and whether earlier events were lost."""
-    rows = [
-        Row(float(event["time"]), int(event["number"]) - 1, _add_node_fields(node, event))
+    rows: list[Row[responses.ClusterEvent]] = [
+        Row(float(event["time"]), int(event["number"]) - 1, {**event, **_origin(node)})
         for event in response["events"]
     ]
     return NodePage(rows, int(response["next"])), bool(response["lost"])
 
 
-def _audit_page(node: Node, response: JsonObject) -> tuple[NodePage, bool]:
+def _audit_page(node: Node, response: responses.AuditPage) -> tuple[NodePage[JsonObject], bool]:
     """Return a node's page of audit records, and whether corrupt records were skipped."""
     rows = [
         Row(
             documents.parse_time(record["time"]),
             int(record["seq"]) + 1,
-            _add_node_fields(node, record),
+            {**record, **_origin(node)},
         )
         for record in response["records"]
     ]
-    if response["next"] is None:
+    if (position := response["next"]) is None:
         return NodePage(rows, _EXHAUSTED), bool(response["damaged"])
-    return NodePage(rows, int(response["next"]), float(response["next_time"])), bool(
-        response["damaged"]
-    )
+    if (at := response["next_time"]) is None:
+        raise ValueError("the next page has no time")
+    return NodePage(rows, int(position), float(at)), bool(response["damaged"])
 
 
-def _tag_alerts_with_node(node: Node, response: JsonObject) -> JsonObject:
+def _tag_alerts_with_node(node: Node, response: responses.AlertList) -> responses.ClusterAlerts:
+    origin = _origin(node)
     return {
-        "alerts": sorted(
-            (_add_node_fields(node, alert) for alert in response["alerts"]), key=_alert_sort_key
-        ),
-        "receivers": [_add_node_fields(node, receiver) for receiver in response["receivers"]],
-        "problems": [
-            _add_node_fields(node, {"problem": problem}) for problem in response["problems"]
-        ],
+        "alerts": [{**one, **origin} for one in sorted(response["alerts"], key=_alert_sort_key)],
+        "receivers": [{**receiver, **origin} for receiver in response["receivers"]],
+        "problems": [{"problem": problem, **origin} for problem in response["problems"]],
+        "missing_nodes": [],
     }
 
 
-def _alert_sort_key(alert: JsonObject) -> tuple[bool, int, float]:
+def _alert_sort_key(alert: responses.Alert) -> tuple[bool, int, float]:
     severity = _SEVERITIES.get(alert["severity"], len(_SEVERITIES))
     return alert["state"] != "firing", severity, float(alert["since"])

@@ -8,11 +8,11 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
-from novacron.component import JsonObject, NodeState
+from novacron.component import NodeState
 from novacron.environment.probes.storage import measure_space
 from novacron.errors import NovaCronError
 from novacron.orchestration.metrics.component import VmMetrics
@@ -33,6 +33,7 @@ from novacron.orchestration.vms.component import Vms
 from novacron.vm.storage.pool import LOCAL, read_pool_write_fault
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.operation import Services
     from novacron.orchestration.component import Orchestration
     from novacron.orchestration.nodes.forwarder import Forwarder
@@ -47,7 +48,7 @@ MEASURE_SECONDS: Final = 0.5
 _disk_threads: Final = trio.lowlevel.RunVar[trio.CapacityLimiter]("disk_threads")
 
 
-async def check_condition(services: Services) -> JsonObject:
+async def check_condition(services: Services) -> responses.NodeCondition:
     """Return this node's condition, with its reasons and its storage."""
     orchestration, view = services.orchestration, services.node
     if orchestration is not None and not (orchestration.available and orchestration.is_open):
@@ -65,32 +66,34 @@ async def check_condition(services: Services) -> JsonObject:
     reasons += list(component_reasons(view.degraded(), {one.code for one in reasons}))
     if services.monitoring is not None:
         reasons += alert_reasons(services.monitoring.firing_alerts())
-    return verdict(reasons, stores)
+    return verdict(reasons, stores)  # type: ignore[return-value]
 
 
 class PeerConditions:
     """The conditions of the other nodes, for one API call. Each node judges itself."""
 
     def __init__(self) -> None:
-        self._reported: dict[str, JsonObject] = {}
+        self._reported: dict[str, responses.NodeCondition] = {}
         self._missing: dict[str, MissingNode] = {}
 
     async def query(self, forwarder: Forwarder, principal: Principal) -> None:
         found, missing = await forwarder.gather("condition.read", Empty(), principal)
-        self._reported = {node.id: condition for node, condition in found}
+        self._reported = {node.id: cast("responses.NodeCondition", one) for node, one in found}
         self._missing = {one.node.id: one for one in missing}
 
-    def of_peer(self, id: str, neighbour: Neighbour | None) -> JsonObject:
+    def of_peer(self, id: str, neighbour: Neighbour | None) -> responses.NodeCondition:
         """Return what the peer has just reported. An earlier report never counts."""
         host = neighbour.host if neighbour is not None and neighbour.state == "answers" else None
         return self._reported.get(id) or _unknown_condition(self._missing.get(id), host)
 
     @staticmethod
-    def worst_of(rows: Iterable[JsonObject]) -> str:
-        return worst(row["condition"]["state"] for row in rows)
+    def worst_of(rows: Iterable[responses.ClusterNode]) -> responses.ConditionState:
+        return worst(found["state"] for row in rows if (found := row["condition"]))  # type: ignore[return-value]
 
 
-def _unknown_condition(missing: MissingNode | None, host: HostStatus | None) -> JsonObject:
+def _unknown_condition(
+    missing: MissingNode | None, host: HostStatus | None
+) -> responses.NodeCondition:
     """Return the condition of a peer that gave none. *host* is its report, if that is current."""
     if missing is None:
         reason = Reason("node.unchecked", "unknown", "the node has just joined")
@@ -104,7 +107,7 @@ def _unknown_condition(missing: MissingNode | None, host: HostStatus | None) -> 
         text = f"the node is unreachable: {missing.why}"
         reason = Reason("node.unreachable", "unknown", text, "run `novacron doctor` on its host")
     pools = host.pools if host is not None else ()
-    return verdict(
+    return verdict(  # type: ignore[return-value]
         [reason],
         [Store(one.name, "pool", one.shared, one.size_bytes, one.free_bytes) for one in pools],
     )

@@ -23,12 +23,12 @@ class Models(Group):
     async def list_models(self, caller: Caller, request: requests.Nothing) -> responses.MlModelList:
         """List this node's ML models and their versions."""
         engine = await (await self._use(Scheduling)).predictor.engine()
-        return {"models": [await served.view() for served in engine.models]}  # type: ignore[misc]
+        return {"models": [await served.view() for served in engine.models]}
 
     @operation("ml.read", "GET /models/{model}")
     async def read(self, caller: Caller, request: requests.OfModelVersion) -> responses.MlModel:
         """Get one ML model: its accuracy on this node, and the model cards of one or all versions."""
-        return await (await self._find_ml_model(request)).view(request.version)  # type: ignore[return-value]
+        return await (await self._find_ml_model(request)).view(request.version)
 
     @operation("ml.train", "POST /models/{model}/train")
     async def train(self, caller: Caller, request: requests.TrainModel) -> responses.TaskStarted:
@@ -48,14 +48,14 @@ class Models(Group):
         """Activate a model version, by default the newest, if it passes a test prediction."""
         served = await self._find_ml_model(request)
         await served.promote(request.version)
-        return await served.view()  # type: ignore[return-value]
+        return await served.view()
 
     @operation("ml.rollback", "POST /models/{model}/rollback", action="ml.promote")
     async def rollback(self, caller: Caller, request: requests.OfModel) -> responses.MlModel:
         """Roll a model back to the version that was active before the last promotion."""
         served = await self._find_ml_model(request)
         await served.rollback()
-        return await served.view()  # type: ignore[return-value]
+        return await served.view()
 
     async def _find_ml_model(self, request: requests.OfModel) -> ServedModel:
         return (await (await self._use(Scheduling)).predictor.engine()).model_named(request.model)

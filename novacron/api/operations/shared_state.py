@@ -21,8 +21,8 @@ class SharedState(Group):
         """Get the cluster's voters, leader and mode, and the effect of losing a node now."""
         view, trust = await self._state.describe(), self._services.trust
         if trust is not None and trust.available:
-            view = {**view, "authority": await trust.describe_authority()}
-        return view  # type: ignore[return-value]
+            view["authority"] = await trust.describe_authority()
+        return view
 
     @operation("cluster.recover", "POST /cluster/recover")
     async def recover(
@@ -30,7 +30,7 @@ class SharedState(Group):
     ) -> responses.ClusterView:
         """Recover the cluster state from this node after most voters are permanently lost. Refused
         while another voter is running, or without `others_stay_off`."""
-        return await self._state.recover(  # type: ignore[return-value]
+        return await self._state.recover(
             others_stay_off=request.others_stay_off, start_over=request.start_over
         )
 
@@ -40,8 +40,7 @@ class SharedState(Group):
     ) -> responses.ClusterBackupPart:
         """Download a backup of the cluster's records, one part per request. Repeat with the id and
         the next offset until the file is complete."""
-        summary, data = await (await self._state.backups()).download(request.id, request.offset)
-        return {**summary, "data": base64.b64encode(data).decode()}  # type: ignore[typeddict-item]
+        return await (await self._state.backups()).download(request.id, request.offset)
 
     @operation("cluster.upload_backup", "POST /cluster/restore/parts", action="cluster.restore")
     async def upload(
@@ -73,7 +72,7 @@ class SharedState(Group):
 
         caller.target = f"{'dry-run' if request.dry_run else 'backup'}:{request.id}"
         backups = await self._state.backups()
-        return await backups.restore(  # type: ignore[return-value]
+        return await backups.restore(
             request.id, without_conflicts, dry_run=request.dry_run, with_tokens=request.with_tokens
         )
 

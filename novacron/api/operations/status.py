@@ -20,7 +20,6 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
-    JsonObject,
     NodeView,
     ObservableComponent,
 )
@@ -43,16 +42,18 @@ class Status(Group):
     async def status(self, caller: Caller, request: requests.Nothing) -> responses.NodeStatus:
         """Get the node's id, state, addresses, degraded components, warnings and VM counts."""
         # Imported lazily to keep boot fast.
-        from novacron.environment.host_boot import describe_host_boot
+        from novacron.environment.host_boot import host_boot_id, host_uptime_seconds
+        from novacron.environment.host_files import HostFiles
 
         found = node_status_to_json(self._services.node, self._services.identity.node_id)
-        found |= describe_host_boot()
+        found["host_boot_id"] = host_boot_id(HostFiles())
+        found["host_uptime_seconds"] = host_uptime_seconds(HostFiles())
         orchestration = self._services.orchestration
         if orchestration is not None and orchestration.available:
             vms, fencing = orchestration.feature(Vms).loaded, orchestration.feature(Fencing).loaded
             limits = fencing.fencing_limits() if fencing else {}
             found["vms"] = vms.vms.overview() | limits if vms and orchestration.is_open else None
-        return found  # type: ignore[return-value]
+        return found
 
     @operation("condition.read", "GET /condition", action="vm.read", gathered=True)
     async def condition(self, caller: Caller, request: requests.Nothing) -> responses.NodeCondition:
@@ -61,7 +62,7 @@ class Status(Group):
         # Imported lazily to keep boot fast.
         from novacron.api.operations.condition import check_condition
 
-        return await check_condition(self._services)  # type: ignore[return-value]
+        return await check_condition(self._services)
 
     @operation("version", "GET /version", action="status.read")
     async def version(self, caller: Caller, request: requests.Nothing) -> responses.Version:
@@ -92,7 +93,7 @@ class Status(Group):
         return {
             "state": worst_health_state([health.state for health in found.values()]).value,
             "depth": request.depth,
-            "components": {name: health_to_json(health) for name, health in found.items()},  # type: ignore[misc]
+            "components": {name: health_to_json(health) for name, health in found.items()},
         }
 
     @operation("component.list", "GET /components", action="components.read", gathered=True)
@@ -102,7 +103,7 @@ class Status(Group):
         """List all components with their state, health, dependencies, attempts, last failure,
         and the last run and error of each background loop."""
         return {
-            "components": [self._view_with_loops(one) for one in self._services.node.components()]  # type: ignore[misc]
+            "components": [self._view_with_loops(one) for one in self._services.node.components()]
         }
 
     @operation("component.read", "GET /components/{name}", action="components.read")
@@ -111,19 +112,21 @@ class Status(Group):
     ) -> responses.ComponentView:
         """Get one component, with its statistics if it has any."""
         status = self._services.node.component(request.name)
-        return self._view_with_loops(status, self._find_component_by_name(request.name))  # type: ignore[return-value]
+        return self._view_with_loops(status, self._find_component_by_name(request.name))
 
     @operation("boot.read", "GET /boot", gathered=True)
     async def boot(self, caller: Caller, request: requests.Nothing) -> responses.BootReport:
         """Get this boot's report: phases, components, attempts, checkpoints and critical path."""
-        return self._services.node.report()  # type: ignore[return-value]
+        from novacron.boot.report import BootReport  # Imported lazily to keep boot fast.
+
+        return BootReport(self._services.node.report()).view()
 
     @operation("boot.list", "GET /boot/reports", action="boot.read", gathered=True)
     async def list_boots(self, caller: Caller, request: requests.Nothing) -> responses.BootList:
         """List the stored boot reports, newest first."""
         reports, problems = await trio.to_thread.run_sync(self._open_boot_reports().newest)
         return {
-            "reports": [summarize_boot_report(report.data) for report in reports],  # type: ignore[misc]
+            "reports": [report.summary() for report in reports],
             "unreadable": [str(problem) for problem in problems],
         }
 
@@ -131,7 +134,7 @@ class Status(Group):
     async def stored_boot(self, caller: Caller, request: requests.OfBoot) -> responses.BootReport:
         """Get a stored boot report by its boot id, or a prefix of at least four characters."""
         report = await trio.to_thread.run_sync(self._open_boot_reports().find, request.boot_id)
-        return report.data  # type: ignore[return-value]
+        return report.view()
 
     @operation("configuration.list", "GET /configuration", action="configuration.read")
     async def configuration(
@@ -148,35 +151,44 @@ class Status(Group):
     @operation("configuration.read", "GET /configuration/{key}")
     async def key(self, caller: Caller, request: requests.OfKey) -> responses.KeyView:
         """Get one configuration key: value, default, source, meaning and accepted values."""
-        return self._services.configuration.loaded.explain(request.key)._asdict()  # type: ignore[return-value]
+        found = self._services.configuration.loaded.explain(request.key)
+        return {
+            "key": found.key,
+            "value": found.value,
+            "default": found.default,
+            "source": found.source,
+            "meaning": found.meaning,
+            "accepted": found.accepted,
+            "reloadable": found.reloadable,
+            "environment": found.environment,
+        }
 
     @operation("environment.read", "GET /environment")
     async def environment(self, caller: Caller, request: requests.Nothing) -> responses.Facts:
         """Get the detected facts about the host, one per probe."""
-        return {"facts": _host_facts_to_json(self._services.environment.facts())}
+        return {"facts": dict(self._services.environment.facts())}
 
     @operation("environment.refresh", "POST /environment/refresh")
     async def refresh(self, caller: Caller, request: requests.Nothing) -> responses.Facts:
         """Probe the host again and return the new facts."""
         await self._services.environment.refresh()
-        return {"facts": _host_facts_to_json(self._services.environment.facts())}
+        return {"facts": dict(self._services.environment.facts())}
 
     @operation("peer.list", "GET /peers", action="peers.read")
     async def list_peers(self, caller: Caller, request: requests.Nothing) -> responses.PeerList:
         """List the peer sessions with their link measurements, and the configured seeds."""
-        figures = self._require_network_component("peers").statistics()
-        return {"peers": figures["peers"], "seeds": figures["seeds"]}
+        return self._require_network_component("peers").describe_peers()
 
     @operation("node.list", "GET /nodes", action="peers.read")
     async def list_nodes(self, caller: Caller, request: requests.Nothing) -> responses.NodeList:
         """List the known nodes, this one first, with name, id, address and time since last seen."""
-        return {"nodes": self._require_network_component("nodes").nodes()}  # type: ignore[typeddict-item]
+        return {"nodes": self._require_network_component("nodes").nodes()}
 
     @operation("mode.read", "GET /mode")
     async def mode(self, caller: Caller, request: requests.Nothing) -> responses.ModeReport:
         """Get the node's network mode, whether it was measured or forced, and why. Includes each
         path's measurements (null if missing) and mode scores, and recent switches."""
-        return self._services.environment.mode_report()  # type: ignore[return-value]
+        return self._services.environment.mode_report()
 
     def _open_boot_reports(self) -> ReportStore:
         """Return the on-disk store of this node's boot reports."""
@@ -197,9 +209,9 @@ class Status(Group):
 
     def _view_with_loops(
         self, status: ComponentStatus, component: Component | None = None
-    ) -> JsonObject:
+    ) -> responses.ComponentView:
         feature = self._features().get(status.name)
-        return component_view(status, component) | {"loops": feature.loops() if feature else []}
+        return {**component_view(status, component), "loops": feature.loops() if feature else []}  # type: ignore[typeddict-item]
 
     def _find_component_by_name(self, name: str) -> Component | None:
         services = self._services
@@ -219,12 +231,6 @@ class Status(Group):
         return next((c for c in known if c is not None and c.name == name), None)
 
 
-def _host_facts_to_json(facts: Any) -> JsonObject:
-    return {
-        name: fact.as_json() if hasattr(fact, "as_json") else fact for name, fact in facts.items()
-    }
-
-
 _SERVING = (ComponentState.READY, ComponentState.DEGRADED)
 
 _HEALTH_WORST_FIRST = (
@@ -235,7 +241,7 @@ _HEALTH_WORST_FIRST = (
 )
 
 
-def node_status_to_json(node: NodeView, node_id: str) -> JsonObject:
+def node_status_to_json(node: NodeView, node_id: str) -> responses.NodeStatus:
     components = node.components()
     return {
         "node_id": node_id,
@@ -253,9 +259,11 @@ def node_status_to_json(node: NodeView, node_id: str) -> JsonObject:
     }
 
 
-def component_view(status: ComponentStatus, component: Component | None = None) -> JsonObject:
+def component_view(
+    status: ComponentStatus, component: Component | None = None
+) -> responses.ComponentView:
     """Return a component's status as JSON, with the statistics of *component* if it has any."""
-    view: JsonObject = {
+    view: responses.ComponentView = {
         "name": status.name,
         "phase": status.phase.value,
         "criticality": status.criticality.value,
@@ -273,20 +281,12 @@ def component_view(status: ComponentStatus, component: Component | None = None) 
     return view
 
 
-def health_to_json(health: Health) -> JsonObject:
+def health_to_json(health: Health) -> responses.HealthView:
     return {"state": health.state.value, "message": health.message, "details": dict(health.details)}
 
 
 def worst_health_state(states: list[HealthState]) -> HealthState:
     return next((state for state in _HEALTH_WORST_FIRST if state in states), HealthState.UNKNOWN)
-
-
-def summarize_boot_report(report: JsonObject) -> JsonObject:
-    """Return the id, outcome, duration and failed components from a node's startup report."""
-    return {key: report.get(key) for key in ("boot_id", "started", "state", "seconds")} | {
-        "degraded": [entry["name"] for entry in report.get("degraded", ())],
-        "failure": (report.get("failure") or {}).get("component"),
-    }
 
 
 def _effective_health(status: ComponentStatus) -> Health:

@@ -8,17 +8,17 @@ from __future__ import annotations
 
 import re
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.requests import FollowEvents, WatchTask
 from novacron.tasks.events import Event
 from novacron.tasks.queue import ENDED
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.orchestration.component import Orchestration
     from novacron.orchestration.peers import Node
@@ -58,7 +58,7 @@ class TaskEvents:
             return None
         return cls(orchestration, caller, id, None)
 
-    async def read(self, after: int | None, wait_seconds: float) -> JsonObject:
+    async def read(self, after: int | None, wait_seconds: float) -> responses.EventList:
         """Read like :meth:`Events.read`. Raises NovaCronError if the task's node is unreachable."""
         deadline = trio.current_time() + wait_seconds
         task = await self._wait_for_task_update(0, 0.0)
@@ -72,14 +72,15 @@ class TaskEvents:
         data = {"task": task["kind"], "state": task["state"]}
         at = task["finished_at"] or time.time()
         event = Event(task["version"], at, "task", self._id, task["subject"], data)
-        events = [] if event.number == after else [event._asdict()]
+        events = [] if event.number == after else [event.view()]
         return {"events": events, "next": event.number, "lost": False}
 
-    async def _wait_for_task_update(self, version: int, wait_seconds: float) -> JsonObject:
+    async def _wait_for_task_update(self, version: int, wait_seconds: float) -> responses.Task:
         if self._owner is None:
-            return await self._orchestration.host.tasks.watch(self._id, version, wait_seconds)  # type: ignore[return-value]
+            return await self._orchestration.host.tasks.watch(self._id, version, wait_seconds)
         request = WatchTask(task=self._id, version=version, wait=wait_seconds)
         nodes = await self._orchestration.feature(Nodes).use()
-        return await nodes.forwarder.forward(
+        task = await nodes.forwarder.forward(
             self._owner, "task.read", request, self._caller.principal, extra_seconds=wait_seconds
         )
+        return cast("responses.Task", task)

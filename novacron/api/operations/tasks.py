@@ -41,5 +41,5 @@ class Tasks(Group):
         from novacron.api.operations.task_events import TaskEvents
 
         if task := await TaskEvents.find(self._orchestration, caller, request):
-            return await task.read(request.after, request.wait)  # type: ignore[return-value]
-        return await self._host.events.read(request.after, request.wait, request.kind, request.name)  # type: ignore[return-value]
+            return await task.read(request.after, request.wait)
+        return await self._host.events.read(request.after, request.wait, request.kind, request.name)

@@ -9,7 +9,6 @@ import trio
 
 from novacron.api.errors import NotSharedError
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.errors import UnavailableError
 
 if TYPE_CHECKING:
@@ -27,16 +26,13 @@ class Tokens(Group):
     async def list_tokens(self, caller: Caller, request: requests.Nothing) -> responses.TokenList:
         """List node and cluster tokens, including recently revoked ones, without their secrets. If
         the database is unavailable, returns the node's tokens and the reason."""
-        own = self._services.security.tokens.list()
-        response: JsonObject = {"tokens": [token | {"scope": "node"} for token in own]}
+        response: responses.TokenList = {"tokens": [*self._services.security.tokens.views()]}
         for store in (self._etcd_token_store, self._services.cluster_tokens):
             try:
-                shared = await store.list() if store else []
+                response["tokens"] += await store.list() if store else []
             except UnavailableError as exc:
                 response["cluster_unavailable"] = str(exc)
-            else:
-                response["tokens"] += [token | {"scope": "cluster"} for token in shared]
-        return response  # type: ignore[return-value]
+        return response
 
     @operation("token.create", "POST /tokens", creates=True)
     async def create(

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError, InvalidRequestError, NotHereError
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -26,7 +25,7 @@ class Transfers(Group):
     async def dwcp(self, caller: Caller, request: requests.Nothing) -> responses.DwcpView:
         """Get the status of the data transfer protocol (DWCP) and of each link and its streams.
         Shows the configured and effective protocol, encryption and RDMA settings, and why."""
-        return dict(self._required_dwcp_component.statistics())  # type: ignore[return-value]
+        return self._required_dwcp_component.view()
 
     @operation("link.list", "GET /links", action="dwcp.read", forgiving=False, gathered=True)
     async def list_links(self, caller: Caller, request: requests.ListLinks) -> responses.LinkList:
@@ -35,12 +34,11 @@ class Transfers(Group):
 
         network = self._services.network
         names = {one["node_id"]: one["name"] for one in network.nodes()} if network else {}
-        links = await self._required_dwcp_component.pba.view(request.history)
-        for link in links:
-            link["name"] = names.get(link["peer"]) or link["peer"][:8]
-            if is_restricted(caller.principal.resources):
+        links = await self._required_dwcp_component.pba.view(request.history, names)
+        if is_restricted(caller.principal.resources):
+            for link in links:
                 link["flows"] = []
-        return {"links": sorted(links, key=lambda link: link["name"])}  # type: ignore[arg-type]
+        return {"links": sorted(links, key=lambda link: link["name"])}
 
     @operation("transfer.list", "GET /transfers", action="transfer.read")
     async def list_transfers(
@@ -57,12 +55,12 @@ class Transfers(Group):
         if request.state != "all":
             ended = request.state == "ended"
             found = [transfer for transfer in found if transfer.ended == ended]
-        return {"transfers": [transfer.view() for transfer in found]}  # type: ignore[misc]
+        return {"transfers": [transfer.view() for transfer in found]}
 
     @operation("transfer.read", "GET /transfers/{id}")
     async def view(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Get one transfer: progress, rate, encoding decisions and errors."""
-        return self._find_transfer(caller, request, "transfer.read").view()  # type: ignore[return-value]
+        return self._find_transfer(caller, request, "transfer.read").view()
 
     @operation("transfer.start", "POST /transfers", creates=True)
     async def start(self, caller: Caller, request: requests.TransferRequest) -> responses.Transfer:
@@ -99,27 +97,27 @@ class Transfers(Group):
         start = transfers.send if request.direction == "send" else transfers.receive
         started = await start(request.node, options, anywhere=anywhere)
         caller.target = started.id.hex()
-        return started.view()  # type: ignore[return-value]
+        return started.view()
 
     @operation("transfer.pause", "POST /transfers/{id}/pause")
     async def pause(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Pause a transfer, keeping the data transferred so far."""
-        return await self._control(caller, request, "pause")  # type: ignore[return-value]
+        return await self._control(caller, request, "pause")
 
     @operation("transfer.resume", "POST /transfers/{id}/resume")
     async def resume(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Resume a paused transfer."""
-        return await self._control(caller, request, "resume")  # type: ignore[return-value]
+        return await self._control(caller, request, "resume")
 
     @operation("transfer.cancel", "POST /transfers/{id}/cancel")
     async def cancel(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Cancel a transfer. Partial files are removed; complete files are kept."""
-        return await self._control(caller, request, "cancel")  # type: ignore[return-value]
+        return await self._control(caller, request, "cancel")
 
     @operation("transfer.limit", "POST /transfers/{id}/limit")
     async def limit(self, caller: Caller, request: requests.LimitRequest) -> responses.Transfer:
         """Change a transfer's rate limit."""
-        return await self._control(caller, request, "limit", request.limit_bps)  # type: ignore[return-value]
+        return await self._control(caller, request, "limit", request.limit_bps)
 
     @property
     def _required_dwcp_component(self) -> Dwcp:
@@ -142,7 +140,7 @@ class Transfers(Group):
 
     async def _control(
         self, caller: Caller, request: requests.OfTransfer, action: str, limit_bps: int = 0
-    ) -> JsonObject:
+    ) -> responses.Transfer:
         """Authorise and apply *action* (pause, resume, cancel or limit) to a transfer."""
         transfer = self._find_transfer(caller, request, f"transfer.{action}")
         await transfer.control(action, limit_bps)

@@ -46,10 +46,14 @@ class Trust(Group):
             notes = []
         caller.target = f"node:{grant.node_id}"
         return {
-            **grant._asdict(),  # type: ignore[typeddict-item]
-            "left_out": list(grant.left_out),
-            "notes": notes,
+            "node_id": grant.node_id,
+            "serial": grant.serial,
+            "certificate": grant.certificate,
+            "authority": grant.authority,
             "not_after": documents.format_time(grant.not_after),
+            "left_out": list(grant.left_out),
+            "node_name": grant.node_name,
+            "notes": notes,
             "revocations": security.certificates.revocations.current.pem.decode(),
             "authority_node": self._services.identity.node_id,
             "peer": self._peer_address(),
@@ -74,8 +78,14 @@ class Trust(Group):
             admitting = [each.api for each in (voters if created.any_voter else [own])]
             token = encode(created.token, name, admitting, [each.peer for each in voters])
             created = created._replace(token=token)
-        expires = documents.format_time(created.expires)
-        return {**created._asdict(), "expires": expires, "node_name": request.node_name}  # type: ignore[typeddict-item]
+        return {
+            "id": created.id,
+            "token": created.token,
+            "authority": created.authority,
+            "expires": documents.format_time(created.expires),
+            "any_voter": created.any_voter,
+            "node_name": request.node_name,
+        }
 
     @operation("certificate.revoke", "POST /certificates/revoke", forgiving=False)
     async def revoke(
@@ -127,7 +137,7 @@ class Trust(Group):
         may_change = await table.is_mutable()
         # In a thread: thousands of entries would block the event loop.
         entries = await trio.to_thread.run_sync(lambda: [anchor.document() for anchor in found])
-        return {"shared": True, "append_only": not may_change, "anchors": entries}  # type: ignore[typeddict-item]
+        return {"shared": True, "append_only": not may_change, "anchors": entries}
 
     @operation("audit.list", "GET /audit", action="audit.read", forgiving=False, gathered=True)
     async def list_audit_records(
@@ -140,12 +150,7 @@ class Trust(Group):
         directory = self._services.security.audit.directory
         selection = Selection(**request.model_dump(exclude={"before", "limit", "search"}))
         return await trio.to_thread.run_sync(
-            read_page,  # type: ignore[arg-type]
-            directory,
-            request.before,
-            request.limit,
-            request.search,
-            selection,
+            read_page, directory, request.before, request.limit, request.search, selection
         )
 
     def _peer_address(self) -> str:

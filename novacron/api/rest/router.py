@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import parse_qsl
 
 import trio
@@ -23,13 +23,13 @@ from novacron.api.operations.operation import (
 )
 from novacron.api.rest.call import PREFIX
 from novacron.api.rest.problems import http_status_of, problem_of
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond
 from novacron.orchestration.failover.component import VmFailover
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations import requests
     from novacron.orchestration.failover.stranded import StrandedVms
 
@@ -184,14 +184,14 @@ class Router:
 
         return forward_or_read_from_catalog if operation.name == "vm.read" else forward_to_owner
 
-    async def _get_openapi(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    async def _get_openapi(self, caller: Caller, request: requests.Nothing) -> responses.Interface:
         """Get the OpenAPI 3.1 document of this API."""
         path_prefix = self._services.configuration.loaded.settings.api.path_prefix
 
-        def build_openapi_document() -> JsonObject:
+        def build_openapi_document() -> responses.Interface:
             from novacron.api.rest.served_openapi import served_document
 
-            return served_document(self.operations, path_prefix)
+            return cast("responses.Interface", served_document(self.operations, path_prefix))
 
         # In a thread: this takes almost a second.
         return await trio.to_thread.run_sync(build_openapi_document, limiter=self._describing)

@@ -145,4 +145,4 @@ class EventFeed:
 
 
 def _event_to_json(event: Event) -> str:
-    return json.dumps(event._asdict(), separators=(",", ":"))
+    return json.dumps(event.view(), separators=(",", ":"))

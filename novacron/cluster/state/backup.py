@@ -8,13 +8,14 @@ Files are transferred in chunks, to stay within the API's size limits.
 
 from __future__ import annotations
 
+import base64
 import json
 import math
 import secrets
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from time import time
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -46,8 +47,10 @@ from novacron.cluster.state.store import (
     Put,
     check_commit,
 )
-from novacron.component import JsonObject
 from novacron.files import documents
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 CHUNK_BYTES: Final = 512 * 1024
 MAX_TRANSFERS: Final = 2
@@ -82,7 +85,7 @@ class ClusterBackups:
         self._uploads: dict[str, bytearray] = {}
         self._restoring = trio.Lock()
 
-    async def download(self, id: str, offset: int) -> tuple[JsonObject, bytes]:
+    async def download(self, id: str, offset: int) -> responses.ClusterBackupPart:
         """Return the metadata and a chunk of backup *id*, or of a new one. Raises StateError."""
         if not id:
             # Read first, so that a state reset in between is not taken to predate the backup.
@@ -101,9 +104,8 @@ class ClusterBackups:
         data, count = self._downloads[id]
         if offset + CHUNK_BYTES >= len(data):
             del self._downloads[id]
-        return {"id": id, "size_bytes": len(data), "records": count}, data[
-            offset : offset + CHUNK_BYTES
-        ]
+        part = base64.b64encode(data[offset : offset + CHUNK_BYTES]).decode()
+        return {"id": id, "size_bytes": len(data), "records": count, "data": part}
 
     def upload(self, id: str, offset: int, data: bytes) -> str:
         """Append a chunk to upload *id*, or start one; return its id. Raises BackupInvalidError."""
@@ -119,7 +121,7 @@ class ClusterBackups:
 
     async def restore(
         self, id: str, screen: Screen, *, dry_run: bool, with_tokens: bool
-    ) -> JsonObject:
+    ) -> responses.ClusterRestore:
         """Restore missing records from upload *id* and start a new epoch; safe to repeat."""
         if id not in self._uploads:
             raise _backup_transfer_lost_error()

@@ -14,7 +14,6 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
-    JsonObject,
     ObservableComponent,
     Phase,
 )
@@ -26,6 +25,7 @@ from novacron.network.session import PeerSession, RequestHandler
 from novacron.security import Security
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.cluster.collections.service import Collections
     from novacron.cluster.state.backup import ClusterBackups
     from novacron.cluster.state.service import ClusterStateService
@@ -127,14 +127,16 @@ class StateComponent(Announcer, ObservableComponent):
         """Return the service that backs up and restores the cluster's records."""
         return (await self.service()).backups
 
-    async def describe(self) -> JsonObject:
+    async def describe(self) -> responses.ClusterView:
         """Return the cluster status: the voters and the current fault tolerance."""
         service = await self.service()
         from novacron.cluster.state.status import build_cluster_status
 
         return await build_cluster_status(service)
 
-    async def recover(self, *, others_stay_off: bool, start_over: bool = False) -> JsonObject:
+    async def recover(
+        self, *, others_stay_off: bool, start_over: bool = False
+    ) -> responses.ClusterView:
         """Recover a lost quorum, or reset the state; raise VoterRefusedError if that is unsafe."""
         service = await self.service()
         from novacron.cluster.state import reset

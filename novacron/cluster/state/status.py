@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import trio
 
 from novacron.cluster.state.bootstrap import START_OVER_COMMAND
@@ -10,15 +12,17 @@ from novacron.cluster.state.etcd.engine import NO_STATE
 from novacron.cluster.state.messages import VoterReport, VoterSet
 from novacron.cluster.state.service import DATA_MISSING, ClusterStateService
 from novacron.cluster.state.voters.core import MemberState, describe_fault_tolerance, has_quorum
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_NON_MEMBERS_QUERIED = 12
 CONNECT_TIMEOUT_SECONDS = 1.0
 _STANDALONE_REASON = "standalone node; the cluster state is in a local file"
 
 
-async def build_cluster_status(service: ClusterStateService) -> JsonObject:
+async def build_cluster_status(service: ClusterStateService) -> responses.ClusterView:
     view, failures = (
         (await _external_status(service), [])
         if service.external
@@ -29,10 +33,10 @@ async def build_cluster_status(service: ClusterStateService) -> JsonObject:
     elif view["mode"] == "raft" and (others := await service.mode.others_in_gossip()):
         names = ", ".join(sorted(map(service.display_name, others)))
         view |= {"mode": "hybrid", "why": f"{view['why']}; in gossip mode: {names}"}
-    return view | {"why": "; ".join([view["why"], *failures])}
+    return {**view, "why": "; ".join([view["why"], *failures])}
 
 
-async def _managed_status(service: ClusterStateService) -> tuple[JsonObject, list[str]]:
+async def _managed_status(service: ClusterStateService) -> tuple[responses.ClusterView, list[str]]:
     """Return the status of a state hosted by the nodes, and a message per failing etcd."""
     rows = service.network.nodes()
     names = {row["node_id"]: row["name"] or row["node_id"][:8] for row in rows}
@@ -141,7 +145,7 @@ def _find_leader(
 
 def _member_status_row(
     member: MemberState, names: dict[str, str], report: VoterReport | None, leader: str | None
-) -> JsonObject:
+) -> responses.VoterView:
     if not member.is_up:
         state = "does not answer" if report is None else "down"
     else:
@@ -158,14 +162,15 @@ def _member_status_row(
 
 def _non_member_status_row(
     node: str, names: dict[str, str], report: VoterReport | None
-) -> JsonObject:
+) -> responses.OtherNode:
     why = "the node is unreachable or runs an older release" if report is None else report.why_not
     return {"node_id": node, "name": names.get(node, node[:8]), "cannot_vote": why}
 
 
-async def _external_status(service: ClusterStateService) -> JsonObject:
+async def _external_status(service: ClusterStateService) -> responses.ClusterView:
     """Return the status of an external etcd by querying each endpoint."""
-    member_states, rows, why = [], [], ""
+    rows: list[responses.VoterView] = []
+    member_states, why = [], ""
     for engine in service.external:
         up, leads, version = False, False, ""
         try:
@@ -196,13 +201,13 @@ async def _external_status(service: ClusterStateService) -> JsonObject:
 
 
 def _build_cluster_status_json(
-    mode: str,
+    mode: responses.ClusterMode,
     why: str,
-    voters: list[JsonObject],
-    others: list[JsonObject],
+    voters: list[responses.VoterView],
+    others: list[responses.OtherNode],
     loss: str,
     next_step: str,
-) -> JsonObject:
+) -> responses.ClusterView:
     return {
         "mode": mode,
         "why": why,

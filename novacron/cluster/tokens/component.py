@@ -17,7 +17,7 @@ import logging
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from novacron.cache import Listener, Loader
 from novacron.cluster.tokens.lookups import CHECKS, ClusterTokensUnavailableError, LookupLimit
@@ -30,6 +30,9 @@ from novacron.security.access.resources import UNRESTRICTED
 from novacron.security.access.roles import Principal, Role
 from novacron.security.access.token_policy import CLUSTER_PREFIX, CreatedToken, Token, hash_token
 from novacron.security.errors import TokenNotFoundError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_CACHED_TOKENS: Final = 10_000
 """About 600 bytes each; the least recently read is evicted first."""
@@ -280,11 +283,14 @@ class ClusterTokens:
                 extra={"token": id, "why": str(exc)},
             )
 
-    async def list(self) -> list[dict[str, Any]]:
+    async def list(self) -> list[responses.TokenView]:
         """List all tokens, oldest first, including recently revoked ones."""
         rows = await self._table.list_rows()
         now = self._now()
-        return [row.token.describe(now) | {"created_by": row.created_by} for row in rows]
+        return [
+            {**row.token.describe(now), "created_by": row.created_by, "scope": "cluster"}
+            for row in rows
+        ]
 
 
 def _insert_evicting_oldest(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 import trio
 from pydantic import Field
@@ -34,6 +34,7 @@ from novacron.security.access.token_policy import (
 from novacron.security.errors import TokenLimitError, TokenNotFoundError
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.cluster.collections.service import Collections
     from novacron.cluster.state.component import StateComponent
 
@@ -153,14 +154,18 @@ class ClusterStateTokens:
                 ) from exc
         return record
 
-    async def list(self) -> list[dict[str, Any]]:
+    async def list(self) -> list[responses.TokenView]:
         """List the tokens in the local replica, oldest first, including recently revoked ones."""
         if self._state.is_standalone:
             return []
         records = (await self._wait_for_synced_collections()).view(API_TOKENS)
         now = self._now()
         return [
-            record.to_token(id).describe(now) | {"created_by": record.created_by}
+            {
+                **record.to_token(id).describe(now),
+                "created_by": record.created_by,
+                "scope": "cluster",
+            }
             for id, record in sorted(records.items(), key=lambda item: (item[1].created, item[0]))
         ]
 

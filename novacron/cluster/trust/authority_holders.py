@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron.cluster.trust.messages import HOLDER, Holder, unpack
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.network import Network
 from novacron.network.session import PeerSession
 from novacron.security import Security
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 CONNECT_TIMEOUT_SECONDS: Final = 1.0
 QUERY_TIMEOUT_SECONDS: Final = 3.0
@@ -49,38 +51,38 @@ async def query_holders(
     sessions: Iterable[PeerSession], seconds: float = QUERY_TIMEOUT_SECONDS
 ) -> dict[str, Holder | None]:
     """Ask peers which CA keys they hold; an older release yields None, a silent peer nothing."""
-    responses: dict[str, Holder | None] = {}
+    holders: dict[str, Holder | None] = {}
 
     async def ask_peer_for_held_keys(session: PeerSession) -> None:
         """Ask a peer which CA keys it holds, and record its response."""
         try:
             body = await session.request(HOLDER, b"", within=seconds + 1.0)
-            responses[session.node_id] = unpack(Holder, body)
+            holders[session.node_id] = unpack(Holder, body)
         except NovaCronError:
             if session.outcome is None:
-                responses[session.node_id] = None
+                holders[session.node_id] = None
 
     with trio.move_on_after(seconds):
         async with trio.open_nursery() as nursery:
             for session in sessions:
                 nursery.start_soon(ask_peer_for_held_keys, session)
-    return responses
+    return holders
 
 
 async def holder_status(
     security: Security, network: Network, issuers: Collection[str], *, external_etcd: bool
-) -> JsonObject:
+) -> responses.AuthorityView:
     """Return the CA key holders and any warning about them, for ``cluster status``."""
     certificates = security.certificates
     if certificates.joined is None and not certificates.is_first_node:
         return {"holders": [], "warning": ""}  # The operator's own CA issues the certificates.
     issuing = certificates.authority_hashes()[0]
-    responses = await query_holders(
+    holders = await query_holders(
         await connect_to_nodes(network, issuers), seconds=CONNECT_TIMEOUT_SECONDS
     )
     in_hsm = {
         node_id: response is not None and response.in_hsm
-        for node_id, response in responses.items()
+        for node_id, response in holders.items()
         if response is None or issuing in response.keys
     }
     if certificates.holds_authority_key:

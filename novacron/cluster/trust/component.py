@@ -30,7 +30,6 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
-    JsonObject,
     ObservableComponent,
     Phase,
 )
@@ -43,6 +42,7 @@ from novacron.security import Security
 from novacron.security.errors import NotAuthorityError, RevocationListError
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.cluster.state.service import ClusterStateService
     from novacron.cluster.trust.authority_admission import NodeAdmission
     from novacron.cluster.trust.authority_keys import CaKeyExchange
@@ -209,7 +209,7 @@ class ClusterTrust(ObservableComponent):
         if self._records is not None:
             await self._records.fetch_token(secret, source)
 
-    async def describe_authority(self) -> JsonObject:
+    async def describe_authority(self) -> responses.AuthorityView:
         """Return the nodes that hold the CA key, and any warning about them."""
         from novacron.cluster.trust.authority_holders import holder_status
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 R = TypeVar("R", bound=Record)
 
@@ -34,6 +37,9 @@ class CodecTotals(Record):
         return CodecTotals(
             self.chunks + other.chunks, self.bytes + other.bytes, self.wire_bytes + other.wire_bytes
         )
+
+    def view(self) -> responses.Coded:
+        return {"chunks": self.chunks, "bytes": self.bytes, "wire_bytes": self.wire_bytes}
 
 
 class StageSeconds(Record):
@@ -66,6 +72,17 @@ class Decision(Record):
     encode_bps: int
     """One thread's throughput with the new codec, in bytes per second; 0 for raw."""
     ratio: float
+
+    def view(self) -> responses.CodingDecision:
+        return {
+            "at": self.at,
+            "before": self.before,
+            "after": self.after,
+            "why": self.why,
+            "link_bps": self.link_bps,
+            "encode_bps": self.encode_bps,
+            "ratio": self.ratio,
+        }
 
 
 ENCODINGS: Final = ("zero", "raw", "lz4", "zstd", "delta")
@@ -117,18 +134,29 @@ class CompressionReport(Record):
         """The compression ratio excluding zeros; None if nothing was sent."""
         return (self.bytes - self.zero.bytes) / self.wire_bytes if self.wire_bytes else None
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> responses.CodingReport:
+        cpu = StageSeconds(*(round(seconds, 6) for seconds in self.cpu_seconds))
         return {
             "bytes": self.bytes,
             "wire_bytes": self.wire_bytes,
             "ratio": round(self.ratio, 3) if self.ratio is not None else None,
-            **{encoding: getattr(self, encoding)._asdict() for encoding in ENCODINGS},
+            "zero": self.zero.view(),
+            "raw": self.raw.view(),
+            "lz4": self.lz4.view(),
+            "zstd": self.zstd.view(),
+            "delta": self.delta.view(),
             "refused_bases": self.refused_bases,
             "budget_chunks": self.budget_chunks,
             "cpu_seconds": {
-                stage: round(seconds, 6) for stage, seconds in self.cpu_seconds._asdict().items()
+                "read": cpu.read,
+                "zero": cpu.zero,
+                "sample": cpu.sample,
+                "delta": cpu.delta,
+                "encode": cpu.encode,
+                "seal": cpu.seal,
+                "decode": cpu.decode,
             },
-            "decisions": [one._asdict() for one in self.decisions],
+            "decisions": [one.view() for one in self.decisions],
         }
 
     @classmethod

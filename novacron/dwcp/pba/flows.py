@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 import time
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, Literal
 
-from novacron.component import JsonObject
 from novacron.dwcp.pba.allocation import BandwidthClaim
 from novacron.dwcp.rates import RateMeter
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.dwcp.amst.transfers.outgoing import OutgoingTransfer
     from novacron.dwcp.link import Transmission
 
@@ -26,7 +26,7 @@ PRECEDENCE_BYTES: Final = 4 << 30
 class BandwidthFlow(ABC):
     """A consumer of link bandwidth; rates are wire bytes per second."""
 
-    kind: ClassVar[str]
+    kind: ClassVar[Literal["transfer", "move"]]
 
     def __init__(self, peer: str, name: str, deadline_at: float | None, floor_bps: int) -> None:
         self.peer = peer
@@ -54,10 +54,16 @@ class BandwidthFlow(ABC):
         self._meter.add_sample(now, self.sent_bytes())
         self.rate_bps = self._meter.rate(now)
 
-    def view(self) -> JsonObject:
+    def view(self) -> responses.LinkFlow:
         """Return the flow's rate, cap, floor and deadline for the API."""
-        names = ("kind", "name", "rate_bps", "held_bps", "floor_bps", "deadline_at")
-        return {name: getattr(self, name) for name in names}
+        return {
+            "kind": self.kind,
+            "name": self.name,
+            "rate_bps": self.rate_bps,
+            "held_bps": self.held_bps,
+            "floor_bps": self.floor_bps,
+            "deadline_at": self.deadline_at,
+        }
 
     def _build_bandwidth_claim(
         self, weight: float, left_bytes: float, limit_bps: int = 0
@@ -68,7 +74,7 @@ class BandwidthFlow(ABC):
 
 
 class TransferFlow(BandwidthFlow):
-    kind: ClassVar[str] = "transfer"
+    kind = "transfer"
 
     def __init__(self, transfer: OutgoingTransfer, weight: int) -> None:
         self._transfer = transfer
@@ -100,7 +106,7 @@ class TransferFlow(BandwidthFlow):
 
 
 class MigrationFlow(BandwidthFlow):
-    kind: ClassVar[str] = "move"
+    kind = "move"
 
     def __init__(
         self,

@@ -20,6 +20,7 @@ from novacron.errors import DatabaseError
 from novacron.record import Record
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.dwcp.pba.model import LstmModel
     from novacron.dwcp.pba.predictor import BandwidthPredictor, Forecast
 
@@ -42,6 +43,9 @@ class Band(Record):
     low: float
     median: float
     high: float
+
+    def view(self) -> responses.RateBand:
+        return {"low_bps": self.low, "median_bps": self.median, "high_bps": self.high}
 
 
 class Prediction(Record):

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
-from typing import ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from novacron.database.sqlite.host_file import HostFile
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_ROWS: Final = 200_000
 """For all links together, about 25 MB; the oldest rows are deleted first."""
@@ -21,6 +24,14 @@ class Point(Record):
     low_bps: float | None
     """The band predicted one second earlier."""
     high_bps: float | None
+
+    def view(self) -> responses.LinkSample:
+        return {
+            "at": self.at,
+            "rate_bps": self.rate_bps,
+            "low_bps": self.low_bps,
+            "high_bps": self.high_bps,
+        }
 
 
 class History(HostFile):

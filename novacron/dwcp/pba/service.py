@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
@@ -19,11 +18,12 @@ from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.link import Link
 from novacron.dwcp.pba.allocation import Allocator, BandwidthClaim, allocate
 from novacron.dwcp.pba.flows import BandwidthFlow, MigrationFlow, TransferFlow
-from novacron.dwcp.pba.forecasts import Band, LinkForecasts, Prediction
+from novacron.dwcp.pba.forecasts import Band, LinkForecasts
 from novacron.dwcp.pba.history import MAX_ROWS
 from novacron.dwcp.pba.samples import LinkSampler, Sample
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.dwcp.pba.model import LstmModel
 
 logger = logging.getLogger("novacron.dwcp")
@@ -37,6 +37,7 @@ AT_LIMIT_FRACTION: Final = 0.8
 """Fraction of ``dwcp.amst.limit_bps`` above which that limit is the bottleneck."""
 SENDING_BYTES_PER_SECOND: Final = 16 << 10
 """Rates above this are more than keep-alives."""
+_NEVER_SATURATED: Final = "the link has not been saturated for a full second yet"
 _IDLE_SAMPLE: Final = Sample(0.0, False)
 
 
@@ -117,31 +118,29 @@ class BandwidthService:
         """Return the bytes in flight to *peer*, which new data must wait behind."""
         return self._samples.get(peer, _IDLE_SAMPLE).in_flight
 
-    async def view(self, history: int) -> list[JsonObject]:
+    async def view(self, history: int, names: dict[str, str]) -> list[responses.PredictedLink]:
         """Return the status of each open or measured link, with its last *history* samples."""
         await self._forecasts.refresh()
         flows = self._flows_by_peer()
         present = {link.peer for link in self._links()}
-        found = []
+        found: list[responses.PredictedLink] = []
         for peer in sorted(present | self._forecasts.recent.keys()):
             sample = self._samples.get(peer, _IDLE_SAMPLE)
             points = list(self._forecasts.recent.get(peer, ()))
-            state = (
-                "full"
-                if sample.loaded
-                else "sending"
-                if sample.rate > SENDING_BYTES_PER_SECOND
-                else "idle"
-            )
+            is_sending = sample.rate > SENDING_BYTES_PER_SECOND
+            known = self._forecasts.predictions.get(peer)
             found.append(
                 {
                     "peer": peer,
-                    "state": state,
+                    "state": "full" if sample.loaded else "sending" if is_sending else "idle",
                     "rate_bps": sample.rate,
                     "measured_at": points[-1].at if points else None,
-                    **_describe_prediction(self._forecasts.predictions.get(peer)),
+                    "band": known.ahead.view() if known else None,
+                    "expert": known.expert if known else None,
+                    "why": known.why if known else _NEVER_SATURATED,
                     "flows": [flow.view() for flow in flows.get(peer, ())],
-                    "history": [one._asdict() for one in points[max(0, len(points) - history) :]],
+                    "history": [one.view() for one in points[max(0, len(points) - history) :]],
+                    "name": names.get(peer) or peer[:8],
                 }
             )
         return found
@@ -256,14 +255,3 @@ class BandwidthService:
             and len(points) >= count
             and time.time() - points[-count].at < FRESH_SECONDS
         )
-
-
-def _describe_prediction(known: Prediction | None) -> JsonObject:
-    if known is None:
-        return {
-            "band": None,
-            "expert": None,
-            "why": "the link has not been saturated for a full second yet",
-        }
-    band = {f"{name}_bps": rate for name, rate in known.ahead._asdict().items()}
-    return {"band": band, "expert": known.expert, "why": known.why}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -22,6 +22,9 @@ from novacron.environment.modes.track import (
     mode_from_devices,
 )
 from novacron.environment.path import PathMeasure
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 logger = logging.getLogger("novacron.environment")
 
@@ -129,7 +132,7 @@ class NetworkModeMonitor:
             },
         )
 
-    def as_json(self) -> JsonObject:
+    def as_json(self) -> responses.ModeReport:
         """Return the response of ``/api/v1/mode``, with times as seconds ago."""
         now = trio.current_time()
         mode = self.mode
@@ -157,7 +160,7 @@ def _without_timestamp(entry: Mapping[str, Any]) -> JsonObject:
     return {name: value for name, value in entry.items() if name != "at"}
 
 
-def _path_as_json(path: PathMode, now: float) -> JsonObject:
+def _path_as_json(path: PathMode, now: float) -> responses.MeasuredPath:
     """Convert a path's mode and measurements to JSON, with null for unmeasured values."""
     measure, scores = path.measure, path.scores
     return {

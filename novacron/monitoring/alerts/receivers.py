@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from email.message import EmailMessage
 from email.utils import formatdate, make_msgid
 from functools import partial
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar, Literal
 
 import trio
 
@@ -28,6 +28,9 @@ from novacron.monitoring.alerts.core import SEVERITIES, Alert
 from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import ReceiverState
 from novacron.parsing.address import split_address
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.alerts")
 
@@ -44,7 +47,7 @@ _deliveries = observe.Counter(
 class AlertReceiver(ABC):
     """A destination for alerts. Undelivered alerts are retried with the next update."""
 
-    kind: ClassVar[str]
+    kind: ClassVar[Literal["webhook", "mail", "alertmanager"]]
 
     def __init__(self, settings: MonitoringSettings, node: str, target: str, url: str = "") -> None:
         # Key in the state file; a digest, since a URL may be a secret.
@@ -60,7 +63,7 @@ class AlertReceiver(ABC):
         self._sent_at: float | None = None
         self._failure = ""
 
-    def view(self) -> JsonObject:
+    def view(self) -> responses.AlertReceiver:
         """Return the receiver's target, last delivery time and error, for the API."""
         return {
             "kind": self.kind,

@@ -6,10 +6,10 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.component import JsonObject
 from novacron.config.schema import MonitoringSettings
 from novacron.errors import ConflictError, MonitoringError
 from novacron.monitoring import exposition
@@ -18,6 +18,9 @@ from novacron.monitoring.alerts.core import Alert, AlertEvaluator
 from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import AlertState, AlertStateFile
 from novacron.monitoring.series import Series
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.alerts")
 
@@ -136,7 +139,7 @@ class Alerting:
             now, [*samples, ("up", _scraped_labels({}, target), 1.0)], held
         )
 
-    async def view(self) -> JsonObject:
+    async def view(self) -> responses.AlertList:
         """Return the active alerts, the receivers and any problems, for the API."""
         await self._evaluated.wait()
         active = self._evaluation.active.values()
@@ -145,7 +148,7 @@ class Alerting:
             "alerts": [
                 {
                     "name": alert.name,
-                    "state": alert.state,
+                    "state": "firing" if alert.state == "firing" else "pending",
                     "severity": alert.labels.get("severity", ""),
                     "since": alert.since,
                     "summary": alert.summary,
@@ -168,7 +171,7 @@ class Alerting:
             if alert.state == "firing"
         ]
 
-    def rules(self) -> JsonObject:
+    def rules(self) -> responses.AlertRuleList:
         """Return the loaded alert rules, for the API."""
         return {
             "rules": [
@@ -182,7 +185,7 @@ class Alerting:
             ]
         }
 
-    async def test(self, caller: str) -> JsonObject:
+    async def test(self, caller: str) -> responses.AlertDelivery:
         """Send a test alert to each receiver. Raises NoReceiverError."""
         if not self._receivers:
             raise NoReceiverError(

@@ -6,14 +6,16 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron.cluster.state.voters.process import DEBIAN_PACKAGE, with_parent_death_signal
-from novacron.component import JsonObject
 from novacron.orchestration.doctor.findings import Finding, failed, ok, skipped, warning
 from novacron.orchestration.doctor.versions import ETCD, check_version_supported
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 _STATUS: Final = "novacron cluster status"
 
@@ -70,7 +72,7 @@ async def _check_etcd_executable() -> Finding:
     return check_version_supported(ETCD, version) or ok(f"{version}, and the node can execute it")
 
 
-def check_quorum(cluster: JsonObject, node_id: str, etcd_log: Path | None) -> Finding:
+def check_quorum(cluster: responses.ClusterView, node_id: str, etcd_log: Path | None) -> Finding:
     """Check the quorum, given a ``cluster.read`` response. An external etcd has no log here."""
     voters = [one for one in cluster["voters"] if one["role"] == "voter"]
     down = [one for one in voters if one["state"] in ("down", "does not answer")]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -17,6 +17,9 @@ from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.versions import SPEC_VERSION, check_receiver
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.vm")
 
@@ -38,7 +41,9 @@ class Inventory:
     *on_change* is called with the kind (vm, image), id and name of a changed or removed record.
     """
 
-    def __init__(self, records: HostRecords, on_change: Callable[[str, str, str], None]) -> None:
+    def __init__(
+        self, records: HostRecords, on_change: Callable[[responses.EventKind, str, str], None]
+    ) -> None:
         self._records = records
         self._on_change = on_change
         self._vms: dict[str, Vm] = {}

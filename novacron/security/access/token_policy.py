@@ -17,7 +17,7 @@ import hmac
 import re
 import secrets
 from collections.abc import Iterable
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Literal
 
 from novacron.files import documents
 from novacron.observe import Counter
@@ -26,6 +26,9 @@ from novacron.security.access.resources import UNRESTRICTED, check_patterns
 from novacron.security.access.roles import Principal, Role
 from novacron.security.errors import TokenInvalidError, TokenLimitError, TokenNotFoundError
 from novacron.security.keys.references import register_token
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 PREFIX = "nct"
 CLUSTER_PREFIX = "ncc"
@@ -78,7 +81,7 @@ class Token(Record):
             return "revoked"
         return "active" if self.expires is None or now < self.expires else "expired"
 
-    def describe(self, now: float) -> dict[str, Any]:
+    def describe(self, now: float) -> responses.TokenMetadata:
         """Return the token's metadata for display, without its hash."""
         state = self.state(now)
         ends = [until for _, until in self.former if now < until and state == "active"]

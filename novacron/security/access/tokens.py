@@ -11,8 +11,8 @@ import contextlib
 import logging
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
 
 from novacron.data_directory import DataDirectory
 from novacron.durable import remove_durably
@@ -33,6 +33,9 @@ from novacron.security.storage import (
     write_file,
 )
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 MAX_TOKENS = 1000
 """Active tokens per file. Every change rewrites the whole file."""
 
@@ -48,6 +51,9 @@ class StoredToken(Protocol):
         """The token's public identifier."""
 
     @property
+    def created(self) -> float: ...
+
+    @property
     def expires(self) -> float | None:
         """When the token expires, in seconds since the epoch; None for never."""
 
@@ -58,7 +64,7 @@ class StoredToken(Protocol):
     def state(self, now: float) -> str:
         """Return ``active``, or the reason why the token is no longer valid."""
 
-    def describe(self, now: float) -> dict[str, Any]:
+    def describe(self, now: float) -> Mapping[str, object]:
         """Return the token's metadata for display, without its hash."""
 
     def _replace(self, **changes: Any) -> Self:
@@ -102,8 +108,11 @@ class TokenFile(ABC, Generic[T]):
 
     def list(self) -> list[dict[str, Any]]:
         """List all tokens, oldest first, including recently expired and revoked ones."""
-        found = [token.describe(self._now()) for token in self._load_tokens_if_changed().values()]
-        return sorted(found, key=lambda entry: (entry["created"], entry["id"]))
+        return [dict(token.describe(self._now())) for token in self._oldest_first()]
+
+    def _oldest_first(self) -> Iterable[T]:
+        tokens = self._load_tokens_if_changed().values()
+        return sorted(tokens, key=lambda token: (token.created, token.id))
 
     def revoke_blocking(self, id: str) -> None:
         """Revoke a token (idempotent). Raises TokenNotFoundError for an unknown id."""
@@ -208,6 +217,11 @@ class NodeTokens(TokenFile[Token]):
         created = token_policy.generate_secret(PREFIX)
         write_file(self.admin_path, f"{created.secret}\n".encode())
         return created
+
+    def views(self) -> Iterable[responses.TokenView]:
+        """Return the tokens of :meth:`list` as the API shows them."""
+        origin: responses.TokenOrigin = {"scope": "node"}
+        return [{**token.describe(self._now()), **origin} for token in self._oldest_first()]
 
     def authenticate(self, secret: str) -> Principal | None:
         """Return the principal for *secret*, or None if it is unknown, expired or revoked."""

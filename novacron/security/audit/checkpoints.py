@@ -12,13 +12,16 @@ import json
 from collections.abc import Iterable
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from novacron.errors import InvalidError, SecurityError
 from novacron.files import documents
 from novacron.record import Record
 from novacron.security.audit.files import audit_files, first_seq, last_record, tail
 from novacron.security.audit.record import parse
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_LISTED_MISMATCHES: Final = 5
 """After a rewrite no checkpoint matches, so the first few mismatches are enough."""
@@ -44,7 +47,7 @@ class AuditCheckpoint(Record):
         """The time at which the checkpoint was recorded, formatted for display."""
         return documents.format_time(self.recorded)
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> responses.Anchor:
         """Return the checkpoint as a JSON-serializable dict."""
         return {"node_id": self.node_id, "seq": self.seq, "hash": self.hash, "recorded": self.when}
 

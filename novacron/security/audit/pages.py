@@ -8,12 +8,15 @@ import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron.files import documents
 from novacron.security.audit.export import Selection
 from novacron.security.audit.files import audit_files, first_seq
 from novacron.security.audit.record import parse
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 MAX_SCANNED_RECORDS = 50_000  # per page, however few match
 MAX_PAGE_BYTES = 1024 * 1024
@@ -32,7 +35,7 @@ def encode_search_terms(texts: Iterable[str]) -> list[bytes]:
 
 def read_page(
     directory: Path, before: int | None, limit: int, search: str, selection: Selection = _ALL
-) -> dict[str, Any]:
+) -> responses.AuditPage:
     """Return up to *limit* matching audit records older than *before*, newest first.
 
     A record must pass *selection* and contain every word of *search*. Blocks.
@@ -62,8 +65,13 @@ def read_page(
                     or searched == MAX_SCANNED_RECORDS
                     or size_bytes >= MAX_PAGE_BYTES
                 ):
-                    end = {"next": seq + 1, "next_time": documents.parse_time(time)}
-                    return {"records": records, **end, "damaged": damaged}
+                    at = documents.parse_time(time)
+                    return {
+                        "records": records,
+                        "next": seq + 1,
+                        "next_time": at,
+                        "damaged": damaged,
+                    }
                 searched += 1
                 fits = all(word in line.lower() for word in words)
                 if fits and times.matches({"seq": seq, "time": time}):

@@ -159,6 +159,7 @@ async def call_all(node: Node, made: list[Any]) -> None:
 def test_the_openapi_document_describes_every_response_type() -> None:
     schemas = DOCUMENT["components"]["schemas"]
     kinds = {kind for kind in vars(responses).values() if is_typeddict(kind)}
-    bases = {base.__name__ for base in (responses.ListedSettings, responses.OtherSettings)}
-    for kind in (kind for kind in kinds if kind.__name__ not in bases):
+    parts = {"ListedSettings", "OtherSettings", "OnNode", "MeasuredPath"}
+    parts |= {"TokenMetadata", "TokenOrigin"}
+    for kind in (kind for kind in kinds if kind.__name__ not in parts):
         assert schemas[kind.__name__]["description"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 from pathlib import Path
@@ -37,9 +38,11 @@ SINCE = {
 
 
 async def download(service: ClusterStateService) -> bytes:
-    about, data = await service.backups.download("", 0)
-    while len(data) < about["size_bytes"]:
-        data += (await service.backups.download(about["id"], len(data)))[1]
+    part = await service.backups.download("", 0)
+    data = base64.b64decode(part["data"])
+    while len(data) < part["size_bytes"]:
+        part = await service.backups.download(part["id"], len(data))
+        data += base64.b64decode(part["data"])
     return data
 
 

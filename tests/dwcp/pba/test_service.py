@@ -69,8 +69,9 @@ def running(tmp_path, monkeypatch, autojump_clock):
 
 async def test_only_full_links_are_learned_and_a_restart_forgets_nothing(running, autojump_clock):
     async with running(Wire("a", 1e6), Wire("b", 1e6, full=False), Wire("c", 1e8)) as pba:
-        full, held, _ = await pba.view(5)
-        PredictedLink(name="a", **full)
+        full, held, _ = await pba.view(5, {"a": "alpha"})
+        PredictedLink(**full)
+        assert (full["name"], held["name"]) == ("alpha", "b")
         assert (full["state"], len(full["history"])) == ("full", 5)
         assert (held["state"], held["band"], held["rate_bps"]) == ("sending", None, 1e6)
         assert await slow_link_nodes(SimpleNamespace(pba=pba), "abc", 10**9) == {"a"}
@@ -98,7 +99,7 @@ async def test_a_move_makes_room_for_another_until_its_guest_would_suffer(runnin
             with pba.register_migration("2", due):
                 await trio.sleep(2)
                 assert 0 < pipe.rate < 1e5
-                PredictedLink(name="a", **(await pba.view(0))[0])
+                PredictedLink(**(await pba.view(0, {}))[0])
                 plain.begin_final_phase()
                 await trio.sleep(2)
                 assert pipe.rate == 0

@@ -103,7 +103,7 @@ class TransferCounters:
             bytes_resent=progress.resent_bytes,
             bytes_deduplicated=self.deduplicated,
             wire_bytes=int(self._wire_bytes),
-            coding=self.compression_report().as_json(),
+            coding=dict(self.compression_report().as_json()),
         )
 
     def rates(self) -> tuple[float, float, float | None]:

@@ -6,7 +6,7 @@ import contextlib
 import logging
 import random
 import time
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -49,7 +49,7 @@ _LEGACY_MAX_PATHS: Final = 64
 
 
 class IncomingTransfer(Transfer):
-    role: ClassVar[str] = "receiver"
+    role = "receiver"
 
     def __init__(self, context: TransferContext, record: TransferRecord) -> None:
         super().__init__(context, record)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import random
-from typing import ClassVar
 
 import trio
 
@@ -46,7 +45,7 @@ from novacron.pacing.retry import Backoff
 
 
 class OutgoingTransfer(Transfer):
-    role: ClassVar[str] = "sender"
+    role = "sender"
 
     def __init__(self, context: TransferContext, record: TransferRecord) -> None:
         super().__init__(context, record)

@@ -7,7 +7,7 @@ import math
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, Literal
 
 import trio
 
@@ -21,6 +21,9 @@ from novacron.dwcp.link import Link
 from novacron.errors import NovaCronError
 from novacron.log import spans
 from novacron.observe import Counter
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 logger = logging.getLogger("novacron.dwcp.transfers")
 
@@ -36,7 +39,7 @@ MAX_ERRORS: Final = 20
 class Transfer(ABC):
     """One end of a transfer: a new one, or one restored from its *record* after a restart."""
 
-    role: ClassVar[str]  # "sender" or "receiver"
+    role: ClassVar[Literal["sender", "receiver"]]
 
     def __init__(self, context: TransferContext, record: TransferRecord) -> None:
         self.context = context
@@ -63,7 +66,7 @@ class Transfer(ABC):
         self.current = ""
         self.link: Link | None = None
         self.ended_event = trio.Event()
-        self._last_link = {"mover": "", "protocol": 0, "encrypted": False}
+        self._last_link = ("", 0, False)
         self._changes = trio.lowlevel.ParkingLot()
         self._saving = trio.Lock()
         self._cancelled_at: float | None = None
@@ -92,9 +95,10 @@ class Transfer(ABC):
     async def control(self, action: str, limit_bps: int = 0) -> None:
         """Pause, resume, cancel or rate-limit the transfer; raise if the sender is unreachable."""
 
-    def view(self) -> dict[str, Any]:
-        """Return the transfer's status in the form of the API's ``Transfer`` model."""
-        record, options = self.record, self.options
+    def view(self) -> responses.Transfer:
+        """Return the transfer's status, for the API."""
+        record, options, totals = self.record, self.options, self.counters.totals()
+        mover, protocol, encrypted = self._last_link
         rate, wire_rate, eta = self.counters.rates() if self.state == "moving" else (0.0, 0.0, None)
         return {
             "id": record.id,
@@ -109,19 +113,31 @@ class Transfer(ABC):
             "created_at": record.created_at,
             "started_at": record.started_at,
             "finished_at": record.finished_at,
-            **self.counters.totals()._asdict(),
+            "files_total": totals.files_total,
+            "files_done": totals.files_done,
+            "files_skipped": totals.files_skipped,
+            "bytes_total": totals.bytes_total,
+            "bytes_done": totals.bytes_done,
+            "bytes_moved": totals.bytes_moved,
+            "bytes_zero": totals.bytes_zero,
+            "bytes_resent": totals.bytes_resent,
+            "bytes_deduplicated": totals.bytes_deduplicated,
+            "wire_bytes": totals.wire_bytes,
+            "coding": self.counters.compression_report().as_json(),
             "rate_bps": rate,
             "wire_rate_bps": wire_rate,
             "eta_seconds": eta,
             "streams": self.link.statistics().counters.streams if self.link is not None else 0,
-            **self._last_link,
+            "mover": mover,
+            "protocol": protocol,
+            "encrypted": encrypted,
             "priority": options.priority,
             "limit_bps": options.limit_bps,
             "floor_bps": options.floor_bps,
             "deadline_at": options.deadline_at,
             "current": self.current,
-            "errors": [fault._asdict() for fault in self.errors],
-            "skipped": [fault._asdict() for fault in self.skipped],
+            "errors": [{"path": fault.path, "why": fault.why} for fault in self.errors],
+            "skipped": [{"path": fault.path, "why": fault.why} for fault in self.skipped],
         }
 
     def set_state(self, state: str, why: str = "", remedy: str = "") -> None:
@@ -167,11 +183,7 @@ class Transfer(ABC):
 
     def attach_link(self, link: Link) -> None:
         self.link = link
-        self._last_link = {
-            "mover": link.transport,
-            "protocol": link.protocol,
-            "encrypted": link.encrypted,
-        }
+        self._last_link = (link.transport, link.protocol, link.encrypted)
         self.counters.begin_attempt(link)
 
     def detach_link(self) -> None:
