@@ -1,8 +1,9 @@
 """The type of every API response, shared by the code that builds it and the commands that read it.
 
 Import the package only under ``TYPE_CHECKING``, and build responses as dict literals: neither a boot
-nor a command then loads it. A string in ``Annotated`` is the field's public description, and a field
-that older nodes omit is ``NotRequired``. ``api/operations/response_models.py`` derives the schemas.
+nor a command then loads it. A field's public description is a string in ``Annotated`` or, if that does
+not fit the line, its docstring. A field that older nodes omit is ``NotRequired``.
+``api/operations/response_models.py`` derives the schemas.
 """
 
 from novacron.responses.alerts import *  # noqa: F403

@@ -9,10 +9,8 @@ class Alert(TypedDict):
     """An alert rule whose condition is currently true."""
 
     name: str
-    state: Annotated[
-        Literal["pending", "firing"],
-        "pending: the condition has not yet lasted for the rule's duration.",
-    ]
+    state: Literal["pending", "firing"]
+    """pending: the condition has not yet lasted for the rule's duration."""
     severity: str
     since: Timestamp
     summary: str

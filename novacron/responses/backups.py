@@ -31,12 +31,10 @@ class VmBackup(TypedDict):
     target: Annotated[str, "Name of the target that holds it."]
     vm: Annotated[str, "The VM's name at the time."]
     vm_id: Annotated[str, "The VM's id."]
-    namesake: NotRequired[
-        Annotated[bool, "Whether the VM that has this name in this cluster is another one."]
-    ]
-    cluster: NotRequired[
-        Annotated[str | None, "The id of the cluster that made it; null for earlier releases."]
-    ]
+    namesake: NotRequired[bool]
+    """Whether the VM that has this name in this cluster is another one."""
+    cluster: NotRequired[str | None]
+    """The id of the cluster that made it; null for earlier releases."""
     created_at: Timestamp
     schedule: Annotated[str | None, "The schedule that made it; null if made by hand."]
     incremental: Annotated[bool, "Whether only the changes of some disk were read."]
@@ -49,9 +47,8 @@ class VmBackupList(TypedDict):
     """The backups in a target."""
 
     backups: Annotated[list[VmBackup], "Backups, oldest first."]
-    namesakes: NotRequired[
-        Annotated[int, "How many backups of other VMs that had the name of `source` are left out."]
-    ]
+    namesakes: NotRequired[int]
+    """How many backups of other VMs that had the name of `source` are left out."""
     warnings: NotRequired[Annotated[list[str], "Why the list may lack backups."]]
 
 
@@ -59,13 +56,11 @@ class BackupVerificationResult(TypedDict):
     """How a verification ended, whether a schedule or an operator had started it."""
 
     verified_at: Timestamp
-    outcome: Annotated[
-        str, "intact, damaged, or failed for another reason, which says nothing about the data."
-    ]
+    outcome: str
+    """intact, damaged, or failed for another reason, which says nothing about the data."""
     backup: Annotated[str | None, "The backup's id; null if none could be chosen."]
-    backup_gone: Annotated[
-        bool, "Whether that backup has since expired, been deleted or lost files."
-    ]
+    backup_gone: bool
+    """Whether that backup has since expired, been deleted or lost files."""
     booted: Annotated[bool, "Whether it was also to boot the backup."]
     error: Annotated[str, "Why it did not end with intact."]
 
@@ -75,10 +70,8 @@ class VmInBackupTarget(TypedDict):
 
     target: Annotated[str, "The target's name."]
     reachable: Annotated[bool, "If false, nothing is known, and the rest is null."]
-    last_good_backup: Annotated[
-        VmBackup | None,
-        "The last with this VM's id that has all its files, and that no verification has put in doubt.",
-    ]
+    last_good_backup: VmBackup | None
+    """The last with this VM's id that has all its files, and that no verification has put in doubt."""
     last_verification: Annotated[BackupVerificationResult | None, "Null: never verified."]
 
 
@@ -88,10 +81,8 @@ class VmBackupState(TypedDict):
     id: Annotated[str, "The VM's id."]
     name: Annotated[str, "The VM's name."]
     node: Annotated[str, "Name of its node."]
-    state: Annotated[
-        str,
-        "The first that applies: damaged, unknown (a target is unreachable), failed, no backup, overdue, unscheduled, ok.",
-    ]
+    state: str
+    """The first that applies: damaged, unknown (a target is unreachable), failed, no backup, overdue, unscheduled, ok."""
     schedules: Annotated[list[str], "The schedules that cover it and are not paused."]
     paused_schedules: Annotated[list[str], "The paused schedules that would cover it."]
     targets: Annotated[list[VmInBackupTarget], "The targets that hold it, or should."]
@@ -102,10 +93,8 @@ class CheckedBackupTarget(BackupTarget):
     """A backup target as it has just responded."""
 
     reachable: Annotated[bool, "Whether its backups could be listed; `problems` says why not."]
-    cached: Annotated[
-        bool,
-        "If true, it was too slow: it named its snapshot files, but the node's cache supplied their content.",
-    ]
+    cached: bool
+    """If true, it was too slow: it named its snapshot files, but the node's cache supplied their content."""
     free_bytes: Annotated[int | None, "Null if it is unreachable or cannot tell, as S3."]
     backups: Annotated[int | None, "How many it holds, of any VM; null if unreachable."]
 
@@ -120,10 +109,8 @@ class BackupOverview(TypedDict):
     uncovered: Annotated[list[str], "Names of the VMs with no schedule, or only paused ones."]
     targets: Annotated[list[CheckedBackupTarget], "Targets, by name."]
     problems: Annotated[list[str], "Those of targets and nodes."]
-    backups: Annotated[
-        list[VmBackup],
-        "With `source`: its backups and those of VMs that it was restored from, oldest first.",
-    ]
+    backups: list[VmBackup]
+    """With `source`: its backups and those of VMs that it was restored from, oldest first."""
 
 
 class BackupSchedule(TypedDict):
@@ -141,15 +128,12 @@ class BackupSchedule(TypedDict):
     keep_daily: Annotated[int, "Days of which the last backup is kept."]
     keep_weekly: Annotated[int, "Weeks of which the last backup is kept."]
     keep_monthly: Annotated[int, "Months of which the last backup is kept."]
-    verify: NotRequired[
-        Annotated[str, "How often it verifies: never, daily, weekly, monthly.", Default("never")]
-    ]
+    verify: NotRequired[Annotated[str, Default("never")]]
+    """How often it verifies: never, daily, weekly, monthly."""
     paused: NotRequired[Annotated[bool, "If so, nothing happens at `next_run_at`."]]
     next_run_at: Timestamp
-    problems: Annotated[
-        list[str],
-        "VMs that are missing, or whose backup is overdue, failed or failed verification.",
-    ]
+    problems: list[str]
+    """VMs that are missing, or whose backup is overdue, failed or failed verification."""
     managed_by: NotRequired[ManagedBy]
 
 

@@ -20,10 +20,8 @@ class NodeAnswer(TypedDict):
     name: str
     status: Status
     why: Annotated[str, "Why the node's current state is unknown; otherwise empty."]
-    heard_at: Annotated[
-        float | None,
-        "Time of the node's last response, in seconds since the epoch; null if there was none since this node started.",
-    ]
+    heard_at: float | None
+    """Time of the node's last response, in seconds since the epoch; null if there was none since this node started."""
     version: Annotated[str | None, "The node's release; null if never reported."]
 
 
@@ -32,10 +30,8 @@ class MissingNode(TypedDict):
 
     node_id: str
     name: str
-    reason: Annotated[
-        Literal["unreachable", "older", "failed"],
-        "older: the node's release does not support this request. failed: the node returned an error.",
-    ]
+    reason: Literal["unreachable", "older", "failed"]
+    """older: the node's release does not support this request. failed: the node returned an error."""
     why: str
 
 
@@ -48,10 +44,8 @@ class ClusterVms(TypedDict):
     """The VMs of a cluster."""
 
     vms: Annotated[list[VmSummary], "The VMs of the responding node."]
-    elsewhere: Annotated[
-        list[VmSummary],
-        "The VMs of all other nodes. If a node is unreachable, its VMs have the state unknown and their last known values.",
-    ]
+    elsewhere: list[VmSummary]
+    """The VMs of all other nodes. If a node is unreachable, its VMs have the state unknown and their last known values."""
     nodes: Annotated[list[NodeAnswer], "The other nodes, and whether each responded."]
 
 
@@ -81,10 +75,8 @@ class ClusterNode(MemberView):
 
     status: Status
     why: Annotated[str, "Why the node is not up; otherwise empty."]
-    heard_at: Annotated[
-        float | None,
-        "Time of the node's last response, in seconds since the epoch; null for this node.",
-    ]
+    heard_at: float | None
+    """Time of the node's last response, in seconds since the epoch; null for this node."""
     seen_by: Annotated[list[str], "Names of the nodes that have a session with this node."]
     not_seen_by: Annotated[list[str], "Names of the nodes not connected to this node."]
     vms: CountedVms | None
@@ -100,23 +92,12 @@ class ClusterNode(MemberView):
     labels: dict[str, str] | None
     cpus: NotRequired[Annotated[int | None, "The host's CPUs; `cpus_limit` allows for overcommit."]]
     memory_bytes: NotRequired[Annotated[int | None, "The host's memory."]]
-    taken_vms: NotRequired[
-        Annotated[
-            dict[str, str],
-            "VMs that failed over from this node since it was lost: VM name to new node.",
-        ]
-    ]
-    in_doubt: NotRequired[
-        Annotated[
-            bool,
-            "Whether the node became unreachable together with half of the nodes or more. Its VMs do not fail over until an operator confirms the loss; see `DELETE /cluster/nodes/{node}`.",
-        ]
-    ]
-    condition: NotRequired[
-        Annotated[
-            NodeCondition | None, "As in `GET /condition`; unknown if the node does not report it."
-        ]
-    ]
+    taken_vms: NotRequired[dict[str, str]]
+    """VMs that failed over from this node since it was lost: VM name to new node."""
+    in_doubt: NotRequired[bool]
+    """Whether the node became unreachable together with half of the nodes or more. Its VMs do not fail over until an operator confirms the loss; see `DELETE /cluster/nodes/{node}`."""
+    condition: NotRequired[NodeCondition | None]
+    """As in `GET /condition`; unknown if the node does not report it."""
 
 
 class ClusterNodes(TypedDict):
@@ -145,10 +126,8 @@ class VmFate(TypedDict):
 
     id: str
     name: str
-    fate: Annotated[
-        Literal["restarts", "recoverable", "lost"],
-        "restarts: the VM restarts on another node with capacity. recoverable: use `vm.recover`.",
-    ]
+    fate: Literal["restarts", "recoverable", "lost"]
+    """restarts: the VM restarts on another node with capacity. recoverable: use `vm.recover`."""
     why: Annotated[str, "Why the VM is lost; otherwise empty."]
 
 
@@ -183,11 +162,8 @@ class RemovedNode(TypedDict):
     node_id: str
     name: str
     vms: Annotated[list[str], "Names of the node's VMs that have not failed over yet."]
-    fates: NotRequired[
-        Annotated[
-            list[VmFate], "The outcome for each of those VMs that the cluster has a record of."
-        ]
-    ]
+    fates: NotRequired[list[VmFate]]
+    """The outcome for each of those VMs that the cluster has a record of."""
 
 
 class ClusterBackupPart(TypedDict):

@@ -26,9 +26,8 @@ class ClusterEvents(_Paged):
     """Events of all nodes, oldest first."""
 
     events: list[ClusterEvent]
-    lost: Annotated[
-        list[str], "Names of the nodes that have restarted or dropped events since the cursor."
-    ]
+    lost: list[str]
+    """Names of the nodes that have restarted or dropped events since the cursor."""
     missing_nodes: MissingNodes
 
 
@@ -58,9 +57,7 @@ class ClusterAlerts(TypedDict):
 class ClusterAudit(_Paged):
     """Audit records of all nodes, newest first."""
 
-    records: Annotated[
-        list[Object],
-        "As in `docs/guide/audit.md`, plus `node` and `node_id`, which the hash does not cover.",
-    ]
+    records: list[Object]
+    """As in `docs/guide/audit.md`, plus `node` and `node_id`, which the hash does not cover."""
     damaged: Annotated[list[str], "Nodes that skipped corrupt audit records."]
     missing_nodes: MissingNodes

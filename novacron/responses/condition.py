@@ -28,9 +28,7 @@ class StorageUse(TypedDict):
 class NodeCondition(TypedDict):
     """Whether anything is wrong on a node."""
 
-    state: Annotated[
-        ConditionState,
-        "The severity of the worst reason: critical, then unknown, then warning. healthy: there is no reason.",
-    ]
+    state: ConditionState
+    """The severity of the worst reason: critical, then unknown, then warning. healthy: there is no reason."""
     reasons: Annotated[list[ConditionReason], "Worst first."]
     storage: list[StorageUse]

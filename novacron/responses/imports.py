@@ -34,9 +34,8 @@ class ImportPlan(TypedDict):
     os: str
     secure_boot: bool
     tpm: bool
-    clock: NotRequired[
-        Annotated[str, "The hardware clock: utc, or local for the host's time zone."]
-    ]
+    clock: NotRequired[str]
+    """The hardware clock: utc, or local for the host's time zone."""
     boot_order: NotRequired[Annotated[list[str], "The disks and NICs (net0) to boot from."]]
     disks: list[ImportedDisk]
     nics: list[ImportedNic]

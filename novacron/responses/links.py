@@ -36,10 +36,8 @@ class PredictedLink(TypedDict):
 
     peer: Annotated[str, "The peer's node id."]
     name: Annotated[str, "The peer's name, or a prefix of its id."]
-    state: Annotated[
-        Literal["full", "sending", "idle"],
-        "The bottleneck in the last second. full: the link. sending: the sender.",
-    ]
+    state: Literal["full", "sending", "idle"]
+    """The bottleneck in the last second. full: the link. sending: the sender."""
     rate_bps: Annotated[float, "Bytes sent and acknowledged in the last second."]
     measured_at: Annotated[int | None, "When the link was last saturated; epoch seconds."]
     band: Annotated[RateBand | None, "Predicted link rate; null until it saturates."]

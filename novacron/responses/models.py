@@ -28,10 +28,8 @@ class MlModel(TypedDict):
 
     name: str
     version: Annotated[str | None, "The ML model version in use; null if none is usable."]
-    state: Annotated[
-        Literal["active", "drifted", "missing"],
-        "Unless the model is active, heuristics are used instead.",
-    ]
+    state: Literal["active", "drifted", "missing"]
+    """Unless the model is active, heuristics are used instead."""
     why: Annotated[str, "Why the model is not active; otherwise empty."]
     quality: MlQuality
     versions: Annotated[list[MlVersion], "The model's versions, oldest first."]

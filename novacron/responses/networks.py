@@ -13,11 +13,8 @@ class NetworkNic(TypedDict):
     mac: str
     addresses: Annotated[list[str], "The IP addresses that are reserved for the NIC."]
     publish: Annotated[list[PublishedPortView], "Ports that the gateway forwards to it."]
-    blocked_vlans: NotRequired[
-        Annotated[
-            str | None, "The VLANs that its trunk lists, but that the network does not allow."
-        ]
-    ]
+    blocked_vlans: NotRequired[str | None]
+    """The VLANs that its trunk lists, but that the network does not allow."""
 
 
 class NetworkNode(TypedDict):
@@ -25,10 +22,8 @@ class NetworkNode(TypedDict):
 
     name: str
     ready: Annotated[bool, "Whether the node can run VMs on the network."]
-    why: Annotated[
-        str,
-        "Why the node lacks the network or fails as its gateway, or what on its host is in the network's way; otherwise empty.",
-    ]
+    why: str
+    """Why the node lacks the network or fails as its gateway, or what on its host is in the network's way; otherwise empty."""
 
 
 class GuestNetwork(TypedDict):
@@ -36,10 +31,8 @@ class GuestNetwork(TypedDict):
 
     name: str
     id: Annotated[int, "Names the network's interfaces; a private network's VXLAN id."]
-    kind: Annotated[
-        Literal["lan", "private"],
-        "lan: an existing bridge of the hosts. private: an overlay with DHCP and DNS.",
-    ]
+    kind: Literal["lan", "private"]
+    """lan: an existing bridge of the hosts. private: an overlay with DHCP and DNS."""
     created_at: Timestamp
     bridge: Annotated[str | None, "The hosts' bridge; null for a private network."]
     vlan: Annotated[int | None, "VLAN id of a lan; null if untagged."]
@@ -53,16 +46,14 @@ class GuestNetwork(TypedDict):
     encrypted: Annotated[bool, "Whether WireGuard encrypts the traffic between nodes."]
     encryption_why: Annotated[str, "Why that traffic is not encrypted; otherwise empty."]
     default: Annotated[bool, "Whether VMs that are created without a network join it."]
-    gateway_node: Annotated[
-        str | None, "Name of the node that is a private network's gateway; null if there is none."
-    ]
+    gateway_node: str | None
+    """Name of the node that is a private network's gateway; null if there is none."""
     nic_count: int
     nics: Annotated[list[NetworkNic], "The NICs on the network; empty in lists."]
     nodes: list[NetworkNode]
     managed_by: NotRequired[ManagedBy]
-    trunk: NotRequired[
-        Annotated[str | None, "The VLANs that the trunks of a lan's NICs may use; null if none."]
-    ]
+    trunk: NotRequired[str | None]
+    """The VLANs that the trunks of a lan's NICs may use; null if none."""
 
 
 class NetworkList(TypedDict):
@@ -84,9 +75,8 @@ class FirewallRuleView(TypedDict):
     action: Literal["allow", "deny"]
     direction: Annotated[Literal["in", "out"], "To the VM, or from it."]
     traffic: Annotated[str, "tcp:PORT, udp:FIRST-LAST, tcp, udp, icmp or any."]
-    peer: Annotated[
-        str | None, "A VM's name, network:NAME, an address or a subnet; null for any peer."
-    ]
+    peer: str | None
+    """A VM's name, network:NAME, an address or a subnet; null for any peer."""
 
 
 class EffectiveFirewallRule(TypedDict):
@@ -98,12 +88,10 @@ class EffectiveFirewallRule(TypedDict):
     direction: Annotated[Literal["in", "out", "both"], "To the VM, from it, or both."]
     traffic: Annotated[str, "As in a rule, or a name such as dhcp, which `reason` explains."]
     peer: Annotated[str | None, "As in a rule, or gateway; null for any peer."]
-    addresses: Annotated[
-        list[str], "The IP addresses, subnets and MAC addresses by which the peer is recognised."
-    ]
-    nics: Annotated[
-        list[str], "The NICs to which it applies, by network or MAC address; empty for all."
-    ]
+    addresses: list[str]
+    """The IP addresses, subnets and MAC addresses by which the peer is recognised."""
+    nics: list[str]
+    """The NICs to which it applies, by network or MAC address; empty for all."""
     reason: Annotated[str, "What it is for, or empty."]
 
 
@@ -114,17 +102,9 @@ class VmFirewall(TypedDict):
     inbound: Annotated[Literal["allow", "deny"], "Policy for connections to the VM."]
     outbound: Annotated[Literal["allow", "deny"], "Policy for connections from the VM."]
     rules: Annotated[list[FirewallRuleView], "The rules that the user has set."]
-    unfiltered: NotRequired[
-        Annotated[
-            list[str], "The VM's NICs that the firewall does not filter: `user`, or a bridge."
-        ]
-    ]
-    effective: NotRequired[
-        Annotated[
-            list[EffectiveFirewallRule],
-            "Every rule that is enforced before the policies, in the order in which they decide.",
-        ]
-    ]
-    notes: NotRequired[
-        Annotated[list[str], "What else limits the VM's traffic, and where the rules fall short."]
-    ]
+    unfiltered: NotRequired[list[str]]
+    """The VM's NICs that the firewall does not filter: `user`, or a bridge."""
+    effective: NotRequired[list[EffectiveFirewallRule]]
+    """Every rule that is enforced before the policies, in the order in which they decide."""
+    notes: NotRequired[list[str]]
+    """What else limits the VM's traffic, and where the rules fall short."""

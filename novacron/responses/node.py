@@ -14,9 +14,8 @@ class NodeStatus(TypedDict):
 
     node_id: str
     boot_id: Annotated[str, "The id of this run of the node daemon."]
-    host_boot_id: NotRequired[
-        Annotated[str | None, "The kernel's boot id, which changes only when the host reboots."]
-    ]
+    host_boot_id: NotRequired[str | None]
+    """The kernel's boot id, which changes only when the host reboots."""
     host_uptime_seconds: NotRequired[Annotated[float | None, "Time since the host booted."]]
     version: str
     pid: int
@@ -28,12 +27,8 @@ class NodeStatus(TypedDict):
     degraded: Annotated[list[Object], "Unavailable components, and why."]
     warnings: list[str]
     components: Annotated[dict[str, int], "Number of components in each state."]
-    vms: NotRequired[
-        Annotated[
-            Object | None,
-            "Number of VMs in each state, and the hypervisor in use; null until known.",
-        ]
-    ]
+    vms: NotRequired[Object | None]
+    """Number of VMs in each state, and the hypervisor in use; null until known."""
 
 
 class Version(TypedDict):
@@ -98,9 +93,8 @@ class ComponentView(TypedDict):
     restorations: Annotated[int, "Automatic component restarts since the node started."]
     start_seconds: float | None
     failure: Annotated[Object | None, "Last component failure: what, why, remedy, key."]
-    figures: NotRequired[
-        Annotated[Object | None, "The component's statistics; only when it is requested by name."]
-    ]
+    figures: NotRequired[Object | None]
+    """The component's statistics; only when it is requested by name."""
     loops: NotRequired[Annotated[list[LoopView], "The component's background work."]]
 
 
@@ -157,9 +151,8 @@ class KeyView(TypedDict):
     key: str
     value: Any
     default: Any
-    source: Annotated[
-        str, "Where the value was set: default, FILE:LINE, a variable, a flag or the profile."
-    ]
+    source: str
+    """Where the value was set: default, FILE:LINE, a variable, a flag or the profile."""
     meaning: str
     accepted: str
     reloadable: Annotated[bool, "Whether SIGHUP applies a change of this config key."]
@@ -169,10 +162,8 @@ class KeyView(TypedDict):
 class Facts(TypedDict):
     """Detected facts about the host."""
 
-    facts: Annotated[
-        Object,
-        "By probe: state (known, unknown or pending), value, reason, took_ms. `docs/reference/environment.md` has the values.",
-    ]
+    facts: Object
+    """By probe: state (known, unknown or pending), value, reason, took_ms. `docs/reference/environment.md` has the values."""
 
 
 class PeerView(TypedDict):
@@ -255,10 +246,8 @@ class AuthorityView(TypedDict):
 class ClusterView(TypedDict):
     """The membership and status of the cluster state store."""
 
-    mode: Annotated[
-        ClusterMode,
-        "gossip: this node cannot reach a leader, or is configured for gossip. hybrid: it reaches a leader and also a node in gossip mode.",
-    ]
+    mode: ClusterMode
+    """gossip: this node cannot reach a leader, or is configured for gossip. hybrid: it reaches a leader and also a node in gossip mode."""
     why: str
     leader: Annotated[str | None, "Name of the leader; null if there is none."]
     voters: list[VoterView]

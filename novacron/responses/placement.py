@@ -8,13 +8,10 @@ class PlaceCandidate(TypedDict):
 
     node: str
     node_id: str
-    share: Annotated[
-        float, "Fraction of the node's CPUs or memory that would be used, whichever is higher."
-    ]
-    costs: Annotated[
-        dict[str, float],
-        "Ranking criteria, most important first; lower is better. distance: latency in seconds to related VMs. fullness: utilisation, in steps. lifetime: chance, out of 300, that this VM alone will keep the node in use. fetching: bytes of images and disks to copy.",
-    ]
+    share: float
+    """Fraction of the node's CPUs or memory that would be used, whichever is higher."""
+    costs: dict[str, float]
+    """Ranking criteria, most important first; lower is better. distance: latency in seconds to related VMs. fullness: utilisation, in steps. lifetime: chance, out of 300, that this VM alone will keep the node in use. fetching: bytes of images and disks to copy."""
 
 
 class Unfit(TypedDict):
@@ -30,10 +27,8 @@ class Placement(TypedDict):
 
     vm: str
     node: Annotated[str | None, "The best node; null if no node can host the VM."]
-    decided_by: Annotated[
-        Literal["distance", "lifetime", "fullness", "fetching", "order", "room"] | None,
-        "The criterion that ranked the best node above the second. order: they tie, and the second comes later. room: there is no second candidate.",
-    ]
+    decided_by: Literal["distance", "lifetime", "fullness", "fetching", "order", "room"] | None
+    """The criterion that ranked the best node above the second. order: they tie, and the second comes later. room: there is no second candidate."""
     candidates: Annotated[list[PlaceCandidate], "Nodes that can host the VM, best first."]
     excluded: list[Unfit]
 
@@ -44,10 +39,8 @@ class RebalanceMove(TypedDict):
     vm: str
     from_node: str
     to_node: str
-    gain: Annotated[
-        float,
-        "Reduction in the fuller node's CPU or memory utilisation, as a fraction; plus 1 if the migration separates anti-affine VMs.",
-    ]
+    gain: float
+    """Reduction in the fuller node's CPU or memory utilisation, as a fraction; plus 1 if the migration separates anti-affine VMs."""
     before: Annotated[list[float], "Source and destination load before the migration."]
     after: list[float]
     live: Annotated[bool, "Whether the migration is live."]

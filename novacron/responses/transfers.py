@@ -33,9 +33,8 @@ class CodingDecision(TypedDict):
     after: Annotated[str, "The new compression codec and level."]
     why: Annotated[str, "The reason for the codec change."]
     link_bps: Annotated[int, "Estimated link rate, in bytes per second."]
-    encode_bps: Annotated[
-        int, "Single-thread speed of the new codec, in content bytes per second; 0 for raw."
-    ]
+    encode_bps: int
+    """Single-thread speed of the new codec, in content bytes per second; 0 for raw."""
     ratio: Annotated[float, "Compression ratio of the new codec."]
 
 
@@ -44,22 +43,18 @@ class CodingReport(TypedDict):
 
     bytes: Annotated[int, "Bytes of transferred content before encoding, zeros included."]
     wire_bytes: Annotated[int, "Bytes after encoding, without headers and tags."]
-    ratio: Annotated[
-        float | None, "Non-zero content bytes divided by wire_bytes; null if nothing was sent."
-    ]
+    ratio: float | None
+    """Non-zero content bytes divided by wire_bytes; null if nothing was sent."""
     zero: Annotated[Coded, "All-zero chunks, for which no data was sent."]
     raw: Annotated[Coded, "Chunks sent uncompressed, as compression was not worthwhile."]
     lz4: Annotated[Coded, "Chunks compressed with lz4."]
     zstd: Annotated[Coded, "Chunks compressed with zstd."]
-    delta: Annotated[
-        Coded, "Sent as a delta against the receiver's data; also counted under raw, lz4 or zstd."
-    ]
-    refused_bases: Annotated[
-        int, "Chunks sent in full because the receiver's delta base did not match."
-    ]
-    budget_chunks: Annotated[
-        int, "Chunks sent uncompressed because the dwcp.hde.cpu budget was exhausted."
-    ]
+    delta: Coded
+    """Sent as a delta against the receiver's data; also counted under raw, lz4 or zstd."""
+    refused_bases: int
+    """Chunks sent in full because the receiver's delta base did not match."""
+    budget_chunks: int
+    """Chunks sent uncompressed because the dwcp.hde.cpu budget was exhausted."""
     cpu_seconds: StageSeconds
     decisions: Annotated[list[CodingDecision], "Recent codec changes, oldest first."]
 
@@ -81,9 +76,8 @@ class Transfer(TypedDict):
     direction: Annotated[Literal["send", "receive"], "Transfer direction from this node."]
     role: Literal["sender", "receiver"]
     peer: Annotated[str, "Id of the node at the other end of the transfer."]
-    state: Annotated[
-        str, "waiting, connecting, moving, paused or finishing; finally done, failed or cancelled."
-    ]
+    state: str
+    """waiting, connecting, moving, paused or finishing; finally done, failed or cancelled."""
     why: str
     remedy: str
     paths: list[str]
@@ -94,9 +88,8 @@ class Transfer(TypedDict):
     files_total: int
     files_done: int
     bytes_total: int
-    bytes_done: Annotated[
-        int, "Content bytes at the destination, including holes and data that was already there."
-    ]
+    bytes_done: int
+    """Content bytes at the destination, including holes and data that was already there."""
     bytes_moved: Annotated[int, "Content bytes sent over the link."]
     bytes_zero: Annotated[int, "Content bytes in the holes of sparse files."]
     bytes_resent: Annotated[int, "Content bytes sent more than once."]
@@ -109,23 +102,18 @@ class Transfer(TypedDict):
     encrypted: bool
     priority: str
     limit_bps: Annotated[int, "Rate limit in bytes per second; 0 if unlimited."]
-    floor_bps: Annotated[
-        int,
-        "Minimum rate that other flows on the link leave to this transfer, in bytes per second.",
-    ]
+    floor_bps: int
+    """Minimum rate that other flows on the link leave to this transfer, in bytes per second."""
     deadline_at: float | None
     current: Annotated[str, "The file being transferred."]
     errors: list[FileFault]
-    files_skipped: Annotated[
-        int,
-        "Number of skipped directory entries: links, pipes, sockets, devices, and names that the peer would reject.",
-    ]
+    files_skipped: int
+    """Number of skipped directory entries: links, pipes, sockets, devices, and names that the peer would reject."""
     skipped: Annotated[list[FileFault], "The first few files that the transfer skipped."]
     wire_rate_bps: Annotated[float, "Bytes per second on the wire, over the last 5 s."]
     coding: Annotated[CodingReport, "The transfer's compression and encoding statistics."]
-    bytes_deduplicated: Annotated[
-        int, "Bytes not sent because the receiver already had them in other files."
-    ]
+    bytes_deduplicated: int
+    """Bytes not sent because the receiver already had them in other files."""
 
 
 class TransferList(TypedDict):

@@ -9,25 +9,20 @@ class TrashEntry(TypedDict):
     """Replaced or removed data that can be restored until it expires."""
 
     id: Annotated[str, "The trash entry's permanent id."]
-    kind: Annotated[
-        Literal["state", "disk", "firmware", "vm", "files"],
-        "state: all disks of a VM. disk: one disk. firmware: a VM's firmware settings and UEFI variables. vm: disks of a VM that is no longer on this node. files: orphaned files.",
+    kind: Literal["state", "disk", "firmware", "vm", "files"]
+    """state: all disks of a VM. disk: one disk. firmware: a VM's firmware settings and UEFI variables. vm: disks of a VM that is no longer on this node. files: orphaned files."""
+    reason: Literal[
+        "restore", "rollback", "disk-remove", "fail-over", "orphan", "firmware-change", "delete"
     ]
-    reason: Annotated[
-        Literal[
-            "restore", "rollback", "disk-remove", "fail-over", "orphan", "firmware-change", "delete"
-        ],
-        "The operation that moved the data to the trash.",
-    ]
+    """The operation that moved the data to the trash."""
     vm: Annotated[str | None, "Name of the entry's VM; null for orphaned files."]
     vm_id: Annotated[str | None, "Id of the entry's VM; null for orphaned files."]
     node: Annotated[str, "Name of the node that holds the trash entry."]
     disks: Annotated[list[str], "Names of the disks in the trash entry."]
     files: Annotated[list[str], "Original paths of orphaned files in their pool."]
     created_at: Annotated[float, "When the entry was created, in seconds since the epoch."]
-    expires_at: Annotated[
-        float, "When the entry is purged, in seconds since the epoch; later if the node is down."
-    ]
+    expires_at: float
+    """When the entry is purged, in seconds since the epoch; later if the node is down."""
     used_bytes: Annotated[int | None, "Space used; null while the entry's pool is unavailable."]
 
 

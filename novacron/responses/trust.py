@@ -15,9 +15,8 @@ class TokenMetadata(TypedDict):
     created: Annotated[str, "When the token was created; ISO 8601, like all token times."]
     expires: str | None
     state: Annotated[str, "The token's state: active, expired or revoked."]
-    former_until: Annotated[
-        str | None, "Until when the secret from before the last rotation is still accepted."
-    ]
+    former_until: str | None
+    """Until when the secret from before the last rotation is still accepted."""
 
 
 class TokenOrigin(TypedDict):
@@ -67,25 +66,19 @@ class Joined(TypedDict):
 
     node_id: str
     serial: str
-    certificate: Annotated[
-        str,
-        "The node's certificate, followed by the handover certificate if the CA key was recently rotated.",
-    ]
-    authority: Annotated[
-        str, "All trusted CA certificates, followed by the trust list if there is one."
-    ]
+    certificate: str
+    """The node's certificate, followed by the handover certificate if the CA key was recently rotated."""
+    authority: str
+    """All trusted CA certificates, followed by the trust list if there is one."""
     not_after: str
     left_out: Annotated[list[str], "Names not certified: they belong to another node."]
     node_name: Annotated[str, "The name that the token was bound to; empty for none."]
-    notes: Annotated[
-        list[str],
-        "For the operator: what to do about an earlier node with this host's name or address.",
-    ]
+    notes: list[str]
+    """For the operator: what to do about an earlier node with this host's name or address."""
     revocations: str
     authority_node: Annotated[str, "Id of the responding node."]
-    peer: Annotated[
-        str, "The responding node's peer address; only the port if it listens on all addresses."
-    ]
+    peer: str
+    """The responding node's peer address; only the port if it listens on all addresses."""
     time: Annotated[str, "Current time on the responding node."]
 
 
@@ -93,9 +86,8 @@ class CreatedJoinToken(TypedDict):
     """A token that lets one host join the cluster."""
 
     id: str
-    token: Annotated[
-        str, "The secret, for `novacron join`; with addresses, also for `novacron cluster join`."
-    ]
+    token: str
+    """The secret, for `novacron join`; with addresses, also for `novacron cluster join`."""
     authority: Annotated[str, "SHA-256 of the CA's public key."]
     expires: str
     node_name: str | None
@@ -128,9 +120,8 @@ class AnchorList(TypedDict):
     """Audit log anchors, newest first."""
 
     shared: Annotated[bool, "Whether the nodes share a database for audit log anchors."]
-    append_only: Annotated[
-        bool | None, "Whether the database prevents nodes from modifying audit log anchors."
-    ]
+    append_only: bool | None
+    """Whether the database prevents nodes from modifying audit log anchors."""
     anchors: list[Anchor]
 
 
@@ -138,12 +129,8 @@ class AuditPage(TypedDict):
     """Records of the audit log, newest first."""
 
     records: Annotated[list[Object], "Audit records; see `docs/guide/audit.md`."]
-    next: Annotated[
-        int | None,
-        "Pass this as `before` to get the next page; null if there are no older records.",
-    ]
+    next: int | None
+    """Pass this as `before` to get the next page; null if there are no older records."""
     damaged: Annotated[int, "Number of lines skipped because their hash is invalid."]
-    next_time: Annotated[
-        float | None,
-        "The time of the record with which `next` continues, in seconds since the epoch.",
-    ]
+    next_time: float | None
+    """The time of the record with which `next` continues, in seconds since the epoch."""

@@ -18,9 +18,8 @@ class PublishedPortView(TypedDict):
 class ReplicaView(TypedDict):
     """The replica of a VM's disks on another node."""
 
-    node: Annotated[
-        str | None, "Name of the node that holds the replica; null until a replica is complete."
-    ]
+    node: str | None
+    """Name of the node that holds the replica; null until a replica is complete."""
     copied_at: Annotated[float | None, "Time of the replica's data, in epoch seconds."]
     sent_bytes: Annotated[int, "Bytes sent in the last replication round."]
     why: Annotated[str, "Why replication is lagging; otherwise empty."]
@@ -47,20 +46,18 @@ class VmSummary(ListedSettings):
 
     id: Annotated[str, "The VM's permanent id."]
     name: Annotated[str, "The VM's name, unique on this node."]
-    state: Annotated[
-        Literal[
-            "creating",
-            "starting",
-            "running",
-            "paused",
-            "stopping",
-            "stopped",
-            "deleting",
-            "unresponsive",
-            "unknown",
-        ],
-        "The VM's state. unresponsive: its QEMU is running but not responding. unknown: its node is unreachable, or cannot tell whether another node has taken the VM over.",
+    state: Literal[
+        "creating",
+        "starting",
+        "running",
+        "paused",
+        "stopping",
+        "stopped",
+        "deleting",
+        "unresponsive",
+        "unknown",
     ]
+    """The VM's state. unresponsive: its QEMU is running but not responding. unknown: its node is unreachable, or cannot tell whether another node has taken the VM over."""
     why: Annotated[str, "Why the VM is in this state, if notable; otherwise empty."]
     image: Annotated[str | None, "Name of the image that the VM was created from."]
     addresses: Annotated[list[str], "Known IP addresses of the guest."]
@@ -72,41 +69,24 @@ class VmSummary(ListedSettings):
     accelerator: Annotated[str | None, "VM accelerator: kvm or tcg; null unless running."]
     wanted: Annotated[Literal["running", "stopped"], "The VM's desired state."]
     restart_needed: NotRequired[Annotated[bool, "Whether changed settings need a VM restart."]]
-    exposed: NotRequired[
-        Annotated[
-            str,
-            "Why the VM could not fail over now although on_node_loss is restart; otherwise empty.",
-        ]
-    ]
-    replicate_seconds: NotRequired[
-        Annotated[
-            int | None,
-            "Interval at which the VM's disks are replicated to another node; null if disabled.",
-        ]
-    ]
+    exposed: NotRequired[str]
+    """Why the VM could not fail over now although on_node_loss is restart; otherwise empty."""
+    replicate_seconds: NotRequired[int | None]
+    """Interval at which the VM's disks are replicated to another node; null if disabled."""
     replica: NotRequired[Annotated[ReplicaView | None, "Disk replica; null if it is disabled."]]
     taken_from: NotRequired[Annotated[str | None, "The node that the VM failed over from."]]
     taken_at: NotRequired[Annotated[float | None, "Fail-over time, in epoch seconds."]]
-    taken_replica_at: NotRequired[
-        Annotated[
-            float | None,
-            "Point in time of the replica's data, if the VM failed over from a replica.",
-        ]
-    ]
+    taken_replica_at: NotRequired[float | None]
+    """Point in time of the replica's data, if the VM failed over from a replica."""
     created_at: Annotated[float, "When the VM was created, in seconds since the epoch."]
     restarts: Annotated[int, "Automatic restarts since an operator last started the VM."]
     last_exit: Annotated[str | None, "Description of how the VM last exited."]
     cpu_percent: NotRequired[Annotated[float | None, "Recent CPU usage; 100 is one CPU."]]
     node: NotRequired[Annotated[str, "Name of the VM's node."]]
-    stranded: NotRequired[
-        Annotated[
-            bool,
-            "Whether no running node hosts the VM; `why` then says what recovery is waiting for.",
-        ]
-    ]
-    pending_rollback: NotRequired[
-        Annotated[str, "The failed task that is not rolled back yet, and why; otherwise empty."]
-    ]
+    stranded: NotRequired[bool]
+    """Whether no running node hosts the VM; `why` then says what recovery is waiting for."""
+    pending_rollback: NotRequired[str]
+    """The failed task that is not rolled back yet, and why; otherwise empty."""
     managed_by: NotRequired[ManagedBy]
 
 
@@ -120,11 +100,8 @@ class DiskView(TypedDict):
     used_bytes: Annotated[int, "Space that the disk uses in the storage pool."]
     format: Literal["qcow2", "raw"]
     image: Annotated[str | None, "Id of the disk's backing image, or of the attached ISO."]
-    bus: NotRequired[
-        Annotated[
-            Literal["virtio", "sata", "scsi"] | None, "The bus of a disk; null for the other kinds."
-        ]
-    ]
+    bus: NotRequired[Literal["virtio", "sata", "scsi"] | None]
+    """The bus of a disk; null for the other kinds."""
     limit_iops: NotRequired[Annotated[int | None, "Limit on reads and writes per second."]]
     limit_bytes_per_second: NotRequired[Annotated[int | None, "Limit on the bandwidth."]]
     managed_by: NotRequired[ManagedBy]
@@ -133,34 +110,24 @@ class DiskView(TypedDict):
 class NicView(TypedDict):
     """A NIC of a VM."""
 
-    kind: Annotated[
-        Literal["user", "bridge", "lan", "private"],
-        "NIC type; user: NAT through this host. lan and private: a guest network.",
-    ]
+    kind: Literal["user", "bridge", "lan", "private"]
+    """NIC type; user: NAT through this host. lan and private: a guest network."""
     bridge: str | None
     mac: str
     network: NotRequired[Annotated[str | None, "Name of the NIC's guest network, if any."]]
     addresses: NotRequired[Annotated[list[str], "The IP addresses that are reserved for the NIC."]]
     mtu: NotRequired[Annotated[int | None, "The NIC's MTU; null outside guest networks."]]
     name: NotRequired[Annotated[str, "The NIC's name, net0 to net3."]]
-    model: NotRequired[
-        Annotated[Literal["virtio", "e1000e"], "The device that the guest sees.", Default("virtio")]
-    ]
+    model: NotRequired[Annotated[Literal["virtio", "e1000e"], Default("virtio")]]
+    """The device that the guest sees."""
     queues: NotRequired[Annotated[int, "The number of virtio queue pairs.", Default(1)]]
-    anti_spoofing: NotRequired[
-        Annotated[bool, "Whether frames from other MAC and IP addresses are dropped."]
-    ]
+    anti_spoofing: NotRequired[bool]
+    """Whether frames from other MAC and IP addresses are dropped."""
     limit_bits_per_second: NotRequired[Annotated[int, "Rate limit in each direction; 0: no limit."]]
-    trunk: NotRequired[
-        Annotated[
-            str | None, "The VLANs whose tagged frames pass, such as 10,20-29; null for none."
-        ]
-    ]
-    host_loopback: NotRequired[
-        Annotated[
-            bool, "For a user NIC: whether the guest may reach the host's loopback.", Default(True)
-        ]
-    ]
+    trunk: NotRequired[str | None]
+    """The VLANs whose tagged frames pass, such as 10,20-29; null for none."""
+    host_loopback: NotRequired[Annotated[bool, Default(True)]]
+    """For a user NIC: whether the guest may reach the host's loopback."""
     publishes: NotRequired[Annotated[bool, "Whether the VM's published ports lead to it."]]
     managed_by: NotRequired[ManagedBy]
 
@@ -198,35 +165,22 @@ class Vm(OtherSettings, VmSummary):
     disks: list[DiskView]
     nics: list[NicView]
     snapshots: list[SnapshotView]
-    live_restore: NotRequired[
-        Annotated[
-            LiveRestoreView | None, "Null unless a live restore is still copying the VM's disks."
-        ]
-    ]
-    machine_type: NotRequired[
-        Annotated[
-            str, "QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it."
-        ]
-    ]
-    secure_boot_certificates: NotRequired[
-        Annotated[list[str], "With Secure Boot, the names of the certificates in the VM's own db."]
-    ]
-    secure_boot_warning: NotRequired[
-        Annotated[str, "What the VM's Secure Boot keys lack, and what to do; or empty."]
-    ]
+    live_restore: NotRequired[LiveRestoreView | None]
+    """Null unless a live restore is still copying the VM's disks."""
+    machine_type: NotRequired[str]
+    """QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it."""
+    secure_boot_certificates: NotRequired[list[str]]
+    """With Secure Boot, the names of the certificates in the VM's own db."""
+    secure_boot_warning: NotRequired[str]
+    """What the VM's Secure Boot keys lack, and what to do; or empty."""
     kernel: Annotated[str | None, "Id of the kernel image for direct boot."]
     initrd: Annotated[str | None, "Id of the initrd image."]
-    possible_loss_seconds: NotRequired[
-        Annotated[
-            float | None,
-            "Age of the VM's replica: writes made in this time would be lost if the node failed.",
-        ]
-    ]
+    possible_loss_seconds: NotRequired[float | None]
+    """Age of the VM's replica: writes made in this time would be lost if the node failed."""
     console_log: Annotated[str, "Path of the serial console log on this host."]
     sockets: Sockets
-    host_loopback_why: NotRequired[
-        Annotated[str, "Why the guest reaches the host's loopback although it should not."]
-    ]
+    host_loopback_why: NotRequired[str]
+    """Why the guest reaches the host's loopback although it should not."""
 
 
 class CloudInit(TypedDict):
@@ -314,19 +268,16 @@ class Pool(TypedDict):
     name: str
     path: str
     shared: Annotated[bool, "Whether all nodes mount the pool."]
-    state: Annotated[
-        str, "available; absent: not mounted; new: empty and never used; given-up: gone for good."
-    ]
+    state: str
+    """available; absent: not mounted; new: empty and never used; given-up: gone for good."""
     id: Annotated[str | None, "The pool id that the node expects in the directory."]
     size_bytes: Annotated[int | None, "The pool's capacity; null while it is absent."]
     free_bytes: Annotated[int | None, "The pool's free space; null while it is absent."]
     why: Annotated[str, "Why the pool is unusable; otherwise empty."]
-    nodes: NotRequired[
-        Annotated[list[str], "In lists only: the nodes that have a pool with this id."]
-    ]
-    driver: NotRequired[
-        Annotated[str, "directory, or rbd for a pool in Ceph.", Default("directory")]
-    ]
+    nodes: NotRequired[list[str]]
+    """In lists only: the nodes that have a pool with this id."""
+    driver: NotRequired[Annotated[str, Default("directory")]]
+    """directory, or rbd for a pool in Ceph."""
 
 
 class AddedPool(Pool):
@@ -374,10 +325,8 @@ class UsageHistory(TypedDict):
     start: Annotated[int, "Start of the first sampling interval, in epoch seconds."]
     end: Annotated[int, "Start of the last sampling interval, which is still in progress."]
     step_seconds: int
-    samples: Annotated[
-        list[UsageSample],
-        "Oldest first; periods when the host or VM was not running have no samples.",
-    ]
+    samples: list[UsageSample]
+    """Oldest first; periods when the host or VM was not running have no samples."""
 
 
 class MoveCheck(TypedDict):
@@ -399,41 +348,26 @@ class MovePlan(TypedDict):
     live: Annotated[bool, "Whether the migration would be live."]
     fits: Annotated[bool, "Whether the VM can migrate to the destination."]
     checks: list[MoveCheck]
-    memory_bytes: Annotated[
-        int,
-        "Upper bound of the RAM to send, not counting resent dirty pages; 0 if the VM is not running.",
-    ]
+    memory_bytes: int
+    """Upper bound of the RAM to send, not counting resent dirty pages; 0 if the VM is not running."""
     disk_bytes: Annotated[int, "Space that the VM's disks use on the source."]
     snapshot_bytes: Annotated[int, "Size of the VM's snapshots."]
     image_bytes: Annotated[int, "Size of the images that the destination needs first."]
-    link_bytes_per_second: Annotated[
-        float | None,
-        "Current rate to the destination. This and the following fields are null if `fits` is false.",
-    ]
-    written_bytes_per_second: Annotated[
-        float | None, "The rate at which the guest dirties its memory."
-    ]
-    seconds: Annotated[
-        float | None,
-        "Expected duration. Also null if the guest dirties memory faster than the link can send it.",
-    ]
+    link_bytes_per_second: float | None
+    """Current rate to the destination. This and the following fields are null if `fits` is false."""
+    written_bytes_per_second: float | None
+    """The rate at which the guest dirties its memory."""
+    seconds: float | None
+    """Expected duration. Also null if the guest dirties memory faster than the link can send it."""
     downtime_seconds: Annotated[float | None, "Expected VM downtime in the migration."]
     seconds_low: NotRequired[Annotated[float | None, "Best-case duration of the migration."]]
-    seconds_high: NotRequired[
-        Annotated[float | None, "Worst-case duration; also null if the migration may not converge."]
-    ]
+    seconds_high: NotRequired[float | None]
+    """Worst-case duration; also null if the migration may not converge."""
     wire_bytes: NotRequired[Annotated[int, "Expected bytes that the migration sends, compressed."]]
-    link_predicted: NotRequired[
-        Annotated[
-            bool, "Whether the link rate was predicted from samples rather than briefly probed."
-        ]
-    ]
-    promised: NotRequired[
-        Annotated[
-            bool | None,
-            "Whether the deadline and minimum rate are met in the worst case; null if neither was given.",
-        ]
-    ]
+    link_predicted: NotRequired[bool]
+    """Whether the link rate was predicted from samples rather than briefly probed."""
+    promised: NotRequired[bool | None]
+    """Whether the deadline and minimum rate are met in the worst case; null if neither was given."""
 
 
 class PlannedMove(TypedDict):
@@ -443,9 +377,8 @@ class PlannedMove(TypedDict):
     node: Annotated[str | None, "The destination node; null if no node can host the VM."]
     why: Annotated[str, "Why no node can host the VM; otherwise empty."]
     seconds_low: NotRequired[Annotated[float | None, "Best-case duration of the migration."]]
-    seconds_high: NotRequired[
-        Annotated[float | None, "Worst-case migration time, if the guest dirties little memory."]
-    ]
+    seconds_high: NotRequired[float | None]
+    """Worst-case migration time, if the guest dirties little memory."""
 
 
 class PlannedHandover(TypedDict):
@@ -478,12 +411,8 @@ class Capacity(TypedDict):
 
     cordoned: Annotated[bool, "Whether the node refuses new VMs."]
     reason: str
-    until: NotRequired[
-        Annotated[
-            float | None,
-            "When the cordon expires, in seconds since the epoch; null if it does not expire.",
-        ]
-    ]
+    until: NotRequired[float | None]
+    """When the cordon expires, in seconds since the epoch; null if it does not expire."""
     memory_bytes: Annotated[int, "The host's memory."]
     memory_committed_bytes: Annotated[int, "Memory held by running VMs and by migrations."]
     memory_limit_bytes: Annotated[int, "Total memory that running VMs may use."]

@@ -5,8 +5,11 @@ The OpenAPI document, the proto file and the tests' validation use them. Serving
 
 from __future__ import annotations
 
+import ast
 import typing
 from functools import cache
+from itertools import pairwise
+from pathlib import Path
 from types import NoneType, UnionType
 from typing import Annotated, Any, NotRequired, Union, get_args, get_origin
 
@@ -32,8 +35,10 @@ def _build_model(response: type) -> type[BaseModel]:
             fields |= setting_fields(listed=listed)
             for name in settings.__annotations__:
                 del declared[name]
+    docstrings = _field_docstrings(response.__name__)
     for name, hint in declared.items():
-        fields[name] = (_with_models(hint), _default(hint))
+        described = Annotated[hint, docstrings[name]] if name in docstrings else hint
+        fields[name] = (_with_models(described), _default(hint))
     config = ConfigDict(extra="allow" if response in OPEN_ENDED else "forbid", strict=True)
     return create_model(response.__name__, __doc__=response.__doc__, __config__=config, **fields)
 
@@ -52,13 +57,33 @@ def setting_fields(*, listed: bool) -> dict[str, Any]:
     return fields
 
 
+@cache
+def _class_definitions() -> dict[str, ast.ClassDef]:
+    files = Path(responses.__file__).parent.glob("*.py")
+    statements = [one for file in files for one in ast.parse(file.read_bytes()).body]
+    return {one.name: one for one in statements if isinstance(one, ast.ClassDef)}
+
+
+def _field_docstrings(response: str) -> dict[str, str]:
+    """Return the docstrings of a response's fields. Python keeps them only in the source."""
+    found: dict[str, str] = {}
+    if definition := _class_definitions().get(response):
+        for base in definition.bases:
+            found |= _field_docstrings(ast.unparse(base))
+        for field, following in pairwise(definition.body):
+            if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr):
+                found[ast.unparse(field.target)] = ast.literal_eval(following.value)
+    return found
+
+
 def _with_models(hint: Any) -> Any:
     """Return *hint* with a model in place of each response, and a Field of each description."""
     origin, parts = get_origin(hint), get_args(hint)
     if origin is NotRequired:
         return _with_models(parts[0])
     if origin is Annotated:
-        return Annotated[_with_models(parts[0]), Field(description=parts[1])]
+        descriptions = [Field(description=one) for one in parts if isinstance(one, str)]
+        return Annotated[_with_models(parts[0]), *parts[1:], *descriptions]
     if origin in (list, dict, Union, UnionType):
         return (Union if origin is UnionType else origin)[tuple(map(_with_models, parts))]
     return _build_model(hint) if typing.is_typeddict(hint) else hint

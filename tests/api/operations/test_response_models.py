@@ -26,6 +26,13 @@ def test_an_omitted_field_has_its_empty_value_or_its_stated_default() -> None:
     assert (nic.model, nic.queues, nic.host_loopback) == ("virtio", 1, True)
 
 
+def test_a_field_is_described_by_its_annotation_or_its_docstring_also_when_inherited() -> None:
+    fields = response_models.Vm.model_json_schema()["properties"]
+    assert fields["id"]["description"] == "The VM's permanent id."
+    assert fields["state"]["description"].startswith("The VM's state.")
+    assert fields["machine_type"]["description"].startswith("QEMU's machine type.")
+
+
 def test_only_an_open_ended_response_accepts_unknown_fields() -> None:
     response_models.DwcpView.model_validate({"why": "it is off"})
     with pytest.raises(ValidationError) as refused:
