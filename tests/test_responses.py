@@ -1,4 +1,4 @@
-"""The Pydantic models that follow from the response types."""
+"""The response types, and the Pydantic models that follow from them."""
 
 from typing import NotRequired
 
