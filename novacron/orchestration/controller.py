@@ -24,7 +24,7 @@ from novacron.errors import NovaCronError
 from novacron.pacing.retry import Backoff, RetryPolicy
 
 if TYPE_CHECKING:
-    from novacron.component import JsonObject
+    from novacron import responses
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -46,7 +46,7 @@ class BackgroundWork(ABC):
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self._state = "stopped"
+        self._state: responses.LoopState = "stopped"
         self._inner: dict[str, BackgroundWork] = {}
         self._runs = 0
         self._errors = 0
@@ -63,7 +63,7 @@ class BackgroundWork(ABC):
     async def run(self) -> None:
         """Work until cancelled. Never raises an Exception, and may be run again afterwards."""
 
-    def status(self) -> JsonObject:
+    def status(self) -> responses.LoopView:
         """Return the state, the counts, and the last run and error in seconds since the epoch.
 
         The last error stays after the work has recovered; only the state ``failing`` is current.
@@ -79,7 +79,7 @@ class BackgroundWork(ABC):
             "errors": self._errors,
         }
 
-    def statuses(self) -> list[JsonObject]:
+    def statuses(self) -> list[responses.LoopView]:
         """Return the status of this work, and then of the work that it has started."""
         return [self.status(), *(one for work in self._inner.values() for one in work.statuses())]
 
@@ -232,7 +232,7 @@ class Controller(BackgroundWork):
         """Return the keys that are queued, being reconciled, or waiting to run again."""
         return {*self._queued, *self._active, *self._delayed}
 
-    def status(self) -> JsonObject:
+    def status(self) -> responses.LoopView:
         found = super().status()
         if found["state"] == "running" and not (self._queued or self._active):
             found["state"] = "idle"

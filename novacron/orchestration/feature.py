@@ -22,7 +22,6 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
-    JsonObject,
     NodeState,
     ObservableComponent,
     Phase,
@@ -32,6 +31,7 @@ from novacron.orchestration.peers import PeerStartingError
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.orchestration.component import Orchestration
     from novacron.orchestration.controller import BackgroundWork
     from novacron.orchestration.host import Host
@@ -262,6 +262,6 @@ class Feature(ObservableComponent, Generic[Services]):
         """Return whether the feature is loaded, and the state of its background work."""
         return {"loaded": self.loaded is not None, "loops": self.loops()}
 
-    def loops(self) -> list[JsonObject]:
+    def loops(self) -> list[responses.LoopView]:
         """Return the status of each loop and controller; there are none until the feature loads."""
         return [status for work in self._work for status in work.statuses()]

@@ -4,6 +4,7 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import Object, Timestamp, open_ended
 
+LoopState = Literal["waiting", "idle", "running", "failing", "finished", "stopped"]
 State = Literal["healthy", "degraded", "unhealthy", "unknown"]
 MemberState = Literal["this node", "connected", "no session", "id in use twice"]
 ClusterMode = Literal["embedded", "raft", "hybrid", "gossip", "unknown"]
@@ -69,7 +70,7 @@ class LoopView(TypedDict):
     """A component's background loop or controller. Times are seconds since the epoch."""
 
     name: str
-    state: Literal["waiting", "idle", "running", "failing", "finished", "stopped"]
+    state: LoopState
     last_run: float | None
     last_error_at: float | None
     error: Annotated[str | None, "The last error, which stays after a recovery."]

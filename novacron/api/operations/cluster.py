@@ -37,7 +37,7 @@ class Cluster(Group):
         """
         vms = (await self._use(Vms)).vms
         if self._orchestration.context.is_standalone:
-            return {"vms": list(vms.list()), "elsewhere": [], "nodes": []}  # type: ignore[arg-type]
+            return {"vms": list(vms.list()), "elsewhere": [], "nodes": []}
         others = (await self._use(Nodes)).neighbours
         neighbours = await others.query_all() if request.fresh else others.cached()
         failover = await self._orchestration.feature(VmFailover).use_if_up()
@@ -47,11 +47,11 @@ class Cluster(Group):
         own = [
             vm
             for vm in vms.list()
-            if not any(_supersedes(theirs.get(vm["id"]), vm) for theirs in answering)  # type: ignore[arg-type]
+            if not any(_supersedes(theirs.get(vm["id"]), vm) for theirs in answering)
         ]
         return {
-            "vms": own,  # type: ignore[typeddict-item]
-            "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),  # type: ignore[arg-type]
+            "vms": own,
+            "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),
             "nodes": [_peer_status_to_json(one) for one in neighbours],
         }
 
@@ -62,7 +62,7 @@ class Cluster(Group):
         Nothing is deleted: if the VM returns, its name is a duplicate and must be given as
         `NAME@NODE`.
         """
-        return await (await self._use(Nodes)).names.release(request.name)  # type: ignore[return-value]
+        return await (await self._use(Nodes)).names.release(request.name)
 
     @operation("vm.recover", "POST /cluster/vms/{name}/recover")
     async def recover(self, caller: Caller, request: RecoverVm) -> responses.TaskStarted:
@@ -89,7 +89,7 @@ class Cluster(Group):
             for one in voters
             if one["role"] == "voter" and not (state and state.uses_external_etcd)
         }
-        return {"nodes": await (await self._use(VmFailover)).forecast.simulate_losses(serving)}  # type: ignore[typeddict-item]
+        return {"nodes": await (await self._use(VmFailover)).forecast.simulate_losses(serving)}
 
     @operation("cluster.task.list", "GET /cluster/tasks", action="task.read")
     async def list_tasks(self, caller: Caller, request: ListTasks) -> responses.ClusterTasks:
@@ -108,7 +108,7 @@ class Cluster(Group):
         return {
             "tasks": list(self._host.tasks.list(request.state)),
             "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),
-            "missing_nodes": [one.to_json() for one in missing],  # type: ignore[misc]
+            "missing_nodes": [one.to_json() for one in missing],
         }
 
     @operation("cluster.node.list", "GET /cluster/nodes", action="peers.read")
@@ -146,7 +146,7 @@ class Cluster(Group):
             is_own = id == own.id
             peer = neighbours.get(id)
             host = own if is_own else peer.host if peer else None
-            status: responses.Status = "up" if is_own else peer.status if peer else "unknown"  # type: ignore[assignment]
+            status: responses.Status = "up" if is_own else peer.status if peer else "unknown"
             reported = peer.vms if peer and host and host.sees else None
             vms = nodes.local_vms.list() if is_own else reported
             condition = own_condition if is_own else conditions.of_peer(id, peer)
@@ -168,7 +168,7 @@ class Cluster(Group):
                 "status": status,
                 "why": "" if is_own else peer.why if peer else "the node has just joined",
                 "heard_at": peer.heard_at if peer else None,
-                "vms": None if vms is None else _count_running_and_all_vms(vms),  # type: ignore[arg-type]
+                "vms": None if vms is None else _count_running_and_all_vms(vms),
                 "condition": condition,
                 "taken_vms": {
                     vm["name"]: vm["node"]
@@ -209,7 +209,7 @@ class Cluster(Group):
             await self._services.state.confirm_removal(node.id)
         fates = failover.recovery.node_removed(node.id)
         vms = {vm["name"] for vm in (*left, *fates) if vm["id"] not in own_vms}
-        return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}  # type: ignore[typeddict-item]
+        return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}
 
 
 def _supersedes(other: responses.VmSummary | None, vm: responses.VmSummary) -> bool:
@@ -229,18 +229,18 @@ def _list_remote_vms(
         for vm in one.vms:
             if vm["id"] in here:
                 continue
-            listed: responses.VmSummary = {**vm, "node": one.node.name}  # type: ignore[typeddict-item]
+            listed: responses.VmSummary = {**vm, "node": one.node.name}
             if one.state == "answers" and _supersedes(found.get(vm["id"]), listed):
                 continue
             if one.state != "answers":
                 why = f"{one.node.name} is unreachable; the VM's last known state was {vm['state']}"
                 listed |= {"state": "unknown", "why": why}
             found[vm["id"]] = listed
-    for vm in stranded:  # type: ignore[assignment]
+    for vm in stranded:
         # Its node's last report also has its addresses and the age of its replica.
         reported = found.get(vm["id"], vm)
-        marked: responses.VmSummary = {**reported, "why": vm["why"], "stranded": True}  # type: ignore[typeddict-item]
-        found[vm["id"]] = marked if reported["node"] == vm["node"] else vm  # type: ignore[assignment]
+        marked: responses.VmSummary = {**reported, "why": vm["why"], "stranded": True}
+        found[vm["id"]] = marked if reported["node"] == vm["node"] else vm
     return sorted(found.values(), key=lambda vm: (vm["name"].lower(), vm["node"].lower()))
 
 
@@ -248,7 +248,7 @@ def _peer_status_to_json(one: Neighbour) -> responses.NodeAnswer:
     return {
         "node_id": one.node.id,
         "name": one.node.name,
-        "status": one.status,  # type: ignore[typeddict-item]
+        "status": one.status,
         "why": one.why,
         "heard_at": one.heard_at,
         "version": one.host.version if one.host is not None else None,

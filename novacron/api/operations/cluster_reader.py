@@ -53,7 +53,7 @@ class _NodeResults(Generic[_Part]):
 
     def missing_nodes_to_json(self) -> responses.MissingNodes:
         """Return the nodes that did not respond to a cluster-wide query as JSON, sorted by name."""
-        return [one.to_json() for one in sorted(self.missing, key=lambda one: one.node.name)]  # type: ignore[misc]
+        return [one.to_json() for one in sorted(self.missing, key=lambda one: one.node.name)]
 
 
 class ClusterReader:

@@ -66,7 +66,7 @@ async def check_condition(services: Services) -> responses.NodeCondition:
     reasons += list(component_reasons(view.degraded(), {one.code for one in reasons}))
     if services.monitoring is not None:
         reasons += alert_reasons(services.monitoring.firing_alerts())
-    return verdict(reasons, stores)  # type: ignore[return-value]
+    return verdict(reasons, stores)
 
 
 class PeerConditions:
@@ -88,7 +88,7 @@ class PeerConditions:
 
     @staticmethod
     def worst_of(rows: Iterable[responses.ClusterNode]) -> responses.ConditionState:
-        return worst(found["state"] for row in rows if (found := row["condition"]))  # type: ignore[return-value]
+        return worst(found["state"] for row in rows if (found := row["condition"]))
 
 
 def _unknown_condition(
@@ -107,7 +107,7 @@ def _unknown_condition(
         text = f"the node is unreachable: {missing.why}"
         reason = Reason("node.unreachable", "unknown", text, "run `novacron doctor` on its host")
     pools = host.pools if host is not None else ()
-    return verdict(  # type: ignore[return-value]
+    return verdict(
         [reason],
         [Store(one.name, "pool", one.shared, one.size_bytes, one.free_bytes) for one in pools],
     )

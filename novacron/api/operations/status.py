@@ -211,7 +211,7 @@ class Status(Group):
         self, status: ComponentStatus, component: Component | None = None
     ) -> responses.ComponentView:
         feature = self._features().get(status.name)
-        return {**component_view(status, component), "loops": feature.loops() if feature else []}  # type: ignore[typeddict-item]
+        return {**component_view(status, component), "loops": feature.loops() if feature else []}
 
     def _find_component_by_name(self, name: str) -> Component | None:
         services = self._services

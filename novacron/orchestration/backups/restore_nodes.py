@@ -46,6 +46,9 @@ class OfRestore(PeerMessage):
 class RestoreView(PeerMessage):
     task: dict[str, Any] = {}  # noqa: RUF012
 
+    def view(self) -> responses.Task:
+        return cast("responses.Task", self.task)
+
 
 class Relink(PeerMessage):
     new_ids: dict[str, str]
@@ -114,7 +117,7 @@ class RestoreNodes:
             return cast("responses.NewVmResult", done.result)
         request = Begin(arguments=arguments, name=name, caller=parent.task.caller)
         try:
-            view = (await BEGIN.call(self._peers, node.id, request)).task
+            view = (await BEGIN.call(self._peers, node.id, request)).view()
         except NetworkError as exc:
             raise _lost_track(node, exc) from exc
         try:
@@ -132,12 +135,12 @@ class RestoreNodes:
         check_done(done)
         return cast("responses.NewVmResult", done.result)
 
-    async def _next_view(self, node: Node, view: dict[str, Any]) -> dict[str, Any]:
+    async def _next_view(self, node: Node, view: responses.Task) -> responses.Task:
         request = OfRestore(task=view["id"], version=view["version"])
         deadline = trio.current_time() + SILENCE_SECONDS
         while True:
             try:
-                return (await WATCH.call(self._peers, node.id, request)).task
+                return (await WATCH.call(self._peers, node.id, request)).view()
             except NovaCronError as exc:
                 if trio.current_time() > deadline:
                     raise _lost_track(node, exc) from exc

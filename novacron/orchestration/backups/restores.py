@@ -14,7 +14,6 @@ from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
@@ -106,11 +105,10 @@ class BackupRestores:
             )
 
         notes = [] if changes else self._notes(request, index, reader)
-        result: responses.VmOrigin = {
-            "backup": backup_view(request.target, reader.backup),
-            **as_warning(notes),
-        }
-        await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, result)
+        origin: responses.VmOrigin = {"backup": backup_view(request.target, reader.backup)}
+        if notes:
+            origin["warning"] = "; ".join(notes)
+        await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, origin)
 
     def _notes(self, request: RestoreBackup, index: Index, reader: BackupReader) -> list[str]:
         notes = reader.doubts + [

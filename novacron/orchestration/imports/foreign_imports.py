@@ -16,7 +16,6 @@ from novacron.orchestration.imports.requests import ImportOptions, PlanImport, S
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.addresses import parse_mac
 from novacron.orchestration.requests import CreateVm, NewNic
-from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.parsing.text import format_size
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
@@ -143,7 +142,8 @@ class ForeignImports:
             staged = await staging.unpack(self._pools, pool, staged, progress)
             disks = (await _read_source(staged)).disks
             origin: responses.VmOrigin = {}
-            origin.update(as_warning(await verify_files(staged, disks, progress)))
+            if notes := await verify_files(staged, disks, progress):
+                origin["warning"] = "; ".join(notes)
             origin["not_carried_over"] = omitted
             await self._imports.create_vm(task, planned.id, planned.name, pool, unpack, origin)
         finally:

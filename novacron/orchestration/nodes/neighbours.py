@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 import trio
 
@@ -27,6 +27,9 @@ from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 QUERY_TIMEOUT_SECONDS: Final = 1.0
 SHORT_TIMEOUT_SECONDS: Final = 0.3
 """For a node that missed the last query and has no session, so that commands stay fast."""
@@ -39,7 +42,11 @@ LEGACY_RELEASE: Final = "0.1.0"
 """The version of every release without host reports; some later ones state it too."""
 
 State = Literal["answers", "silent", "older"]
-STATUS: Final[dict[State, str]] = {"answers": "up", "silent": "unknown", "older": "older"}
+STATUS: Final[dict[State, responses.Status]] = {
+    "answers": "up",
+    "silent": "unknown",
+    "older": "older",
+}
 """The status that the API shows for each state."""
 NODES: Final = Gauge(
     "novacron_cluster_nodes",
@@ -63,7 +70,7 @@ class Neighbour(Record):
     """Version of the VM list; increases with every change."""
 
     @property
-    def status(self) -> str:
+    def status(self) -> responses.Status:
         """The node's status as the API shows it: up, unknown or older."""
         return STATUS[self.state]
 
