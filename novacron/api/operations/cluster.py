@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 import trio
 
 from novacron.api.operations.operation import Group, operation
-from novacron.component import JsonObject
 from novacron.orchestration.failover.component import VmFailover
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.failover.requests import RecoverVm
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 class Cluster(Group):
     orchestrated = True
 
-    @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read", answer="ClusterVms")
-    async def list_vms(self, caller: Caller, request: ListAll) -> JsonObject:
+    @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read")
+    async def list_vms(self, caller: Caller, request: ListAll) -> responses.ClusterVms:
         """List the VMs of all nodes.
 
         `vms` has this node's VMs, as in `GET /vms`, and `elsewhere` those of the other nodes.
@@ -55,13 +55,8 @@ class Cluster(Group):
             "nodes": [_peer_status_to_json(one) for one in neighbours],
         }
 
-    @operation(
-        "vm.name.release",
-        "DELETE /cluster/vm-names/{name}",
-        action="vm.edit",
-        answer="ReleasedName",
-    )
-    async def release_name(self, caller: Caller, request: OfVmName) -> JsonObject:
+    @operation("vm.name.release", "DELETE /cluster/vm-names/{name}", action="vm.edit")
+    async def release_name(self, caller: Caller, request: OfVmName) -> responses.ReleasedName:
         """Release the name of a VM whose node is unreachable.
 
         Nothing is deleted: if the VM returns, its name is a duplicate and must be given as
@@ -70,7 +65,7 @@ class Cluster(Group):
         return await (await self._use(Nodes)).names.release(request.name)
 
     @operation("vm.recover", "POST /cluster/vms/{name}/recover")
-    async def recover(self, caller: Caller, request: RecoverVm) -> JsonObject:
+    async def recover(self, caller: Caller, request: RecoverVm) -> responses.TaskStarted:
         """Start a failed node's VM on this node, from a shared pool or a local replica.
 
         To choose the node, prefix the path with `/nodes/{node}/`. Refused while the VM may be
@@ -80,8 +75,8 @@ class Cluster(Group):
         id = await failover.stranded.resolve_id(request.name)
         return self._task_response(await failover.recovery.submit(id, request, str(caller)))
 
-    @operation("cluster.forecast", "GET /cluster/forecast", action="vm.read", answer="LossForecast")
-    async def forecast(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("cluster.forecast", "GET /cluster/forecast", action="vm.read")
+    async def forecast(self, caller: Caller, request: Nothing) -> responses.LossForecast:
         """Predict, for each node that is up, which fail-over VMs would restart if it were lost now.
 
         Considers the quorum and the other nodes' capacity, pools, images, bridges and placement
@@ -96,8 +91,8 @@ class Cluster(Group):
         }
         return {"nodes": await (await self._use(VmFailover)).forecast.simulate_losses(serving)}
 
-    @operation("cluster.task.list", "GET /cluster/tasks", action="task.read", answer="ClusterTasks")
-    async def list_tasks(self, caller: Caller, request: ListTasks) -> JsonObject:
+    @operation("cluster.task.list", "GET /cluster/tasks", action="task.read")
+    async def list_tasks(self, caller: Caller, request: ListTasks) -> responses.ClusterTasks:
         """List the tasks of all nodes, newest first.
 
         `tasks` has this node's tasks, as in `GET /tasks`, and `elsewhere` those of the other
@@ -106,19 +101,18 @@ class Cluster(Group):
         others, missing = await (await self._use(Nodes)).forwarder.gather(
             "task.list", request, caller.principal
         )
-        elsewhere = [
-            {**task, "node": node.name} for node, answer in others for task in answer["tasks"]
-        ]
+        elsewhere: list[responses.DistantTask] = []
+        for node, response in others:
+            tasks: list[responses.Task] = response["tasks"]
+            elsewhere += [{**task, "node": node.name} for task in tasks]
         return {
             "tasks": list(self._host.tasks.list(request.state)),
             "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),
             "missing_nodes": [one.to_json() for one in missing],
         }
 
-    @operation(
-        "cluster.node.list", "GET /cluster/nodes", action="peers.read", answer="ClusterNodes"
-    )
-    async def list_nodes(self, caller: Caller, request: Nothing) -> JsonObject:
+    @operation("cluster.node.list", "GET /cluster/nodes", action="peers.read")
+    async def list_nodes(self, caller: Caller, request: Nothing) -> responses.ClusterNodes:
         """List all nodes as in `GET /nodes`, adding each host's condition, capacity and sessions.
 
         An unreachable node is reported as unknown, not dead: other nodes may still reach it.
@@ -145,41 +139,54 @@ class Cluster(Group):
         for neighbour in neighbours.values():
             listed += neighbour.vms
         doubtful = (await self._use(Fencing)).suspect_nodes()
-        rows = []
+        rows: list[responses.ClusterNode] = []
         for row in network.nodes() if network is not None else []:
             id = row["node_id"]
             others = {names[other]: id in seen for other, seen in sees.items() if other != id}
-            found = dict(row)
-            if id == own.id:
-                found |= _host_fields(own._asdict()) | {"status": "up", "why": "", "heard_at": None}
-                found["vms"] = _count_running_and_all_vms(nodes.local_vms.list())
-                found["condition"] = own_condition
-            else:
-                one = neighbours.get(id)
-                found["condition"] = conditions.of_peer(id, one)
-                host = one.host._asdict() if one is not None and one.host is not None else {}
-                found |= _host_fields(host) | {
-                    "status": one.status if one is not None else "unknown",
-                    "why": one.why if one is not None else "the node has just joined",
-                    "heard_at": one.heard_at if one is not None else None,
-                    "vms": _count_running_and_all_vms(one.vms)
-                    if one is not None and host.get("sees")
-                    else None,
-                }
-            unreachable = found["status"] == "unknown"
-            found["taken_vms"] = {
-                vm["name"]: vm["node"]
-                for vm in listed
-                if unreachable and vm.get("taken_from") == row["name"] and vm["state"] != "unknown"
+            is_own = id == own.id
+            peer = neighbours.get(id)
+            host = own if is_own else peer.host if peer else None
+            status: responses.Status = "up" if is_own else peer.status if peer else "unknown"
+            reported = peer.vms if peer and host and host.sees else None
+            vms = nodes.local_vms.list() if is_own else reported
+            condition = own_condition if is_own else conditions.of_peer(id, peer)
+            unreachable = status == "unknown"
+            found: responses.ClusterNode = {
+                **row,
+                "cordoned": host.cordoned if host else None,
+                "reason": host.reason if host else None,
+                "until": host.until if host else None,
+                "memory_limit_bytes": host.memory_limit_bytes if host else None,
+                "memory_committed_bytes": host.memory_committed_bytes if host else None,
+                "cpus_limit": host.cpus_limit if host else None,
+                "cpus_committed": host.cpus_committed if host else None,
+                "mode": host.mode if host else None,
+                "version": host.version if host else None,
+                "labels": dict(host.labels) if host else None,
+                "cpus": host.cpus if host else None,
+                "memory_bytes": host.memory_bytes if host else None,
+                "status": status,
+                "why": "" if is_own else peer.why if peer else "the node has just joined",
+                "heard_at": peer.heard_at if peer else None,
+                "vms": None if vms is None else _count_running_and_all_vms(vms),
+                "condition": condition,
+                "taken_vms": {
+                    vm["name"]: vm["node"]
+                    for vm in listed
+                    if unreachable
+                    and vm.get("taken_from") == row["name"]
+                    and vm["state"] != "unknown"
+                },
+                "in_doubt": unreachable and id in doubtful,
+                "seen_by": sorted(name for name, is_seen in others.items() if is_seen),
+                "not_seen_by": sorted(name for name, is_seen in others.items() if not is_seen),
             }
-            found["in_doubt"] = unreachable and id in doubtful
-            found["seen_by"] = sorted(name for name, is_seen in others.items() if is_seen)
-            found["not_seen_by"] = sorted(name for name, is_seen in others.items() if not is_seen)
-            rows.append(found)
+            # The same row, in the released order of a peer's keys.
+            rows.append(found if is_own else {**row, "condition": condition, **found})
         return {"nodes": rows, "condition": conditions.worst_of(rows)}
 
-    @operation("node.remove", "DELETE /cluster/nodes/{node}", answer="RemovedNode")
-    async def remove(self, caller: Caller, request: OfHost) -> JsonObject:
+    @operation("node.remove", "DELETE /cluster/nodes/{node}")
+    async def remove(self, caller: Caller, request: OfHost) -> responses.RemovedNode:
         """Remove a permanently lost node from the cluster.
 
         Refused if any node can still reach it; that check may take several seconds. Its fail-over
@@ -205,7 +212,7 @@ class Cluster(Group):
         return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}
 
 
-def _supersedes(other: JsonObject | None, vm: JsonObject) -> bool:
+def _supersedes(other: responses.VmSummary | None, vm: responses.VmSummary) -> bool:
     """Return whether *other*, the same VM on another node, makes *vm* a returning node's leftover."""
     if other is None or other["state"] == "unknown":
         return False
@@ -214,30 +221,30 @@ def _supersedes(other: JsonObject | None, vm: JsonObject) -> bool:
 
 
 def _list_remote_vms(
-    here: set[str], neighbours: Iterable[Neighbour], stranded: Iterable[JsonObject]
-) -> list[JsonObject]:
+    here: set[str], neighbours: Iterable[Neighbour], stranded: Iterable[responses.VmSummary]
+) -> list[responses.VmSummary]:
     """Return the VMs of other nodes, sorted by name. A migrating VM is listed only once."""
-    found: dict[str, JsonObject] = {}
+    found: dict[str, responses.VmSummary] = {}
     for one in sorted(neighbours, key=lambda one: one.state == "answers"):
         for vm in one.vms:
             if vm["id"] in here:
                 continue
-            listed = {**vm, "node": one.node.name}
+            listed: responses.VmSummary = {**vm, "node": one.node.name}
             if one.state == "answers" and _supersedes(found.get(vm["id"]), listed):
                 continue
             if one.state != "answers":
                 why = f"{one.node.name} is unreachable; the VM's last known state was {vm['state']}"
-                vm = {**vm, "state": "unknown", "why": why}
-            found[vm["id"]] = {**vm, "node": one.node.name}
+                listed |= {"state": "unknown", "why": why}
+            found[vm["id"]] = listed
     for vm in stranded:
         # Its node's last report also has its addresses and the age of its replica.
         reported = found.get(vm["id"], vm)
-        notes = {"why": vm["why"], "stranded": True}
-        found[vm["id"]] = reported | notes if reported["node"] == vm["node"] else vm
+        marked: responses.VmSummary = {**reported, "why": vm["why"], "stranded": True}
+        found[vm["id"]] = marked if reported["node"] == vm["node"] else vm
     return sorted(found.values(), key=lambda vm: (vm["name"].lower(), vm["node"].lower()))
 
 
-def _peer_status_to_json(one: Neighbour) -> JsonObject:
+def _peer_status_to_json(one: Neighbour) -> responses.NodeAnswer:
     return {
         "node_id": one.node.id,
         "name": one.node.name,
@@ -248,27 +255,6 @@ def _peer_status_to_json(one: Neighbour) -> JsonObject:
     }
 
 
-_HOST_FIELDS = (
-    "cordoned",
-    "reason",
-    "until",
-    "memory_limit_bytes",
-    "memory_committed_bytes",
-    "cpus_limit",
-    "cpus_committed",
-    "mode",
-    "version",
-    "labels",
-    "cpus",
-    "memory_bytes",
-)
-
-
-def _host_fields(host: Mapping[str, Any]) -> JsonObject:
-    """Return a host's capacity and status fields, with None for any it never reported."""
-    return {name: host.get(name) for name in _HOST_FIELDS}
-
-
-def _count_running_and_all_vms(vms: Iterable[Mapping[str, Any]]) -> JsonObject:
+def _count_running_and_all_vms(vms: Iterable[responses.VmSummary]) -> responses.CountedVms:
     states = Counter(vm["state"] for vm in vms)
     return {"running": states["running"], "all": states.total()}

@@ -20,7 +20,6 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
-    JsonObject,
     NodeView,
     ObservableComponent,
 )
@@ -29,6 +28,7 @@ from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.boot.report_store import ReportStore
@@ -38,14 +38,16 @@ if TYPE_CHECKING:
 class Status(Group):
     forgiving = True
 
-    @operation("status", "GET /status", action="status.read", answer="NodeStatus", gathered=True)
-    async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("status", "GET /status", action="status.read", gathered=True)
+    async def status(self, caller: Caller, request: requests.Nothing) -> responses.NodeStatus:
         """Get the node's id, state, addresses, degraded components, warnings and VM counts."""
         # Imported lazily to keep boot fast.
-        from novacron.environment.host_boot import describe_host_boot
+        from novacron.environment.host_boot import host_boot_id, host_uptime_seconds
+        from novacron.environment.host_files import HostFiles
 
         found = node_status_to_json(self._services.node, self._services.identity.node_id)
-        found |= describe_host_boot()
+        found["host_boot_id"] = host_boot_id(HostFiles())
+        found["host_uptime_seconds"] = host_uptime_seconds(HostFiles())
         orchestration = self._services.orchestration
         if orchestration is not None and orchestration.available:
             vms, fencing = orchestration.feature(Vms).loaded, orchestration.feature(Fencing).loaded
@@ -53,10 +55,8 @@ class Status(Group):
             found["vms"] = vms.vms.overview() | limits if vms and orchestration.is_open else None
         return found
 
-    @operation(
-        "condition.read", "GET /condition", action="vm.read", answer="NodeCondition", gathered=True
-    )
-    async def condition(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("condition.read", "GET /condition", action="vm.read", gathered=True)
+    async def condition(self, caller: Caller, request: requests.Nothing) -> responses.NodeCondition:
         """Check whether anything is wrong with the node's storage, quorum, VMs, components or
         alerts. Get one verdict, its reasons, and the space of the data directory and each pool."""
         # Imported lazily to keep boot fast.
@@ -64,8 +64,8 @@ class Status(Group):
 
         return await check_condition(self._services)
 
-    @operation("version", "GET /version", action="status.read", answer="Version")
-    async def version(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("version", "GET /version", action="status.read")
+    async def version(self, caller: Caller, request: requests.Nothing) -> responses.Version:
         """Get the NovaCron, Python and API versions of the node."""
         return {
             "version": __version__,
@@ -74,8 +74,8 @@ class Status(Group):
             "node_id": self._services.identity.node_id,
         }
 
-    @operation("whoami", "GET /whoami", action="access.read", answer="CallerView")
-    async def whoami(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("whoami", "GET /whoami", action="access.read")
+    async def whoami(self, caller: Caller, request: requests.Nothing) -> responses.CallerView:
         """Get the caller's identity (token or certificate), role and resource restrictions."""
         principal = caller.principal
         return {
@@ -85,8 +85,8 @@ class Status(Group):
             "resources": list(principal.resources),
         }
 
-    @operation("health", "GET /health", action="health.read", answer="NodeHealth")
-    async def health(self, caller: Caller, request: requests.Health) -> JsonObject:
+    @operation("health", "GET /health", action="health.read")
+    async def health(self, caller: Caller, request: requests.Health) -> responses.NodeHealth:
         """Get the health of every component, and the worst of them as the node's health. A shallow
         check returns at once and may be 5 s old; deep may take 1 s, full 5 s."""
         found = await self._services.node.health(HealthDepth[request.depth.upper()])
@@ -96,63 +96,50 @@ class Status(Group):
             "components": {name: health_to_json(health) for name, health in found.items()},
         }
 
-    @operation(
-        "component.list",
-        "GET /components",
-        action="components.read",
-        answer="ComponentList",
-        gathered=True,
-    )
-    async def list_components(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("component.list", "GET /components", action="components.read", gathered=True)
+    async def list_components(
+        self, caller: Caller, request: requests.Nothing
+    ) -> responses.ComponentList:
         """List all components with their state, health, dependencies, attempts, last failure,
         and the last run and error of each background loop."""
         return {
             "components": [self._view_with_loops(one) for one in self._services.node.components()]
         }
 
-    @operation(
-        "component.read", "GET /components/{name}", action="components.read", answer="ComponentView"
-    )
-    async def component(self, caller: Caller, request: requests.OfComponent) -> JsonObject:
+    @operation("component.read", "GET /components/{name}", action="components.read")
+    async def component(
+        self, caller: Caller, request: requests.OfComponent
+    ) -> responses.ComponentView:
         """Get one component, with its statistics if it has any."""
         status = self._services.node.component(request.name)
         return self._view_with_loops(status, self._find_component_by_name(request.name))
 
-    @operation("boot.read", "GET /boot", answer="BootReport", gathered=True)
-    async def boot(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("boot.read", "GET /boot", gathered=True)
+    async def boot(self, caller: Caller, request: requests.Nothing) -> responses.BootReport:
         """Get this boot's report: phases, components, attempts, checkpoints and critical path."""
-        return self._services.node.report()
+        from novacron.boot.report import BootReport  # Imported lazily to keep boot fast.
 
-    @operation(
-        "boot.list", "GET /boot/reports", action="boot.read", answer="BootList", gathered=True
-    )
-    async def list_boots(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+        return BootReport(self._services.node.report()).view()
+
+    @operation("boot.list", "GET /boot/reports", action="boot.read", gathered=True)
+    async def list_boots(self, caller: Caller, request: requests.Nothing) -> responses.BootList:
         """List the stored boot reports, newest first."""
         reports, problems = await trio.to_thread.run_sync(self._open_boot_reports().newest)
         return {
-            "reports": [summarize_boot_report(report.data) for report in reports],
+            "reports": [report.summary() for report in reports],
             "unreadable": [str(problem) for problem in problems],
         }
 
-    @operation(
-        "boot.report",
-        "GET /boot/reports/{boot_id}",
-        action="boot.read",
-        answer="BootReport",
-        gathered=True,
-    )
-    async def stored_boot(self, caller: Caller, request: requests.OfBoot) -> JsonObject:
+    @operation("boot.report", "GET /boot/reports/{boot_id}", action="boot.read", gathered=True)
+    async def stored_boot(self, caller: Caller, request: requests.OfBoot) -> responses.BootReport:
         """Get a stored boot report by its boot id, or a prefix of at least four characters."""
         report = await trio.to_thread.run_sync(self._open_boot_reports().find, request.boot_id)
-        return report.data
+        return report.view()
 
-    @operation(
-        "configuration.list",
-        "GET /configuration",
-        action="configuration.read",
-        answer="ConfigurationView",
-    )
-    async def configuration(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("configuration.list", "GET /configuration", action="configuration.read")
+    async def configuration(
+        self, caller: Caller, request: requests.Nothing
+    ) -> responses.ConfigurationView:
         """Get all configuration values except secrets, with their source files and digest."""
         loaded = self._services.configuration.loaded
         return {
@@ -161,35 +148,44 @@ class Status(Group):
             "values": loaded.redacted(),
         }
 
-    @operation("configuration.read", "GET /configuration/{key}", answer="KeyView")
-    async def key(self, caller: Caller, request: requests.OfKey) -> JsonObject:
+    @operation("configuration.read", "GET /configuration/{key}")
+    async def key(self, caller: Caller, request: requests.OfKey) -> responses.KeyView:
         """Get one configuration key: value, default, source, meaning and accepted values."""
-        return self._services.configuration.loaded.explain(request.key)._asdict()
+        found = self._services.configuration.loaded.explain(request.key)
+        return {
+            "key": found.key,
+            "value": found.value,
+            "default": found.default,
+            "source": found.source,
+            "meaning": found.meaning,
+            "accepted": found.accepted,
+            "reloadable": found.reloadable,
+            "environment": found.environment,
+        }
 
-    @operation("environment.read", "GET /environment", answer="Facts")
-    async def environment(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("environment.read", "GET /environment")
+    async def environment(self, caller: Caller, request: requests.Nothing) -> responses.Facts:
         """Get the detected facts about the host, one per probe."""
-        return {"facts": _host_facts_to_json(self._services.environment.facts())}
+        return {"facts": dict(self._services.environment.facts())}
 
-    @operation("environment.refresh", "POST /environment/refresh", answer="Facts")
-    async def refresh(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("environment.refresh", "POST /environment/refresh")
+    async def refresh(self, caller: Caller, request: requests.Nothing) -> responses.Facts:
         """Probe the host again and return the new facts."""
         await self._services.environment.refresh()
-        return {"facts": _host_facts_to_json(self._services.environment.facts())}
+        return {"facts": dict(self._services.environment.facts())}
 
-    @operation("peer.list", "GET /peers", action="peers.read", answer="PeerList")
-    async def list_peers(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("peer.list", "GET /peers", action="peers.read")
+    async def list_peers(self, caller: Caller, request: requests.Nothing) -> responses.PeerList:
         """List the peer sessions with their link measurements, and the configured seeds."""
-        figures = self._require_network_component("peers").statistics()
-        return {"peers": figures["peers"], "seeds": figures["seeds"]}
+        return self._require_network_component("peers").describe_peers()
 
-    @operation("node.list", "GET /nodes", action="peers.read", answer="NodeList")
-    async def list_nodes(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("node.list", "GET /nodes", action="peers.read")
+    async def list_nodes(self, caller: Caller, request: requests.Nothing) -> responses.NodeList:
         """List the known nodes, this one first, with name, id, address and time since last seen."""
         return {"nodes": self._require_network_component("nodes").nodes()}
 
-    @operation("mode.read", "GET /mode", answer="ModeReport")
-    async def mode(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    @operation("mode.read", "GET /mode")
+    async def mode(self, caller: Caller, request: requests.Nothing) -> responses.ModeReport:
         """Get the node's network mode, whether it was measured or forced, and why. Includes each
         path's measurements (null if missing) and mode scores, and recent switches."""
         return self._services.environment.mode_report()
@@ -213,9 +209,9 @@ class Status(Group):
 
     def _view_with_loops(
         self, status: ComponentStatus, component: Component | None = None
-    ) -> JsonObject:
+    ) -> responses.ComponentView:
         feature = self._features().get(status.name)
-        return component_view(status, component) | {"loops": feature.loops() if feature else []}
+        return {**component_view(status, component), "loops": feature.loops() if feature else []}
 
     def _find_component_by_name(self, name: str) -> Component | None:
         services = self._services
@@ -235,12 +231,6 @@ class Status(Group):
         return next((c for c in known if c is not None and c.name == name), None)
 
 
-def _host_facts_to_json(facts: Any) -> JsonObject:
-    return {
-        name: fact.as_json() if hasattr(fact, "as_json") else fact for name, fact in facts.items()
-    }
-
-
 _SERVING = (ComponentState.READY, ComponentState.DEGRADED)
 
 _HEALTH_WORST_FIRST = (
@@ -251,7 +241,7 @@ _HEALTH_WORST_FIRST = (
 )
 
 
-def node_status_to_json(node: NodeView, node_id: str) -> JsonObject:
+def node_status_to_json(node: NodeView, node_id: str) -> responses.NodeStatus:
     components = node.components()
     return {
         "node_id": node_id,
@@ -269,9 +259,11 @@ def node_status_to_json(node: NodeView, node_id: str) -> JsonObject:
     }
 
 
-def component_view(status: ComponentStatus, component: Component | None = None) -> JsonObject:
+def component_view(
+    status: ComponentStatus, component: Component | None = None
+) -> responses.ComponentView:
     """Return a component's status as JSON, with the statistics of *component* if it has any."""
-    view: JsonObject = {
+    view: responses.ComponentView = {
         "name": status.name,
         "phase": status.phase.value,
         "criticality": status.criticality.value,
@@ -289,20 +281,12 @@ def component_view(status: ComponentStatus, component: Component | None = None) 
     return view
 
 
-def health_to_json(health: Health) -> JsonObject:
+def health_to_json(health: Health) -> responses.HealthView:
     return {"state": health.state.value, "message": health.message, "details": dict(health.details)}
 
 
 def worst_health_state(states: list[HealthState]) -> HealthState:
     return next((state for state in _HEALTH_WORST_FIRST if state in states), HealthState.UNKNOWN)
-
-
-def summarize_boot_report(report: JsonObject) -> JsonObject:
-    """Return the id, outcome, duration and failed components from a node's startup report."""
-    return {key: report.get(key) for key in ("boot_id", "started", "state", "seconds")} | {
-        "degraded": [entry["name"] for entry in report.get("degraded", ())],
-        "failure": (report.get("failure") or {}).get("component"),
-    }
 
 
 def _effective_health(status: ComponentStatus) -> Health:

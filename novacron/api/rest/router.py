@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import parse_qsl
 
 import trio
@@ -15,6 +15,7 @@ from novacron.api.operations.caller import Caller
 from novacron.api.operations.forwarding import forwarder_for
 from novacron.api.operations.operation import (
     Handler,
+    Response,
     Services,
     match_path,
     split_vm_node,
@@ -22,13 +23,13 @@ from novacron.api.operations.operation import (
 )
 from novacron.api.rest.call import PREFIX
 from novacron.api.rest.problems import http_status_of, problem_of
-from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond
 from novacron.orchestration.failover.component import VmFailover
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.api.operations import requests
     from novacron.orchestration.failover.stranded import StrandedVms
 
@@ -111,7 +112,7 @@ class Router:
 
     async def perform(
         self, operation: Operation, request: Any, node: str, state: dict[str, Any]
-    ) -> JsonObject:
+    ) -> Response:
         """Run an authorised operation on this node or its target node, and return the result."""
         caller: Caller = state["caller"]
         handler = operation.handler
@@ -165,14 +166,14 @@ class Router:
             caller.here = bool(node)
             return operation.handler
 
-        async def forward_to_owner(caller: Caller, request: Any) -> JsonObject:
+        async def forward_to_owner(caller: Caller, request: Any) -> Response:
             """Forward the API call to the node that it targets or that hosts its VM or task."""
             lasts = getattr(request, operation.lasts) if operation.lasts else 0.0
             return await forwarder.forward(
                 owner, operation.name, request, caller.principal, extra_seconds=lasts
             )
 
-        async def forward_or_read_from_catalog(caller: Caller, request: Any) -> JsonObject:
+        async def forward_or_read_from_catalog(caller: Caller, request: Any) -> Response:
             """Read a VM from its node or, if that times out, from its record in the cluster state."""
             # The session with a host that lost power stays open for a while.
             with trio.move_on_after(REMOTE_READ_TIMEOUT_SECONDS):
@@ -183,14 +184,14 @@ class Router:
 
         return forward_or_read_from_catalog if operation.name == "vm.read" else forward_to_owner
 
-    async def _get_openapi(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    async def _get_openapi(self, caller: Caller, request: requests.Nothing) -> responses.Interface:
         """Get the OpenAPI 3.1 document of this API."""
         path_prefix = self._services.configuration.loaded.settings.api.path_prefix
 
-        def build_openapi_document() -> JsonObject:
+        def build_openapi_document() -> responses.Interface:
             from novacron.api.rest.served_openapi import served_document
 
-            return served_document(self.operations, path_prefix)
+            return cast("responses.Interface", served_document(self.operations, path_prefix))
 
         # In a thread: this takes almost a second.
         return await trio.to_thread.run_sync(build_openapi_document, limiter=self._describing)
@@ -228,9 +229,9 @@ def check_policy(operations: Iterable[Operation]) -> None:
 
 async def _poll_until_shutdown(
     handler: Handler, caller: Caller, request: Any, stopping: StopSignal
-) -> JsonObject:
+) -> Response:
     """Run a long-polling handler, but respond immediately if the node shuts down."""
-    response: JsonObject | None = None
+    response: Response | None = None
     with stopping.cancel_scope():
         response = await handler(caller, request)
     if response is None:

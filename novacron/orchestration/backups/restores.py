@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from novacron.files.stored import Stored, new_id
 from novacron.orchestration.backups.library import BackupLibrary, byte_progress
@@ -14,7 +14,6 @@ from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
@@ -25,6 +24,9 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import LOCAL, Pools
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class PlannedChanges(Stored):
@@ -103,8 +105,10 @@ class BackupRestores:
             )
 
         notes = [] if changes else self._notes(request, index, reader)
-        result = {"backup": backup_view(request.target, reader.backup)} | as_warning(notes)
-        await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, result)
+        origin: responses.VmOrigin = {"backup": backup_view(request.target, reader.backup)}
+        if notes:
+            origin["warning"] = "; ".join(notes)
+        await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, origin)
 
     def _notes(self, request: RestoreBackup, index: Index, reader: BackupReader) -> list[str]:
         notes = reader.doubts + [
