@@ -6,7 +6,7 @@ device has the same slot on both. A root port for each slot would exhaust the gu
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from novacron.vm.devices import pci
 from novacron.vm.devices.device import Device, LaunchContext
@@ -15,9 +15,7 @@ from novacron.vm.spec import Vm
 
 
 class Q35(Device):
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         # Hot plug goes through ACPI, as on i440fx, into a window that the firmware sizes at boot.
         bridge = "pci-bridge,id=pci.0,chassis_nr=1,shpc=off,mem-reserve=32M"
         return [

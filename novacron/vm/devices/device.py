@@ -32,6 +32,8 @@ class LaunchContext(Record):
     """Whether QEMU only opens the VM's files, and never runs its guest."""
     pci_devices: Sequence[HostDevice] = ()
     """The host's device for each of the VM's PCI device names."""
+    descriptors: Iterator[int] = iter(())
+    """QEMU's numbers for the descriptors that it inherits; each device takes those of its own."""
 
 
 class StateFile(Record):
@@ -70,13 +72,10 @@ class Device(ABC):
         return ()
 
     @abstractmethod
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         """Return the device's QEMU command-line options.
 
-        A NIC takes a number from *descriptors* for each that its driver opens. Saved memory and
-        migration need identical devices, so what the guest sees must never change.
+        Saved memory and migration need identical devices, so what the guest sees must never change.
         """
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:

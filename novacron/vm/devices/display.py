@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from novacron.vm.devices.device import Device, LaunchContext
 from novacron.vm.devices.pci import (
@@ -20,9 +20,7 @@ class VncDisplay(Device):
     def occupied_pci_slots(self) -> Sequence[int]:
         return DISPLAY_SLOT, USB_SLOT
 
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         # Behind a bridge, the legacy VGA ports would depend on the firmware's forwarding.
         place = (
             express_address(EXPRESS_DISPLAY_SLOT) if vm.chipset == "q35" else address(DISPLAY_SLOT)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, ClassVar
 
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pattern
@@ -57,9 +57,7 @@ class Drive(Device):
         own = {"node-name": self.node_name, "read-only": not self.writable}
         return {"driver": volume["driver"]} | own | volume
 
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         # QEMU 6.2 never finishes unplugging a device that its command line gave as JSON.
         encode = encode_compact_json if context.qemu_version >= (7, 0) else encode_qemu_key_values
         devices = self.qemu_controller_arguments(), self.qemu_device_arguments(vm, context.disk_io)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import trio
@@ -46,9 +46,7 @@ class Uefi(Device):
         flash = f"pflash0={CODE_NODE}", f"pflash1={VARIABLES_NODE}"
         return (*flash, "smm=on") if self._secure_boot else flash
 
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         host_file = {"driver": "file", "filename": self._host_files()[0]}
         code = _firmware_flash_blockdev(CODE_NODE, host_file, read_only=True)
         file = state_file_protocol(context.pools, variables_file(vm))

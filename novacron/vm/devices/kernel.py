@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox
 from novacron.vm.qemu.command_line import Option
@@ -15,9 +15,7 @@ class DirectKernel(Device):
         self._images = {"kernel": kernel} | ({"initrd": initrd} if initrd else {})
         self._append = append
 
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         options: list[Option] = []
         for option, id in self._images.items():
             image = context.images[id]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, ClassVar
 
 from novacron.vm.devices import pci
@@ -85,11 +85,10 @@ class NicDevice(Device):
             "addr": f"{nic.slot:#x}",
         }
 
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
-        taps = [str(next(descriptors)) for _ in range(self.tap_count)]
-        vhosts = [str(next(descriptors)) for _ in taps if self.nic.slot in context.vhost_slots]
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
+        numbers = map(str, context.descriptors)
+        taps = [next(numbers) for _ in range(self.tap_count)]
+        vhosts = [next(numbers) for _ in taps if self.nic.slot in context.vhost_slots]
         device = self.qemu_device_arguments(context.qemu_version, portable=vm.portable_nics)
         device |= boot_arguments(vm, self.nic)
         return [

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from novacron.vm.devices.device import Device, LaunchContext
 from novacron.vm.devices.pci import BALLOON_SLOT, RANDOM_SLOT, SERIAL_SLOT, address
@@ -15,9 +15,7 @@ class OnboardDevices(Device):
     def occupied_pci_slots(self) -> Sequence[int]:
         return SERIAL_SLOT, BALLOON_SLOT, RANDOM_SLOT
 
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         log = f"logfile={CONSOLE_LOG},logappend=on"
         agent_port = f"chardev={AGENT},name=org.qemu.guest_agent.0"
         balloon = f"id=balloon0,{address(BALLOON_SLOT)},free-page-reporting=on"

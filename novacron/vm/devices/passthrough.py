@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from novacron.config.pci_addresses import NAME_PATTERN
 from novacron.units import MIB
@@ -34,9 +34,7 @@ class PciPassthrough(Device):
         for name in self._names:
             check_pattern("PCI device name", name, NAME_PATTERN)
 
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         devices = []
         if vm.chipset != "q35":
             bridge_address = pci.address(pci.PASSTHROUGH_BRIDGE_SLOT)

@@ -143,10 +143,10 @@ async def create_files(pools: Pools, vm: Vm, skip_pools: Collection[str] = ()) -
 def device_options(vm: Vm, context: LaunchContext) -> DeviceOptions:
     """Return the QEMU command-line options for all devices of *vm*."""
     devices = list(devices_of(vm))
-    descriptors = itertools.count(FIRST_DEVICE_DESCRIPTOR)
+    context = context._replace(descriptors=itertools.count(FIRST_DEVICE_DESCRIPTOR))
     return DeviceOptions(
         [one for device in devices for one in device.qemu_machine_properties()],
-        [one for device in devices for one in device.qemu_options(vm, context, descriptors)],
+        [one for device in devices for one in device.qemu_options(vm, context)],
     )
 
 

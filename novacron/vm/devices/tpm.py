@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 
 from novacron.vm.devices.device import (
     Device,
@@ -25,16 +25,14 @@ class Tpm(Device):
     def check_host_support(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
         find_swtpm()
 
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         if context.disks_only:
             # For an offline migration to mirror. A live one sends the state with the memory.
             file = state_file_protocol(context.pools, tpm_state_file(vm))
             node = {"driver": "raw", "node-name": STATE_NODE, "file": file}
             return [("blockdev", encode_compact_json(with_failover_options(vm, node)))]
         return [
-            ("chardev", f"socket,id=swtpm,fd={next(descriptors)}"),
+            ("chardev", f"socket,id=swtpm,fd={next(context.descriptors)}"),
             ("tpmdev", "emulator,id=tpm,chardev=swtpm"),
             ("device", "tpm-tis,tpmdev=tpm"),
         ]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from novacron.vm.devices.device import Device, LaunchContext
 from novacron.vm.qemu.command_line import Option
@@ -24,16 +24,12 @@ HYPERV_FEATURES = (
 
 
 class HyperV(Device):
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         # As defaults of the vCPUs, which the flags of a CPU model override.
         features = HYPERV_FEATURES if context.accelerator == "kvm" else ()
         return [("global", f"x86_64-cpu.{feature}") for feature in features]
 
 
 class LocalTimeClock(Device):
-    def qemu_options(
-        self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
-    ) -> Sequence[Option]:
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         return [("rtc", "base=localtime")]  # QEMU merges it into the earlier -rtc.
