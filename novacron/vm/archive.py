@@ -364,7 +364,7 @@ async def _create_device_files(pools: Pools, vm: Vm, contents: Contents) -> None
         saved = [file.name in contents.sizes for file in device.state_files(vm)]
         if saved and all(saved):
             try:
-                device.check_host_support(vm, ())
+                device.check_host_support(())
             except VmError:
                 continue
         await device.create_files(vm, pools, ())

@@ -22,7 +22,7 @@ from novacron.durable import make_directory, write_atomically
 from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
 from novacron.system.unix_sockets import listener_pid
-from novacron.vm import swtpm
+from novacron.vm import companions
 from novacron.vm.ceph_access import CephAccess
 from novacron.vm.devices import registry
 from novacron.vm.devices.device import LaunchContext
@@ -38,7 +38,6 @@ from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.driver import PortOpener, TapSources
 from novacron.vm.networks.drivers import driver_of, with_live_settings
 from novacron.vm.passthrough.allocator import PciAllocator
-from novacron.vm.passthrough.sysfs import HostDevice
 from novacron.vm.qemu import (
     allowances,
     command_line,
@@ -161,14 +160,13 @@ class Hypervisor:
         *,
         incoming: bool = False,
         paused: bool = False,
-        fence: bool = True,
         disks_only: bool = False,
         deadline: float | None = None,
     ) -> Guest:
         """Launch QEMU for a VM: running, *paused*, or waiting for an *incoming* migration.
 
         *images* are those that the spec refers to, by id. For *deadline* see :meth:`set_watchdog`.
-        *fence* locks other nodes' QEMUs out of Ceph. Call ``disk_setup.finish_start`` afterwards.
+        Unless *disks_only*, it locks other nodes out of Ceph. Call ``disk_setup.finish_start`` next.
 
         Raises:
           VmConflictError: the VM is already running; nothing was changed.
@@ -179,46 +177,36 @@ class Hypervisor:
         if not incoming:
             vm = vm.model_copy(update={"portable_nics": True})
         async with self.pci.allocating(vm) as devices:
-            guest = await self._start(
-                vm,
+            capabilities = await self.capabilities()
+            qemu, accelerator = capabilities.qemu, capabilities.accelerator.name
+            context = LaunchContext(
+                qemu.version,
+                accelerator,
+                self._pools,
                 images,
-                devices,
-                deadline,
-                incoming=incoming,
-                paused=paused,
-                fence=fence,
                 disks_only=disks_only,
+                pci_devices=devices,
             )
+            guest = await self._start(vm, qemu, context, deadline, incoming=incoming, paused=paused)
             self.pci.record(vm, guest.process, devices)
         return guest
 
     async def _start(
         self,
         vm: Vm,
-        images: Mapping[str, Image],
-        pci_devices: Sequence[HostDevice],
+        qemu: Qemu,
+        context: LaunchContext,
         deadline: float | None,
         *,
         incoming: bool,
         paused: bool,
-        fence: bool,
-        disks_only: bool,
     ) -> Guest:
-        capabilities = await self.capabilities()
-        version, accelerator = capabilities.qemu.version, capabilities.accelerator.name
-        context = LaunchContext(
-            version,
-            accelerator,
-            self._pools,
-            images,
-            disks_only=disks_only,
-            pci_devices=pci_devices,
-        )
+        version, accelerator = qemu.version, context.accelerator
         held = not (incoming or paused) and (
             self.ceph.is_used_by(vm) or any(disk.has_limits() for disk in vm.disks)
         )
         invocation = Invocation(
-            capabilities.qemu.path,
+            qemu.path,
             version,
             accelerator,
             incoming,
@@ -235,7 +223,7 @@ class Hypervisor:
                 why=f"its QEMU is process {running.pid}",
                 remedy=f"stop it first: novacron vm stop {vm.name}",
             )
-        await self.ceph.prepare_start(vm, images, fence=fence)
+        await self.ceph.prepare_start(vm, context.images, fence=not context.disks_only)
         if not await trio.Path(self._pools.get(vm.pool).vms / vm.id).is_dir():
             # A clone or an import whose disks are all in other pools has no file in its own.
             await driver_for(self._pools, vm.pool).create_vm(vm.id)
@@ -259,7 +247,7 @@ class Hypervisor:
             # Nor can it open private RAM.
             with contextlib.suppress(VmError):
                 await self._launcher.ensure()
-        io = await self._aio.choose(capabilities.qemu, registry.writable_disks(vm), direct=bound)
+        io = await self._aio.choose(qemu, registry.writable_disks(vm), direct=bound)
         descriptors: list[int] = []
         try:
             vhost_slots = await self._open_taps(vm, descriptors)
@@ -279,18 +267,18 @@ class Hypervisor:
                 bound=bound,
                 deadline=deadline,
             )
-            process = await self._launch_with_tpm(launch, vm, context)
+            process = await self._launch_qemu(launch, vm, context)
             # Only QEMU itself shows what Yama or a security module permits. It has run no guest yet.
             if migrating and (why := await ram.why_unreachable(self._launcher, process)):
                 log.warning("VM gets shared memory: %s", why, extra={"vm": vm.name})
                 await self._kill_and_wait(process)
                 argv = command_line.command_line(vm, invocation._replace(shared_ram=True), devices)
                 launch = launch._replace(argv=tuple(argv), memory_bytes=size)
-                process = await self._launch_with_tpm(launch, vm, context)
+                process = await self._launch_qemu(launch, vm, context)
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)
-        return self._make_guest_handle(vm, process)
+        return self.adopt(vm, process)
 
     @property
     def tap_sources(self) -> TapSources:
@@ -304,21 +292,18 @@ class Hypervisor:
             descriptors += port.taps + port.vhosts
             if port.vhosts:
                 vhost_slots.add(nic.slot)
-        if len(descriptors) + vm.tpm > OLDER_LAUNCHER_MAX_DESCRIPTORS:
+        if len(descriptors) + len(registry.companion_devices(vm)) > OLDER_LAUNCHER_MAX_DESCRIPTORS:
             await self._launcher.ensure()
         return vhost_slots
 
-    async def _launch_with_tpm(self, launch: Launch, vm: Vm, context: LaunchContext) -> Process:
-        if not vm.tpm or context.disks_only:
-            return await self._launch_qemu(launch, vm)
-        async with swtpm.attached(self._launcher, self._pools, vm, launch) as connected:
-            return await self._launch_qemu(connected, vm)
-
-    async def _launch_qemu(self, launch: Launch, vm: Vm) -> Process:
-        if loopback_guard.is_wanted(vm):
-            async with loopback_guard.guarded(launch, self._launcher) as guarded:
-                child = await self._launch_with_retry(guarded)
-        else:
+    async def _launch_qemu(self, launch: Launch, vm: Vm, context: LaunchContext) -> Process:
+        launcher = self._launcher
+        async with contextlib.AsyncExitStack() as stack:
+            for device in () if context.disks_only else registry.companion_devices(vm):
+                attached = companions.attached(launcher, self._pools, vm, device, launch)
+                launch = await stack.enter_async_context(attached)
+            if loopback_guard.is_wanted(vm):
+                launch = await stack.enter_async_context(loopback_guard.guarded(launch, launcher))
             child = await self._launch_with_retry(launch)
         return Process(child.id, child.pid, child.started)
 
@@ -367,12 +352,8 @@ class Hypervisor:
     async def record_drive(self, vm: Vm, id: str, disk: Disk | None) -> None:
         """Record *disk* as drive *id* of the running VM, or the drive's removal if None."""
         hardware = await self.hardware(vm)
-        disks = {one.id: one for one in hardware.disks}
-        if disk is None:
-            disks.pop(id, None)
-        else:
-            disks[id] = disk
-        changed = hardware.model_copy(update={"disks": tuple(disks.values())})
+        disks = {one.id: one for one in hardware.disks} | {id: disk}
+        changed = hardware.model_copy(update={"disks": tuple(filter(None, disks.values()))})
         await self._save_hardware(vm.id, changed)
 
     async def record_nic(self, vm: Vm, slot: int, nic: Nic | None) -> Hardware:
@@ -483,17 +464,14 @@ class Hypervisor:
             (child.pid, child.started) == (process.pid, process.started) for child in children
         )
 
-    def adopt(self, vm: Vm, process: Process) -> Guest:
-        """Return a handle for a running VM that was started before the node restarted."""
-        return self._make_guest_handle(vm, process)
-
     async def exit_status(self, id: str) -> str:
         """Return how the VM's last QEMU exited (``exit 0``, ``signal 9``); empty if unknown."""
         with contextlib.suppress(VmUnavailableError):
             for child in await self._launcher.children():
                 if child.id == id and child.ended:
                     await self._launcher.forget(id)
-                    await swtpm.stop(self._launcher, id)
+                    for device in registry.companion_devices():
+                        await companions.stop(self._launcher, id, device)
                     return child.status
         return ""
 
@@ -501,8 +479,8 @@ class Hypervisor:
         """Return the last error that the VM's QEMU logged. Blocks on a small file."""
         return error_log.last_error(self.directory(id))
 
-    def _make_guest_handle(self, vm: Vm, process: Process) -> Guest:
-        """Create the Guest object through which the node controls a VM's QEMU process."""
+    def adopt(self, vm: Vm, process: Process) -> Guest:
+        """Return the handle through which the node controls a QEMU, whenever that was started."""
         return Guest(
             vm.id,
             vm.name,

@@ -2,7 +2,7 @@
 
 import trio
 
-from novacron.vm.devices.tpm import tpm_state_file
+from novacron.vm.devices.tpm import Tpm
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.qemu_host import shell
 
@@ -35,8 +35,8 @@ def store(word: str) -> str:
 async def in_pool(parts, name="db") -> bytes:
     """The VM's TPM state in its pool, where swtpm keeps stored values unencrypted."""
     vm = parts.inventory.find_vm(name)
-    async with parts.pools.tpm_copies.lock(vm.id):
-        return await driver_for(parts.pools, vm.pool).read_file(tpm_state_file(vm).file)
+    async with parts.pools.working_copies.lock(vm.id):
+        return await driver_for(parts.pools, vm.pool).read_file(Tpm().state_file(vm).file)
 
 
 async def store_and_wait(parts, word: str, name="db") -> None:

@@ -29,7 +29,7 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.backups.reader import BackupReader, RestoredDisk
 from novacron.vm.devices import state_files
-from novacron.vm.devices.registry import validate_devices, writable_disks
+from novacron.vm.devices.registry import optional_devices, validate_devices, writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import attached_backup
 from novacron.vm.spec import Disk, Vm
@@ -226,15 +226,12 @@ def _check_replaceable(vm: Vm, saved: Vm) -> None:
     action = f"replace the disks of {vm.name}"
     check_unprotected(vm, action)
     remedy = "restore the backup as a new VM with --name"
-    if vm.tpm == saved.tpm:
+    devices = sorted(one.title for one in {*optional_devices(vm)} ^ {*optional_devices(saved)})
+    if not devices:
         remedy += f", or give the VM the backup's firmware with `novacron vm firmware {vm.name}`"
-    if (vm.tpm, vm.secure_boot) != (saved.tpm, saved.secure_boot):
-        feature = "a TPM" if vm.tpm != saved.tpm else "Secure Boot"
-        raise VmConflictError(
-            f"cannot {action}",
-            why=f"only one of the VM and the backup has {feature}",
-            remedy=remedy,
-        )
+    if devices or vm.secure_boot != saved.secure_boot:
+        why = f"only one of the VM and the backup has {devices[0] if devices else 'Secure Boot'}"
+        raise VmConflictError(f"cannot {action}", why=why, remedy=remedy)
     if vm.firmware != saved.firmware:
         raise VmConflictError(
             f"cannot {action}",

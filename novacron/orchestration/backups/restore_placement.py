@@ -9,16 +9,13 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
 from novacron.orchestration.backups.restore_plan import PlannedVm
-from novacron.orchestration.host.guest_networks import networks_of
-from novacron.placement.hosts import CPUS, MEMORY, Demands, Host, disk, pci_amounts
-from novacron.placement.processors import features
+from novacron.orchestration.scheduler.candidates import demands_of
+from novacron.placement.hosts import CPUS, MEMORY, Host, disk, pci_amounts
 from novacron.placement.rules import find_shortage, why_unfit
 from novacron.record import Record
 from novacron.vm.devices.registry import writable_disks
-from novacron.vm.qemu.installation import required_packages
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import LOCAL
-from novacron.vm.versions import required_version
 
 
 class Place(Record):
@@ -54,7 +51,8 @@ class _Node:
         """Return what keeps *vm* from starting here, whatever else runs."""
         bridges = sorted({nic.bridge for nic in vm.nics if nic.bridge} - {*self.bridges})
         found = [f"the node lacks bridge {', '.join(bridges)}"] if bridges else []
-        return [*found, *filter(None, [why_unfit(self.host, _demands(vm))])]
+        demands = demands_of(vm)._replace(labels=frozenset())
+        return [*found, *filter(None, [why_unfit(self.host, demands)])]
 
     def shortage(self, vm: Vm) -> list[str]:
         if not (shortage := find_shortage(self.free, _amounts([vm]))):
@@ -138,15 +136,6 @@ def _used(host: Host) -> dict[str, float]:
 def _amounts(vms: Sequence[Vm]) -> dict[str, float]:
     devices = pci_amounts(name for vm in vms for name in vm.pci_devices)
     return {MEMORY: sum(vm.memory_bytes for vm in vms), CPUS: sum(vm.cpus for vm in vms), **devices}
-
-
-def _demands(vm: Vm) -> Demands:
-    return Demands(
-        features=features(vm.cpu_model),
-        packages=required_packages(tpm=vm.tpm, secure_boot=vm.secure_boot),
-        spec_version=required_version(vm),
-        networks=networks_of(vm),
-    )
 
 
 def _host_ports(vm: Vm) -> set[tuple[str, int]]:

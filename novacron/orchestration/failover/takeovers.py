@@ -28,6 +28,7 @@ from novacron.orchestration.scheduler.candidates import (
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.placement.hosts import disk
 from novacron.vm.ceph_access import fence_other_nodes
+from novacron.vm.devices.state_files import working_copies
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Image, Taken, Vm, next_generation
 from novacron.vm.storage import transfer
@@ -110,8 +111,8 @@ class Takeovers:
                 update[part] = image.id
                 changes += image_changes
         vm = vm.model_copy(update=update)
-        if vm.tpm and not self._hosted.is_running(id):
-            await self._pools.tpm_copies.discard(id)
+        if not self._hosted.is_running(id):
+            await self._pools.working_copies.discard(*working_copies(vm))
         # Also for a VM that stays stopped. A start insists on it.
         with contained("blocklist the former Ceph clients of a VM", vm.name):
             await fence_other_nodes(self._pools, vm)

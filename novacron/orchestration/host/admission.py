@@ -210,7 +210,7 @@ class VmAdmission:
                 await self._check_memory_and_vcpus(request)
         for device in devices_of(vm):
             with noting(), _advising_on_bridges(vm):
-                device.check_host_support(vm, self._settings.bridges)
+                device.check_host_support(self._settings.bridges)
         with noting():
             await self._check_pci_devices(request)
         for nic in vm.nics:

@@ -20,7 +20,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.locks import acquire_locks, locked_volume
 from novacron.orchestration.host.ports import check_forwarding
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
-from novacron.orchestration.host.tpm_saver import TpmSaver
+from novacron.orchestration.host.state_saver import StateSaver
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
@@ -68,7 +68,7 @@ class VmPower:
         self._settings = context.settings
         self._tasks = tasks
         self._pools = pools
-        self.tpm_saver = TpmSaver(inventory, pools, self._fence)
+        self.state_saver = StateSaver(inventory, pools, self._fence)
         self._nursery: trio.Nursery | None = None
         self.connect_port = Ports(context.hooks).connect
         self.hold = ShutdownHold()
@@ -137,8 +137,8 @@ class VmPower:
             for id, process in found.items():
                 adopting.start_soon(adopt, id, process)
         for vm in self._inventory.vms.values():
-            if vm.tpm and vm.id not in self.guests:
-                nursery.start_soon(self.tpm_saver.catch_up, vm.id)
+            for copy in () if vm.id in self.guests else state_files.working_copies(vm):
+                nursery.start_soon(self.state_saver.catch_up, copy)
 
     async def _adopt_qemu_process(self, id: str, process: Process) -> None:
         vm = self._inventory.vms.get(id)
@@ -227,10 +227,9 @@ class VmPower:
         with self._exclusive_launch(vm):
             vm = await self._confirm_owner(vm)
             qemu = (await self._hypervisor.capabilities()).qemu
-            if vm.tpm:
-                # Nothing may replace the file once QEMU has opened it.
-                await state_files.flush(self._pools, vm)
-                await self._pools.tpm_copies.discard(vm.id)
+            # Nothing may replace a state file once QEMU has opened it.
+            await state_files.flush(self._pools, vm)
+            await self._pools.working_copies.discard(*state_files.working_copies(vm))
             # No guest sees this hardware, and this QEMU may lack the VM's own.
             machine_type = bootable_machine_type(qemu, vm.machine_type, vm.chipset)
             unplugged = {"nics": (), "pci_devices": ()}
@@ -261,7 +260,6 @@ class VmPower:
             self._inventory.images,
             incoming=incoming,
             paused=paused,
-            fence=not disks_only,
             disks_only=disks_only,
             deadline=self._fence.deadline(vm.id, vm.name),
         )
@@ -284,8 +282,8 @@ class VmPower:
         vm = self._inventory.vms.get(guest.id)
         if vm is not None and vm.taken is not None and not vm.taken.locks:
             self._nursery.start_soon(self._restore_locks, guest)
-        if vm is not None and vm.tpm:
-            self._nursery.start_soon(self.tpm_saver.follow, guest)
+        if vm is not None and (copies := state_files.working_copies(vm)):
+            self._nursery.start_soon(self.state_saver.follow, guest, copies)
 
     async def _restore_locks(self, guest: Guest) -> None:
         """Acquire the image locks skipped at fail-over, retrying until the old QEMU has exited."""
@@ -331,7 +329,7 @@ class VmPower:
             status = await self._hypervisor.exit_status(guest.id)
         with contained("release the Ceph clients of a VM", guest.name):
             await self._hypervisor.ceph.after_exit(guest.id, guest.directory)
-        await self.tpm_saver.wait_saved(guest)
+        await self.state_saver.wait_saved(guest)
         crashed = guest.panicked or guest.internal_error
         clean = guest.exited_cleanly = (status == "exit 0" or guest.shut_down) and not crashed
         only_disks = guest.id in self._only_disks

@@ -25,7 +25,7 @@ from novacron.orchestration.nodes.status import (
 from novacron.orchestration.nodes.vm_list import VmList
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.vms.service import VmService
-from novacron.vm.qemu.installation import installed_packages
+from novacron.vm.devices.registry import installed_packages
 from novacron.vm.storage.pool import Pool
 from novacron.vm.versions import SPEC_VERSION
 

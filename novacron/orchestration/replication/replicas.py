@@ -11,7 +11,7 @@ from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.replication.requests import CloneReplica
-from novacron.orchestration.storage.clones import clone_record, notes_on_tpm
+from novacron.orchestration.storage.clones import clone_record
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.replica_index import Round
@@ -102,7 +102,7 @@ class Replicas:
                 source = Volume(disk.pool, replica_files.replica_file(original.id, disk))
                 await driver_for(pools, disk.pool).copy_disk_from(copy.file, source)
         result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
-        result |= as_warning(notes_on_clone(original, clone) + notes_on_tpm(original))
+        result |= as_warning(notes_on_clone(original, clone))
         async with self._admission.names.reserving(clone.name, clone.id):
             await task.commit(inventory.to_record(clone), result=result)
             inventory.cache(clone)

@@ -18,8 +18,8 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.blocks import ReplicaSender
 from novacron.orchestration.replication.messages import BEGIN, FIND, ReplicaRef
 from novacron.orchestration.vms.replica_index import Round
-from novacron.vm.devices.registry import required_images, state_files
-from novacron.vm.devices.state_files import read as read_state_file
+from novacron.vm.devices.registry import required_images
+from novacron.vm.devices.state_files import read_all
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import point_in_time
@@ -112,7 +112,7 @@ async def _build_round_record(
 ) -> Round:
     """Build the record of a replication round: the VM's spec, images and state files."""
     needed = required_images(vm)
-    contents = {file.name: await read_state_file(pools, file) for file in state_files(vm)}
+    contents = await read_all(pools, vm, {})
     round = Round(
         moment=moment,
         at=time.time(),

@@ -28,7 +28,7 @@ from novacron.placement.hosts import (
     pci_amounts,
 )
 from novacron.placement.processors import features
-from novacron.vm.qemu.installation import required_packages
+from novacron.vm.devices.registry import required_packages
 from novacron.vm.settings import version_of_settings
 from novacron.vm.spec import Vm
 from novacron.vm.versions import required_version
@@ -103,6 +103,16 @@ def host_of_neighbour(
     return host_of(status, one.vms if vms is None else vms, barred)
 
 
+def demands_of(vm: Vm) -> Demands:
+    return Demands(
+        features=features(vm.cpu_model),
+        labels=frozenset(vm.where.items()),
+        packages=required_packages(vm),
+        spec_version=required_version(vm),
+        networks=networks_of(vm),
+    )
+
+
 def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
     """Return the placement needs of a local VM; a stopped one needs no vCPUs or memory."""
     shared = {pool.name for pool in own.pools if pool.shared}
@@ -117,13 +127,7 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
             NETWORK: vm.network_bps * runs,
             **pci_amounts(vm.pci_devices, runs=runs),
         },
-        Demands(
-            features=features(vm.cpu_model),
-            labels=frozenset(vm.where.items()),
-            packages=required_packages(tpm=vm.tpm, secure_boot=vm.secure_boot),
-            spec_version=required_version(vm),
-            networks=networks_of(vm),
-        ),
+        demands_of(vm),
         near=frozenset(vm.near),
         away=frozenset(vm.away_from),
         data=data,

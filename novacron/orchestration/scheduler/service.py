@@ -33,6 +33,7 @@ from novacron.placement.processors import features
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.vm.devices.registry import required_packages
 from novacron.vm.errors import (
     VmCapacityError,
     VmInvalidError,
@@ -42,7 +43,6 @@ from novacron.vm.errors import (
 )
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
-from novacron.vm.qemu.installation import required_packages
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
 from novacron.vm.storage.images.names import is_catalog_name
 
@@ -179,7 +179,7 @@ class Scheduler:
                 on=self._neighbours.own.id if here else self._required_node(request, neighbours),
                 features=features(model),
                 labels=frozenset(request.where.items()),
-                packages=required_packages(tpm=request.tpm, secure_boot=request.secure_boot),
+                packages=required_packages(request),
                 spec_version=max(
                     version_of_settings(dict(request)),
                     _version_of_devices(request),

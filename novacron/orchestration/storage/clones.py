@@ -110,7 +110,7 @@ class Clones:
             await self._power.start(await self._inventory.update(clone.id, wanted="running"))
         clone = self._inventory.find_vm(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
-        warning = as_warning(notes_on_clone(source, clone) + notes_on_tpm(source))
+        warning = as_warning(notes_on_clone(source, clone))
         await task.commit(result={"vm": shown, "frozen": captured.frozen} | warning)
 
     async def _copy_disk(self, task: TaskContext, source: Disk, copy: Disk) -> None:
@@ -118,13 +118,6 @@ class Clones:
         volume = Volume(source.pool, source.file)
         report = partial(_report_copy_progress, task, source.name)
         await driver_for(self._pools, copy.pool).copy_disk_from(copy.file, volume, image, report)
-
-
-def notes_on_tpm(original: Vm) -> list[str]:
-    """With a blank TPM a clone could not unlock its disks, so it gets a copy. Say so."""
-    return (
-        [f"the clone's TPM holds the same keys as that of {original.name}"] if original.tpm else []
-    )
 
 
 def clone_record(vm: Vm, name: str, id: str = "") -> Vm:

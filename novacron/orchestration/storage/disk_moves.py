@@ -210,7 +210,7 @@ class DiskMoves:
         await disk_move.copy_idle_files(self._pools, vm, pool)
         moved, guest = _with_home(pool, vm), guest if registry.state_files(vm) else None
         async with (
-            self._pools.tpm_copies.lock(vm.id),
+            self._pools.working_copies.lock(vm.id),
             overlays.paused(guest) if guest else contextlib.nullcontext(),
         ):
             state = await state_files.read_all(self._pools, vm, {})

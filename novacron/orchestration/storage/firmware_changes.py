@@ -31,7 +31,7 @@ from novacron.vm.devices.firmware import (
     variables_file,
     with_firmware,
 )
-from novacron.vm.devices.registry import validate_devices
+from novacron.vm.devices.registry import devices_of, validate_devices
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Snapshot, Vm
 from novacron.vm.storage.drivers import driver_for
@@ -77,7 +77,7 @@ class FirmwareChanges:
             await self._check(vm, changed)
             check_room_in_trash(f"cannot change the firmware of {vm.name}", vm)
             if changed.firmware == "uefi":
-                Uefi(secure_boot=changed.secure_boot).check_host_support(changed, ())
+                Uefi(secure_boot=changed.secure_boot).check_host_support(())
         return changed
 
     async def _check(self, vm: Vm, changed: Vm) -> None:
@@ -222,11 +222,7 @@ def _consequences(before: Vm, after: Vm) -> list[str]:
         notes.append(f"the guest boots only if it has a boot loader for {after.firmware.upper()}")
     if before.chipset != after.chipset:
         notes.append("the guest's NICs may get other names on this chipset")
-    if before.tpm:
-        notes.append(
-            "the TPM sees this change, so BitLocker or LUKS may ask for its recovery key at the next start"
-        )
-    return notes
+    return notes + [note for one in devices_of(before) if (note := one.note_on_firmware_change)]
 
 
 def _result(vm: Vm, trashed: list[TrashEntry]) -> dict[str, object]:

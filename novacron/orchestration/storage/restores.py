@@ -140,8 +140,7 @@ class VmRestores:
                 update={"current": target.id, "wanted": wanted, "restart_needed": False}
             ),
         )
-        await state_files.restore(self._pools, restored, target.state_files)
-        await state_files.fit_variables(self._pools, vm, restored, target.state_files)
+        await state_files.restore(self._pools, vm, restored, target.state_files)
         await self._start_restored_vm(context, restored, target)
 
         unused = [] if entry else list(copies.values())

@@ -85,8 +85,7 @@ class FolderRecovery:
         last = with_firmware(vm, **firmware_of(entry.vm))
         if own.state_files or last != vm:
             vm = await self._save_last_state_files(vm, last)
-            await state_files.restore(self._pools, vm, own.state_files)
-            await state_files.fit_variables(self._pools, last, vm, own.state_files)
+            await state_files.restore(self._pools, last, vm, own.state_files)
         unused = own.saved_files() + state_files.left_by_firmware(last, vm)
         await self.restores.clean_up_later(vm, files=unused)
         async with self._admission.names.reserving(vm.name, vm.id):

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from novacron.component import JsonObject
 from novacron.parsing.address import join_address
+from novacron.vm.devices.registry import devices_of
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.networks.trunks import format_trunk, without
 from novacron.vm.spec import Hardware, Nic, Publish, Vm
@@ -21,11 +22,13 @@ def notes_on_import(original: Hardware, vm: Vm) -> list[str]:
     return [note for old, new in _pairs(original, vm) for note in _losses(old, new)]
 
 
-def notes_on_clone(original: Hardware, clone: Vm) -> list[str]:
-    """Describe lost VLANs, and static addresses that became DHCP. Other new ones are no surprise."""
+def notes_on_clone(original: Vm, clone: Vm) -> list[str]:
+    """Describe lost VLANs, static addresses that became DHCP, and what the devices warn of."""
     pairs = _pairs(original, clone)
     notes = [_dhcp_note(old) for old, new in pairs if old.static and not new.static]
-    return notes + [note for old, new in pairs for note in _lost_vlans(old, new)]
+    notes += [note for old, new in pairs for note in _lost_vlans(old, new)]
+    of_devices = (one.note_on_clone.format(original=original.name) for one in devices_of(original))
+    return [*notes, *filter(None, of_devices)]
 
 
 def notes_on_restore(before: Vm, saved: Hardware, after: Vm) -> list[str]:

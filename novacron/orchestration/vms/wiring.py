@@ -69,7 +69,7 @@ class VmServices(FeatureServices):
         self.agent = Agent(host, context.settings, fence, self.disk_guard)
         self._is_taking_over = False
         self._settled = trio.Event()
-        self._pools_prepared = host.power.tpm_saver.pools_prepared
+        self._pools_prepared = host.power.state_saver.pools_prepared
 
     async def open(self) -> None:
         await self.trash_store.open()

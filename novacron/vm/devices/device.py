@@ -6,16 +6,19 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from novacron.record import Record
+from novacron.units import MIB
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.passthrough.sysfs import HostDevice
-from novacron.vm.qemu.command_line import Option
+from novacron.vm.qemu.command_line import Option, encode_compact_json
 from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import directory_of, state_name
+from novacron.vm.storage.working_copies import WorkingCopy
 
 
 class LaunchContext(Record):
@@ -43,8 +46,8 @@ class StateFile(Record):
     node: str  # QEMU's block node, through which a live migration mirrors it
     pool: str
     file: str  # relative to the pool
-    working_copy: str = ""
-    """For a TPM, the VM's id in ``Pools.tpm_copies``. A running guest has no block node for it."""
+    working_copy: WorkingCopy | None = None
+    """Where a companion process keeps the state. A running guest then has no block node for it."""
 
 
 class Sandbox(Record):
@@ -57,10 +60,15 @@ class Sandbox(Record):
 class Device(ABC):
     """One device of a VM. The defaults describe a device that needs nothing from its host."""
 
+    package: ClassVar[str] = ""
+    """What placement demands for it. A host has that if :meth:`check_host_support` passes."""
+    note_on_clone: ClassVar[str] = ""  # may name the {original}
+    note_on_firmware_change: ClassVar[str] = ""
+
     def validate_spec(self) -> None:  # noqa: B027
         """Raise VmInvalidError if no host could run this device. Pure."""
 
-    def check_host_support(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:  # noqa: B027
+    def check_host_support(self, allowed_bridges: tuple[str, ...]) -> None:  # noqa: B027
         """Raise VmError if this host lacks something that the device needs."""
 
     def occupied_pci_slots(self) -> Sequence[int]:
@@ -105,6 +113,59 @@ class Device(ABC):
         """Update the files that a booting guest reads. No QEMU has them open."""
 
 
+class OptionalDevice(Device):
+    """A device that a bool *setting*, which is not editable, gives to a new VM."""
+
+    setting: ClassVar[str]
+    title: ClassVar[str]  # in messages, with its article
+
+
+class CompanionDevice(OptionalDevice):
+    """A device that a process beside QEMU emulates. :mod:`novacron.vm.companions` runs that."""
+
+    companion_memory_bytes: ClassVar[int] = 128 * MIB
+
+    @abstractmethod
+    def companion_command(self) -> Sequence[str]:
+        """Return a command that serves descriptor 4 until QEMU closes it. Raises VmUnavailableError."""
+
+    @abstractmethod
+    def connected_options(self, descriptor: int) -> Sequence[Option]:
+        """Return the options for a QEMU whose *descriptor* is connected to the companion."""
+
+    @abstractmethod
+    def working_copy(self, vm: Vm) -> WorkingCopy:
+        """Describe the file in which the companion keeps the device's state."""
+
+    @abstractmethod
+    def check_state(self, vm: Vm, content: bytes) -> None:
+        """Raise VmError if the state file is damaged, so that the companion does not replace it."""
+
+    def check_host_support(self, allowed_bridges: tuple[str, ...]) -> None:
+        self.companion_command()
+
+    def state_file(self, vm: Vm) -> StateFile:
+        name = state_name(self.setting)
+        node = f"{self.setting}.state"  # also names an NBD export, so no disk may be called so
+        file = f"{directory_of(vm.id)}/{name}"
+        return StateFile(name, node, vm.pool, file, self.working_copy(vm))
+
+    def state_files(self, vm: Vm) -> Sequence[StateFile]:
+        return [self.state_file(vm)]
+
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
+        if not context.disks_only:
+            return self.connected_options(next(context.descriptors))
+        # For an offline migration to mirror. A live one sends the state with the memory.
+        return [state_file_option(vm, context.pools, self.state_file(vm))]
+
+    async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
+        await pools.working_copies.discard(copy := self.working_copy(vm))
+        if vm.pool not in skip_pools:
+            blank = bytes(copy.size_bytes)
+            await driver_for(pools, vm.pool).write_file(self.state_file(vm).file, blank)
+
+
 def check_pattern(what: str, value: str, pattern: str) -> None:
     """Raise VmInvalidError unless *value* matches; a comma would inject a QEMU option."""
     if not re.fullmatch(pattern, value):
@@ -117,6 +178,13 @@ def state_file_protocol(pools: Pools, file: StateFile) -> dict[str, Any]:
     del node["discard"]
     # QEMU never flushes a flash device, and librbd's cache would die with it.
     return node if node["driver"] == "file" else node | {"cache": {"direct": True}}
+
+
+def state_file_option(vm: Vm, pools: Pools, file: StateFile) -> Option:
+    """Return the option with which QEMU opens a state file for writing."""
+    node = {"driver": "raw", "node-name": file.node, "read-only": False}
+    node = with_failover_options(vm, node | {"file": state_file_protocol(pools, file)})
+    return "blockdev", encode_compact_json(node)
 
 
 def with_failover_options(vm: Vm, node: dict[str, Any]) -> dict[str, Any]:

@@ -7,15 +7,9 @@ from typing import Any
 
 import trio
 
-from novacron.vm.devices.device import (
-    Device,
-    LaunchContext,
-    StateFile,
-    state_file_protocol,
-    with_failover_options,
-)
+from novacron.vm.devices.device import Device, LaunchContext, StateFile, state_file_option
 from novacron.vm.qemu.command_line import Option, encode_compact_json
-from novacron.vm.qemu.installation import find_secure_boot_files, find_uefi_files
+from novacron.vm.qemu.installation import find_uefi_files
 from novacron.vm.qemu.machine_types import for_chipset
 from novacron.vm.spec import Hardware, Vm
 from novacron.vm.storage import volumes
@@ -33,29 +27,25 @@ _SECURE_BOOT_OPTIONS = (
 
 
 class Uefi(Device):
+    package = "ovmf"  # Placement demands it only for Secure Boot.
+
     def __init__(self, *, secure_boot: bool) -> None:
         self._secure_boot = secure_boot
 
-    def _host_files(self) -> tuple[str, str]:
-        return find_secure_boot_files() if self._secure_boot else find_uefi_files()
-
-    def check_host_support(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
-        self._host_files()
+    def check_host_support(self, allowed_bridges: tuple[str, ...]) -> None:
+        find_uefi_files(secure_boot=self._secure_boot)
 
     def qemu_machine_properties(self) -> Sequence[str]:
         flash = f"pflash0={CODE_NODE}", f"pflash1={VARIABLES_NODE}"
         return (*flash, "smm=on") if self._secure_boot else flash
 
     def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
-        host_file = {"driver": "file", "filename": self._host_files()[0]}
-        code = _firmware_flash_blockdev(CODE_NODE, host_file, read_only=True)
-        file = state_file_protocol(context.pools, variables_file(vm))
-        variables = with_failover_options(
-            vm, _firmware_flash_blockdev(VARIABLES_NODE, file, read_only=False)
-        )
+        path, _ = find_uefi_files(secure_boot=self._secure_boot)
+        host_file = {"driver": "file", "filename": path}
+        code = {"driver": "raw", "node-name": CODE_NODE, "read-only": True, "file": host_file}
         return [
             ("blockdev", encode_compact_json(code)),
-            ("blockdev", encode_compact_json(variables)),
+            state_file_option(vm, context.pools, variables_file(vm)),
             *(_SECURE_BOOT_OPTIONS if self._secure_boot else ()),
         ]
 
@@ -96,15 +86,4 @@ def with_firmware(vm: Vm, **settings: Any) -> Vm:
 
 
 def variables_file(vm: Vm) -> StateFile:
-    file = f"{volumes.directory_of(vm.id)}/{VARIABLES_NAME}"
-    return StateFile(VARIABLES_NAME, VARIABLES_NODE, vm.pool, file)
-
-
-def _firmware_flash_blockdev(node: str, file: dict[str, Any], *, read_only: bool) -> dict[str, Any]:
-    """Return QEMU's ``-blockdev`` arguments for a UEFI code or variables file."""
-    return {
-        "driver": "raw",
-        "node-name": node,
-        "read-only": read_only,
-        "file": file,
-    }
+    return StateFile(VARIABLES_NAME, VARIABLES_NODE, vm.pool, volumes.variables_file(vm.id))

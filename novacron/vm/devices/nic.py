@@ -58,7 +58,7 @@ class NicDevice(Device):
             )
         self.driver.validate_spec()
 
-    def check_host_support(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
+    def check_host_support(self, allowed_bridges: tuple[str, ...]) -> None:
         self.driver.check_host_support(allowed_bridges)
 
     def occupied_pci_slots(self) -> Sequence[int]:

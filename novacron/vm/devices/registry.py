@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 from collections import Counter
-from collections.abc import Collection, Container, Iterator, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 
 from novacron.vm.devices import pci
 from novacron.vm.devices.cdrom import Cdrom, with_iso
 from novacron.vm.devices.chipset import Q35
-from novacron.vm.devices.device import Device, LaunchContext, Sandbox, StateFile, check_pattern
+from novacron.vm.devices.device import (
+    CompanionDevice,
+    Device,
+    LaunchContext,
+    OptionalDevice,
+    Sandbox,
+    StateFile,
+    check_pattern,
+)
 from novacron.vm.devices.disk import VirtioDisk
 from novacron.vm.devices.display import VncDisplay
 from novacron.vm.devices.drive import Drive
 from novacron.vm.devices.emulated_disks import SataDisk, ScsiDisk
-from novacron.vm.devices.firmware import Uefi
+from novacron.vm.devices.firmware import VARIABLES_NAME, Uefi
 from novacron.vm.devices.kernel import DirectKernel
 from novacron.vm.devices.nic import nic_of
 from novacron.vm.devices.onboard import OnboardDevices
@@ -22,10 +31,15 @@ from novacron.vm.devices.passthrough import PciPassthrough
 from novacron.vm.devices.seed import CloudInitSeed
 from novacron.vm.devices.tpm import Tpm
 from novacron.vm.devices.windows import HyperV, LocalTimeClock
-from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.command_line import FIRST_DEVICE_DESCRIPTOR, DeviceOptions
+from novacron.vm.settings import HardwareSettings
 from novacron.vm.spec import Disk, Hardware, Image, Vm
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import state_name
+
+OPTIONAL_DEVICES: Sequence[OptionalDevice] = (Tpm(),)
+"""In command-line order; they take the last descriptors."""
 
 _DRIVES: Mapping[str, type[Drive]] = {
     "virtio": VirtioDisk,
@@ -54,10 +68,35 @@ def devices_of(hardware: Hardware) -> Iterator[Device]:
     yield from map(nic_of, hardware.nics)
     if hardware.kernel is not None:
         yield DirectKernel(hardware.kernel, hardware.initrd, hardware.append)
-    if hardware.tpm:
-        yield Tpm()  # takes the last descriptor
+    yield from optional_devices(hardware)
     if hardware.pci_devices:
         yield PciPassthrough(hardware.pci_devices)
+
+
+def optional_devices(settings: HardwareSettings) -> list[OptionalDevice]:
+    return [one for one in OPTIONAL_DEVICES if getattr(settings, one.setting)]
+
+
+def companion_devices(hardware: Hardware | None = None) -> list[CompanionDevice]:
+    """Return the devices with a companion process that *hardware* has, or that any VM may have."""
+    devices = OPTIONAL_DEVICES if hardware is None else optional_devices(hardware)
+    return [one for one in devices if isinstance(one, CompanionDevice)]
+
+
+def installed_packages() -> list[str]:
+    """Return which of the packages that :func:`required_packages` names this host has."""
+    found = []
+    for device in (*OPTIONAL_DEVICES, Uefi(secure_boot=True)):
+        with contextlib.suppress(VmUnavailableError):
+            device.check_host_support(())
+            found.append(device.package)
+    return [*filter(None, found)]
+
+
+def required_packages(settings: HardwareSettings) -> frozenset[str]:
+    """Return the packages, besides QEMU, that a host needs for a VM or a request for one."""
+    names = {one.package for one in optional_devices(settings) if one.package}
+    return frozenset(names | {Uefi.package} if settings.secure_boot else names)
 
 
 def drive_of(disk: Disk) -> Drive:
@@ -96,6 +135,12 @@ def state_files(vm: Vm) -> list[StateFile]:
     return [file for device in devices_of(vm) for file in device.state_files(vm)]
 
 
+def settings_implied_by(file_names: Container[str]) -> Mapping[str, object]:
+    """Return the settings of a VM without a record that the state files in its directory reveal."""
+    found = {one.setting: True for one in OPTIONAL_DEVICES if state_name(one.setting) in file_names}
+    return {**found, "firmware": "uefi"} if VARIABLES_NAME in file_names else found
+
+
 def migration_blockers(hardware: Hardware, known_images: Container[str]) -> list[str]:
     """Return the reasons why the VM's devices prevent its migration."""
     reasons = (device.why_not_migratable(known_images) for device in devices_of(hardware))
@@ -131,7 +176,7 @@ def validate_devices(hardware: Hardware) -> None:
 def check_host(vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
     """Raise VmError if this host lacks something that a device of *vm* needs."""
     for device in devices_of(vm):
-        device.check_host_support(vm, allowed_bridges)
+        device.check_host_support(allowed_bridges)
 
 
 async def create_files(pools: Pools, vm: Vm, skip_pools: Collection[str] = ()) -> None:

@@ -7,13 +7,13 @@ from contextlib import nullcontext
 
 from novacron.vm.devices.device import StateFile
 from novacron.vm.devices.firmware import VARIABLES_NAME, new_variables, variables_file
-from novacron.vm.devices.registry import state_files
-from novacron.vm.devices.tpm import tpm_state_file
+from novacron.vm.devices.registry import companion_devices, state_files
 from novacron.vm.errors import VmError
 from novacron.vm.spec import Hardware, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.working_copies import WorkingCopy
 
 MAX_READS = 10
 
@@ -33,7 +33,7 @@ def possible_copies(vm: Vm, snapshot_id: str) -> list[str]:
 def as_saved(vm: Vm, copies: Mapping[str, str]) -> list[StateFile]:
     """Return the VM's state files, pointing at *copies* where one exists (not in old snapshots)."""
     return [
-        file._replace(file=copies[file.name], working_copy="") if file.name in copies else file
+        file._replace(file=copies[file.name], working_copy=None) if file.name in copies else file
         for file in state_files(vm)
     ]
 
@@ -45,17 +45,14 @@ async def save(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
             await write(pools, copy, await read(pools, current))
 
 
-async def restore(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
+async def restore(pools: Pools, before: Vm, vm: Vm, copies: Mapping[str, str]) -> None:
     """Replace the state files of the stopped *vm*, each atomically. The copies stay."""
     for current, copy in zip(state_files(vm), as_saved(vm, copies), strict=True):
         if copy != current:
             if current.working_copy:
-                await pools.tpm_copies.discard(vm.id)
+                await pools.working_copies.discard(current.working_copy)
             await write(pools, current, await read(pools, copy))
-
-
-async def fit_variables(pools: Pools, before: Vm, vm: Vm, copies: Mapping[str, str]) -> None:
-    """Give a *vm* that was restored across a change of firmware variables, if *copies* has none."""
+    # A VM that is restored across a change of firmware needs variables, even if *copies* has none.
     is_same = (before.firmware, before.secure_boot) == (vm.firmware, vm.secure_boot)
     if vm.firmware == "uefi" and not is_same and VARIABLES_NAME not in copies:
         old = await read(pools, variables_file(vm)) if before.firmware == "uefi" else None
@@ -71,7 +68,7 @@ async def restore_by_rename(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> 
     """Restore the VM's state files by renaming the copies. Needs no space; idempotent."""
     for current, copy in zip(state_files(vm), as_saved(vm, copies), strict=True):
         if current.working_copy and await driver_for(pools, vm.pool).exists(copy.file):
-            await pools.tpm_copies.discard(vm.id)
+            await pools.working_copies.discard(current.working_copy)
         await driver_for(pools, vm.pool).rename_file(copy.file, current.file)
 
 
@@ -89,14 +86,15 @@ async def write_all(pools: Pools, vm: Vm, contents: Mapping[str, bytes]) -> None
 async def read(pools: Pools, file: StateFile) -> bytes:
     """Return the content of a VM state file. Raises VmNotFoundError, VmError."""
     # A write-back deletes the RBD image that it replaces.
-    async with pools.tpm_copies.lock(file.working_copy) if file.working_copy else nullcontext():
+    copy = file.working_copy
+    async with pools.working_copies.lock(copy.vm_id) if copy else nullcontext():
         return await _read(pools, file)
 
 
 async def _read(pools: Pools, file: StateFile) -> bytes:
     driver, why = driver_for(pools, file.pool), "the guest keeps modifying the file"
     try:
-        if file.working_copy and (newer := await pools.tpm_copies.unsaved(file.working_copy)):
+        if file.working_copy and (newer := await pools.working_copies.unsaved(file.working_copy)):
             return newer
         content = await driver.read_file(file.file)
         if driver.pool.server is not None:
@@ -116,15 +114,20 @@ async def write(pools: Pools, file: StateFile, content: bytes) -> None:
     await driver_for(pools, file.pool).write_file(file.file, content)
 
 
+def working_copies(vm: Vm) -> list[WorkingCopy]:
+    return [device.working_copy(vm) for device in companion_devices(vm)]
+
+
 async def flush(pools: Pools, vm: Vm) -> None:
-    """Bring the pool's files of *vm* up to date with its working copy. Raises VmError."""
-    if vm.tpm:
-        async with pools.tpm_copies.lock(vm.id):
-            if content := await pools.tpm_copies.unsaved(vm.id):
-                await write_back_tpm(pools, vm, content)
+    """Bring the pool's files of *vm* up to date with its working copies. Raises VmError."""
+    for copy in working_copies(vm):
+        async with pools.working_copies.lock(vm.id):
+            if content := await pools.working_copies.unsaved(copy):
+                await write_back(pools, vm, copy, content)
 
 
-async def write_back_tpm(pools: Pools, vm: Vm, content: bytes) -> None:
-    """Write the TPM's working copy to the pool. The caller holds its lock."""
-    await write(pools, tpm_state_file(vm), content)
-    await pools.tpm_copies.mark_saved(vm.id, content)
+async def write_back(pools: Pools, vm: Vm, copy: WorkingCopy, content: bytes) -> None:
+    """Write a working copy to the pool that *vm* has now. The caller holds the copy's lock."""
+    for file in (one for one in state_files(vm) if one.working_copy == copy):
+        await write(pools, file, content)
+        await pools.working_copies.mark_saved(copy, content)

@@ -1,51 +1,59 @@
-"""A TPM 2.0. :mod:`novacron.vm.swtpm` runs its emulator."""
+"""A TPM 2.0, which swtpm emulates."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import shutil
+from collections.abc import Sequence
 
-from novacron.vm.devices.device import (
-    Device,
-    LaunchContext,
-    StateFile,
-    state_file_protocol,
-    with_failover_options,
-)
-from novacron.vm.qemu.command_line import Option, encode_compact_json
-from novacron.vm.qemu.installation import find_swtpm
+from novacron.units import KIB
+from novacron.vm.devices.device import CompanionDevice
+from novacron.vm.errors import VmError, VmUnavailableError
+from novacron.vm.qemu.command_line import Option
 from novacron.vm.spec import Vm
-from novacron.vm.storage import tpm_state, volumes
-from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.working_copies import WorkingCopy
 
-STATE_NODE = "tpm.state"  # also names an NBD export, so it must not be valid for a disk
+SWTPM = "swtpm"
+STATE_BYTES = 256 * KIB  # A full TPM takes 180 KiB.
+_OPTIONS = "socket --tpm2 --tpmstate dir=. --ctrl type=unixio,clientfd=4 --terminate"
+_WORKING_FILE = "tpm2-00.permall"  # named by swtpm
+_HEADER_BYTES = 10
 
 
-class Tpm(Device):
-    def check_host_support(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
-        find_swtpm()
+class Tpm(CompanionDevice):
+    setting, title, package = "tpm", "a TPM", "swtpm"
+    # With a blank TPM a clone could not unlock its disks, so it gets a copy. Say so.
+    note_on_clone = "the clone's TPM holds the same keys as that of {original}"
+    note_on_firmware_change = "the TPM sees this change, so BitLocker or LUKS may ask for its recovery key at the next start"
 
-    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
-        if context.disks_only:
-            # For an offline migration to mirror. A live one sends the state with the memory.
-            file = state_file_protocol(context.pools, tpm_state_file(vm))
-            node = {"driver": "raw", "node-name": STATE_NODE, "file": file}
-            return [("blockdev", encode_compact_json(with_failover_options(vm, node)))]
+    def companion_command(self) -> Sequence[str]:
+        if path := shutil.which(SWTPM):
+            return path, *_OPTIONS.split()
+        raise VmUnavailableError(
+            "swtpm is not installed on this host",
+            why="the VM has a TPM, which swtpm emulates",
+            remedy="on Debian and Ubuntu: apt install swtpm",
+        )
+
+    def connected_options(self, descriptor: int) -> Sequence[Option]:
         return [
-            ("chardev", f"socket,id=swtpm,fd={next(context.descriptors)}"),
+            ("chardev", f"socket,id=swtpm,fd={descriptor}"),
             ("tpmdev", "emulator,id=tpm,chardev=swtpm"),
             ("device", "tpm-tis,tpmdev=tpm"),
         ]
 
-    def state_files(self, vm: Vm) -> Sequence[StateFile]:
-        return [tpm_state_file(vm)]
+    def working_copy(self, vm: Vm) -> WorkingCopy:
+        return WorkingCopy(vm.id, "TPM state", _WORKING_FILE, "tpm.saved", STATE_BYTES, _used_bytes)
 
-    async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
-        await pools.tpm_copies.discard(vm.id)
-        if vm.pool not in skip_pools:
-            await driver_for(pools, vm.pool).write_file(tpm_state_file(vm).file, tpm_state.BLANK)
+    def check_state(self, vm: Vm, content: bytes) -> None:
+        is_blank = content == bytes(STATE_BYTES)
+        if not is_blank and not 0 < _used_bytes(content) <= len(content) == STATE_BYTES:
+            raise VmError(
+                f"the TPM state of {vm.name} is damaged",
+                why="tpm-state.bin has a wrong header or size",
+                remedy="restore a snapshot or a backup of the VM",
+            )
 
 
-def tpm_state_file(vm: Vm) -> StateFile:
-    file = f"{volumes.directory_of(vm.id)}/{tpm_state.NAME}"
-    return StateFile(tpm_state.NAME, STATE_NODE, vm.pool, file, working_copy=vm.id)
+def _used_bytes(content: bytes) -> int:
+    stated = int.from_bytes(content[_HEADER_BYTES - 4 : _HEADER_BYTES], "big")
+    return stated if stated > _HEADER_BYTES else 0

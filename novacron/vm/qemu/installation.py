@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 import shutil
@@ -28,7 +27,6 @@ SECURE_BOOT_FILES = (
     ("/usr/share/edk2/ovmf/OVMF_CODE.secboot.fd", "/usr/share/edk2/ovmf/OVMF_VARS.secboot.fd"),
 )
 """The same, built with SMM and with Microsoft's keys enrolled."""
-SWTPM = "swtpm"
 
 
 class Qemu(Record):
@@ -126,51 +124,19 @@ def _qemu_unusable_error(path: str, why: str) -> VmUnavailableError:
     )
 
 
-def find_uefi_files() -> tuple[str, str]:
+def find_uefi_files(*, secure_boot: bool) -> tuple[str, str]:
     """Return the paths of the UEFI code and variables template. Raises VmUnavailableError."""
-    for code, variables in UEFI_FILES:
+    for code, variables in SECURE_BOOT_FILES if secure_boot else UEFI_FILES:
         if os.path.exists(code) and os.path.exists(variables):
             return code, variables
+    if secure_boot:
+        raise VmUnavailableError(
+            "Secure Boot firmware is not installed on this host",
+            why="no OVMF with Microsoft's keys was found",
+            remedy="on Debian and Ubuntu: apt install ovmf",
+        )
     raise VmUnavailableError(
         "UEFI firmware is not installed on this host",
         why=f"{UEFI_FILES[0][0]} does not exist",
         remedy="on Debian and Ubuntu: apt install ovmf; or omit --uefi",
     )
-
-
-def find_secure_boot_files() -> tuple[str, str]:
-    """Return the same as :func:`find_uefi_files` for Secure Boot. Raises VmUnavailableError."""
-    for code, variables in SECURE_BOOT_FILES:
-        if os.path.exists(code) and os.path.exists(variables):
-            return code, variables
-    raise VmUnavailableError(
-        "Secure Boot firmware is not installed on this host",
-        why="no OVMF with Microsoft's keys was found",
-        remedy="on Debian and Ubuntu: apt install ovmf",
-    )
-
-
-def find_swtpm() -> str:
-    """Return the path of the TPM emulator. Raises VmUnavailableError."""
-    if path := shutil.which(SWTPM):
-        return path
-    raise VmUnavailableError(
-        "swtpm is not installed on this host",
-        why="the VM has a TPM, which swtpm emulates",
-        remedy="on Debian and Ubuntu: apt install swtpm",
-    )
-
-
-def installed_packages() -> list[str]:
-    """Return which of the packages that :func:`required_packages` names this host has."""
-    found = []
-    for name, find in (("swtpm", find_swtpm), ("ovmf", find_secure_boot_files)):
-        with contextlib.suppress(VmUnavailableError):
-            find()
-            found.append(name)
-    return found
-
-
-def required_packages(*, tpm: bool | None, secure_boot: bool | None) -> frozenset[str]:
-    """Return the packages, besides QEMU, that a host needs for a VM with these settings."""
-    return frozenset(name for name, used in (("swtpm", tpm), ("ovmf", secure_boot)) if used)

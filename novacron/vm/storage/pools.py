@@ -52,7 +52,7 @@ from novacron.vm.storage.pool import LOCAL as LOCAL
 from novacron.vm.storage.pool import PoolUnavailableError as PoolUnavailableError
 from novacron.vm.storage.pool_identity import KnownPool, KnownPools, PoolMismatchError
 from novacron.vm.storage.qemu_img import kill_orphans
-from novacron.vm.storage.tpm_state import TpmWorkingCopies
+from novacron.vm.storage.working_copies import WorkingCopies
 
 log = logging.getLogger("novacron.vm")
 
@@ -103,7 +103,7 @@ class Pools:
         self._evidence = evidence
         self._known = KnownPools(data.root / "vm" / "pools.json")
         self._pools = {LOCAL: Pool(LOCAL, data.root / "vm" / "pool")}
-        self.tpm_copies = TpmWorkingCopies(data.root / "vm" / "run")
+        self.working_copies = WorkingCopies(data.root / "vm" / "run")
         self._misconfigured: list[VmError] = []
         for name, path in settings.pools.items():
             if name == LOCAL:

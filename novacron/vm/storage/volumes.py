@@ -9,8 +9,8 @@ from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Image, Vm
-from novacron.vm.storage import tpm_state
 from novacron.vm.storage.images.formats import MAX_DISK_BYTES
 
 EMPTY_VOLUME_BYTES = MIB
@@ -51,9 +51,17 @@ def variables_file(vm_id: str) -> str:
     return f"{directory_of(vm_id)}/uefi-variables.fd"
 
 
+def state_name(setting: str) -> str:
+    """Return the name of a device's state file. It follows the setting, which a pool check knows."""
+    return f"{setting}-state.bin"
+
+
 def device_state_files(vm_id: str) -> set[str]:
     """Return the pool-relative paths of the state files that a VM's devices may have."""
-    return {variables_file(vm_id), f"{directory_of(vm_id)}/{tpm_state.NAME}"}
+    return {
+        variables_file(vm_id),
+        *(f"{directory_of(vm_id)}/{state_name(one)}" for one in SETTINGS),
+    }
 
 
 def check_growth(current: int, size: int) -> None:

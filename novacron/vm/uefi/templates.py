@@ -32,8 +32,7 @@ def how_to_get_certificates() -> str:
 
 def find_template(*, secure_boot: bool) -> Template:
     """Return the template; for Secure Boot, the one that lacks least. Raises VmUnavailableError."""
-    find = installation.find_secure_boot_files if secure_boot else installation.find_uefi_files
-    path = find()[1]
+    path = installation.find_uefi_files(secure_boot=secure_boot)[1]
     try:
         packaged = _read_template(path)
     except OSError as exc:

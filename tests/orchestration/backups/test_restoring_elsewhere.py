@@ -109,7 +109,7 @@ async def test_a_vm_arrives_on_an_unlike_host_and_starts_once_it_has_been_adapte
     await members[1].networks.delete("backend")
     b.admission.memory_limit_bytes, b.admission.cpu_limit = 128 * MIB, 1
 
-    def find_no_firmware():
+    def find_no_firmware(**_):
         raise VmUnavailableError("no UEFI firmware")
 
     with monkeypatch.context() as patch:

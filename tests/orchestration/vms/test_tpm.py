@@ -6,7 +6,8 @@ import signal
 import pytest
 import trio
 
-from novacron.orchestration.host.tpm_saver import TpmSaver
+from novacron.orchestration.backups.disks import _check_replaceable
+from novacron.orchestration.host.state_saver import StateSaver
 from novacron.orchestration.replication.requests import CloneReplica
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm
 from novacron.orchestration.storage.requests import (
@@ -15,17 +16,19 @@ from novacron.orchestration.storage.requests import (
     RestoreTrashEntry,
     TakeSnapshot,
 )
-from novacron.vm.devices import state_files
-from novacron.vm.errors import VmError, VmUnavailableError
+from novacron.vm.devices import state_files, tpm
+from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.qemu import installation
 from novacron.vm.qemu.processes import wait_for_exit
-from novacron.vm.storage import tpm_state
+from novacron.vm.spec import Vm
 from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.qemu_host import answering, boot, create, ended, shell, until, vm_directory
 from tests.orchestration.replicas import next_round
 from tests.orchestration.tpm_guest import READ, in_pool, store, store_and_wait
 from tests.orchestration.vms.test_archives import idle, parts_of
+
+STATE_NAME = "tpm-state.bin"
 
 
 async def emulators(parts):
@@ -73,20 +76,20 @@ async def test_only_the_owner_saves_what_the_tpm_stored_while_the_node_was_down(
     async def too_late(*_):
         await trio.sleep_forever()
 
-    monkeypatch.setattr(TpmSaver, "follow", too_late)
+    monkeypatch.setattr(StateSaver, "follow", too_late)
     async with host.running() as parts:
         vm = await create(parts, "db", tpm=True, restart="no")
         qemu, [swtpm] = parts.power.guest_of(vm).process, await emulators(parts)
         await parts.inventory.update(vm.id, wanted="stopped")
         monkeypatch.setattr(parts.fence, "deadline", refuse)
-        assert not await parts.power.tpm_saver._try_save(vm.id)
+        assert not await parts.power.state_saver._try_save(tpm.Tpm().working_copy(vm))
     os.kill(qemu.pid, signal.SIGKILL)
     for process in qemu, swtpm:
         with trio.fail_after(90):
             await wait_for_exit(process.pid, process.started)
-    last = (await state_files.read_all(parts.pools, vm, {}))[tpm_state.NAME]
-    file = vm_directory(parts, vm) / tpm_state.NAME
-    assert file.read_bytes() == tpm_state.BLANK != last
+    last = (await state_files.read_all(parts.pools, vm, {}))[STATE_NAME]
+    file = vm_directory(parts, vm) / STATE_NAME
+    assert file.read_bytes() == bytes(tpm.STATE_BYTES) != last
     async with host.running():
         await until(lambda: file.read_bytes() == last, "the write-back")
 
@@ -98,7 +101,7 @@ async def test_a_failed_start_leaves_no_swtpm_and_damage_is_not_overwritten(host
             await parts.power.start(vm.model_copy(update={"name": "a,b=c"}))
         await until(lambda: not parts.power.guests)
         assert await emulators(parts) == []
-        await state_files.write_all(parts.pools, vm, {tpm_state.NAME: b"cut"})
+        await state_files.write_all(parts.pools, vm, {STATE_NAME: b"cut"})
         with pytest.raises(VmError, match="damaged"):
             await parts.power.start(vm)
 
@@ -106,9 +109,9 @@ async def test_a_failed_start_leaves_no_swtpm_and_damage_is_not_overwritten(host
 @pytest.mark.parametrize(
     ("missing", "package", "settings"),
     [
-        (("SWTPM", "no-swtpm"), "swtpm", {"tpm": True}),
+        ((tpm, "SWTPM", "no-swtpm"), "swtpm", {"tpm": True}),
         (
-            ("SECURE_BOOT_FILES", ()),
+            (installation, "SECURE_BOOT_FILES", ()),
             "ovmf",
             {"secure_boot": True, "firmware": "uefi", "chipset": "q35"},
         ),
@@ -120,7 +123,19 @@ async def test_a_host_without_the_package_takes_no_such_vm(
     request = CreateVm(name="db", disk_bytes=2**20, **settings)
     async with host.running() as parts:
         assert "lacks" not in str(await parts.scheduler.plan_new(request))
-        monkeypatch.setattr(installation, *missing)
+        monkeypatch.setattr(*missing)
         assert f"lacks the package {package}" in str(await parts.scheduler.plan_new(request))
-        with pytest.raises(VmUnavailableError, match="not installed"):
+        with pytest.raises(VmUnavailableError, match=package):
             await parts.vms.create(request, "test")
+
+
+@pytest.mark.parametrize(("setting", "named"), [("tpm", "a TPM"), ("secure_boot", "Secure Boot")])
+def test_a_backup_replaces_only_a_vm_with_the_same_devices(setting, named):
+    plain = Vm(name="db", memory_bytes=2**26)
+    other = plain.model_copy(update={setting: True})
+    _check_replaceable(other, other)
+    for vm, saved in (plain, other), (other, plain):
+        with pytest.raises(VmConflictError, match=named) as refused:
+            _check_replaceable(vm, saved)
+        # No change of firmware adds or removes a TPM.
+        assert ("vm firmware" in refused.value.remedy) == (setting == "secure_boot")

@@ -17,7 +17,7 @@ VM = Vm.model_validate(RELEASED["vm"])
 
 
 def test_an_existing_vm_keeps_its_devices_their_order_and_their_addresses(monkeypatch):
-    monkeypatch.setattr(firmware, "find_uefi_files", lambda: ("/code.fd", "/variables.fd"))
+    monkeypatch.setattr(firmware, "find_uefi_files", lambda **_: ("/code.fd", "/variables.fd"))
     validate_devices(VM)
     assert line(VM, shared_ram=True) == RELEASED["line"]
     assert required_images(VM) == {"k", "i", "c"}

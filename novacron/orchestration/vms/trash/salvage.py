@@ -9,8 +9,9 @@ from novacron.files.stored import new_id
 from novacron.orchestration.vms.trash.entries import displaced_disk, displaced_state
 from novacron.units import MIB
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
+from novacron.vm.devices.registry import settings_implied_by
 from novacron.vm.spec import Disk, Displaced, Image, Nic, Vm
-from novacron.vm.storage import tpm_state, trash
+from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import trash_of
 from novacron.vm.storage.pools import Pools
 
@@ -30,14 +31,12 @@ async def salvage(
     """Rebuild a VM record from its files, with a trash entry for each branch of overlays."""
     image_ids = {image.file: image.id for image in images}
     branches: list[tuple[float, Disk]] = []
-    home, firmware, tpm = min(directories), "bios", False
+    settings: dict[str, object] = {"pool": min(directories)}
     for pool_name, directory in directories.items():
         pool = pools.get(pool_name)
         files = await trash_of(pool).list_file_names(directory)
-        if tpm_state.NAME in files:
-            home, tpm = pool_name, True
-        if "uefi-variables.fd" in files:
-            home, firmware = pool_name, "uefi"
+        if implied := settings_implied_by(files):
+            settings |= {"pool": pool_name, **implied}
         overlays = await trash_of(pool).read_overlays(directory)
         backing = {one.backing_overlay for one in overlays.values()}
         for top in (one for one in overlays.values() if one.name not in backing):
@@ -60,10 +59,8 @@ async def salvage(
         {
             "id": vm_id,
             "name": name or f"vm-{vm_id[:8]}",
-            "pool": home,
             "memory_bytes": GUESSED_MEMORY_BYTES,
-            "firmware": firmware,
-            "tpm": tpm,
+            **settings,
             "nics": (Nic(mac=_PLACEHOLDER_MAC),),
             "disks": tuple(
                 disk.model_copy(update={"slot": BOOT_DISK_SLOT + index})

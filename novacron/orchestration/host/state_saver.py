@@ -1,8 +1,9 @@
-"""Copies the changes of a VM's TPM to its pool, for as long as this node owns the VM."""
+"""Saves the changes of a VM's working copies in its pool, for as long as this node owns the VM."""
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 
 import trio
 
@@ -13,6 +14,7 @@ from novacron.vm.devices import state_files
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.working_copies import WorkingCopy
 
 log = logging.getLogger("novacron.vm")
 
@@ -21,30 +23,30 @@ RETRY_INTERVAL_SECONDS = 10.0
 EXIT_WAIT_SECONDS = 10.0
 
 
-class TpmSaver:
+class StateSaver:
     def __init__(self, inventory: Inventory, pools: Pools, fence: Fence) -> None:
         self._inventory = inventory
         self._pools = pools
         self._fence = fence
         self.pools_prepared = trio.Event()
         """Set once the starting node has cleared its unfinished files, which would hit a save."""
-        self._failing: set[str] = set()
+        self._failing: set[WorkingCopy] = set()
         self._finished: dict[Guest, trio.Event] = {}
 
-    async def follow(self, guest: Guest) -> None:
+    async def follow(self, guest: Guest, copies: Sequence[WorkingCopy]) -> None:
         """Save each change until *guest* has exited and its last state is in the pool."""
         self._finished[guest] = trio.Event()
         try:
             while not guest.ended.is_set():
-                saved = await self._try_save(guest.id)
+                saved = all([await self._try_save(copy) for copy in copies])
                 with trio.move_on_after(POLL_INTERVAL_SECONDS if saved else RETRY_INTERVAL_SECONDS):
                     await guest.ended.wait()
             # A write of the VM's former node may have arrived late, as after a hung mount.
-            saved = await self._try_save(guest.id, even_if_unchanged=True)
+            saved = all([await self._try_save(copy, even_if_unchanged=True) for copy in copies])
         finally:
             self._finished.pop(guest).set()
-        if not saved:
-            await self.catch_up(guest.id)
+        for copy in () if saved else copies:
+            await self.catch_up(copy)
 
     async def wait_saved(self, guest: Guest) -> None:
         """Wait for the attempt to save the last state of *guest*, which has exited."""
@@ -52,28 +54,29 @@ class TpmSaver:
             with trio.move_on_after(EXIT_WAIT_SECONDS):
                 await finished.wait()
 
-    async def catch_up(self, id: str) -> None:
-        """Save what a TPM stored while the node or the pool was unavailable."""
-        while not await self._try_save(id):  # noqa: ASYNC110 - a retry
+    async def catch_up(self, copy: WorkingCopy) -> None:
+        """Save what a companion stored while the node or the pool was unavailable."""
+        while not await self._try_save(copy):  # noqa: ASYNC110 - a retry
             await trio.sleep(RETRY_INTERVAL_SECONDS)
 
-    async def _try_save(self, id: str, *, even_if_unchanged: bool = False) -> bool:
+    async def _try_save(self, copy: WorkingCopy, *, even_if_unchanged: bool = False) -> bool:
         await self.pools_prepared.wait()
-        copies = self._pools.tpm_copies
+        id, copies = copy.vm_id, self._pools.working_copies
         read = copies.read if even_if_unchanged else copies.unsaved
         try:
-            if self._settled_vm(id) and await read(id):
+            if self._settled_vm(id) and await read(copy):
                 await self._fence.confirm_owner(id, starting=True)
                 async with copies.lock(id):
-                    if (content := await read(id)) and (vm := self._settled_vm(id)):
+                    if (content := await read(copy)) and (vm := self._settled_vm(id)):
                         self._fence.deadline(id, vm.name)
-                        await state_files.write_back_tpm(self._pools, vm, content)
+                        await state_files.write_back(self._pools, vm, copy, content)
         except (NovaCronError, OSError) as exc:
-            if id not in self._failing and (vm := self._settled_vm(id)):
-                log.warning("TPM state is not yet in the VM's pool: %s", exc, extra={"vm": vm.name})
-            self._failing.add(id)
+            if copy not in self._failing and (vm := self._settled_vm(id)):
+                extra = {"vm": vm.name}
+                log.warning("%s is not yet in the VM's pool: %s", copy.title, exc, extra=extra)
+            self._failing.add(copy)
             return False
-        self._failing.discard(id)
+        self._failing.discard(copy)
         return True
 
     def _settled_vm(self, id: str) -> Vm | None:
