@@ -12,7 +12,7 @@ from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.replication.requests import CloneReplica
-from novacron.orchestration.storage.clones import clone_record, notes_on_tpm
+from novacron.orchestration.storage.clones import clone_record
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.replica_index import Round
@@ -105,7 +105,7 @@ class Replicas:
                 task.progress(f"copying {disk.name}")
                 source = Volume(disk.pool, replica_files.replica_file(original.id, disk))
                 await driver_for(pools, disk.pool).copy_disk_from(copy.file, source)
-        warning = as_warning(notes_on_clone(original, clone) + notes_on_tpm(original))
+        warning = as_warning(notes_on_clone(original, clone))
         result: responses.ReplicaCloneResult = {
             "id": clone.id,
             "name": clone.name,

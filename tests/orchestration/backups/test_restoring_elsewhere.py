@@ -111,7 +111,7 @@ async def test_a_vm_is_restored_on_a_host_that_cannot_run_it_and_starts_after_ed
     await members[1].networks.delete("backend")
     b.admission.memory_limit_bytes, b.admission.cpu_limit = 128 * MIB, 1
 
-    def find_no_firmware():
+    def find_no_firmware(**_):
         raise VmUnavailableError("no UEFI firmware")
 
     with monkeypatch.context() as patch:
