@@ -28,7 +28,6 @@ from novacron.orchestration.peer_access import PeerAccess
 
 if TYPE_CHECKING:
     from novacron.orchestration.host import Host
-    from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -51,6 +50,10 @@ class _Feature(Protocol):
 
     def attach(self, host: Host, context: NodeContext) -> None: ...
 
+    async def add_pools(self) -> None: ...
+
+    async def close_pools(self) -> None: ...
+
     def request_load(self) -> None: ...
 
 
@@ -65,7 +68,6 @@ class Orchestration(Announcer, ObservableComponent):
 
     host: Host
     context: NodeContext
-    rbd_pools: SavedRbdPools
     nursery: trio.Nursery
     """For what lasts as long as the host: running tasks, and the supervision of VMs. If that
     fails, the records are opened anew and every feature restarts."""
@@ -114,11 +116,13 @@ class Orchestration(Announcer, ObservableComponent):
             ClusterRecords(self._state),
             self.hooks,
         )
-        self.host, self.rbd_pools = build_host(self.context, self._request_missing_handlers)
+        self.host = build_host(self.context, self._request_missing_handlers)
         self._has_host, self._load_deadline = True, None
         for feature in self.features.values():
             feature.attach(self.host, self.context)
-        self.warn(await open_host(self.host, self.rbd_pools, self.context.own.id))
+        for feature in self.features.values():
+            await feature.add_pools()
+        self.warn(await open_host(self.host, self.context.own.id))
 
     def warn(self, notices: Iterable[str]) -> None:
         """Show *notices* in the node's status, and log them."""
@@ -171,7 +175,8 @@ class Orchestration(Announcer, ObservableComponent):
         if self._has_host:
             self._has_host = False
             self.host.tasks.close()
-            await self.rbd_pools.close()
+            for feature in self.features.values():
+                await feature.close_pools()
             await self.host.records.close()
 
     async def health_check(self, depth: HealthDepth) -> Health:

@@ -107,6 +107,12 @@ class Feature(ObservableComponent, Generic[Services]):
         self.host, self.context = host, context._replace(peers=peers)
         self.loaded, self._built, self._work = None, None, ()
 
+    async def add_pools(self) -> None:
+        """Add the pools that the feature administers. VMs need them even if it never starts."""
+
+    async def close_pools(self) -> None:
+        """Disconnect from those pools."""
+
     async def initialize(self, nursery: trio.Nursery) -> None:
         self._is_started = True
         # Any feature may have the handler of an interrupted task, or of one of its undo steps.

@@ -12,7 +12,6 @@ import hashlib
 import io
 import json
 import re
-import shutil
 import tarfile
 import time
 import uuid
@@ -33,13 +32,13 @@ from novacron.vm.devices.cdrom import CDROM_SLOTS, with_iso
 from novacron.vm.errors import VmError, VmInvalidError, VmNotFoundError
 from novacron.vm.pool_layout import Part, PoolChoice, PoolLayout
 from novacron.vm.spec import NAME_PATTERN, Disk, Image, Vm, VmSpec
-from novacron.vm.storage.directory.files import changing
-from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.drivers import driver_for, pool_driver
+from novacron.vm.storage.files import changing, remove_directory_tree
 from novacron.vm.storage.images import extents, store
 from novacron.vm.storage.images.formats import COMPRESSION_FORMATS
 from novacron.vm.storage.images.incoming import Progress, Received, SparseFileWriter
 from novacron.vm.storage.images.inspection import inspect
-from novacron.vm.storage.pool import Pool, publish_volume
+from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
@@ -256,7 +255,7 @@ async def remove_unpacked(pools: Pools, pool: Pool, id: str) -> None:
     """Delete the files of a complete or partial :func:`unpack`."""
     await driver_for(pools, pool.name).delete_vm(id)
     for use in (*BOOT_PARTS, *(f"ide{slot}" for slot in CDROM_SLOTS)):
-        await store.remove(pool, _image_id(id, use))
+        await pool_driver(pools, pool).delete_image(_image_id(id, use))
 
 
 async def unpack(
@@ -342,7 +341,7 @@ async def install(
             await stack.enter_async_context(changing(pools, pool))
             temp_dir = temp_dirs[pool.name] = pool.new_temp_path()
             await trio.to_thread.run_sync(temp_dir.mkdir, 0o700)
-            stack.push_async_callback(_remove_directory_tree, temp_dir)
+            stack.push_async_callback(remove_directory_tree, temp_dir)
         paths = {one: temp_dirs[layout.pool_of(one).name] / one for one in contents.sizes}
         await extract(paths)
         vm = await _with_checked_disks(vm, paths, name)
@@ -351,10 +350,8 @@ async def install(
         written |= {file.name: file.file for file in registry.state_files(vm)}
         files = written | {member: store.image_file(one) for member, one in media.items()}
         for member in files.keys() & paths.keys():
-            pool, is_written = layout.pool_of(member), member in written
-            await publish_volume(
-                pool, paths[member], files[member], written=is_written, replace=True
-            )
+            driver, is_written = pool_driver(pools, layout.pool_of(member)), member in written
+            await driver.publish(paths[member], files[member], written=is_written, replace=True)
         return UnpackedVm(vm, tuple(media.values()))
 
 
@@ -575,11 +572,6 @@ async def _with_checked_disks(vm: Vm, paths: Mapping[str, Path], name: str) -> V
         changes = {"size_bytes": found.size_bytes, "format": "qcow2"}
         checked[disk.name] = disk.model_copy(update=changes)
     return vm.model_copy(update={"disks": tuple(checked.get(one.name, one) for one in vm.disks)})
-
-
-async def _remove_directory_tree(temp_dir: Path) -> None:
-    with trio.CancelScope(shield=True):
-        await trio.to_thread.run_sync(lambda: shutil.rmtree(temp_dir, ignore_errors=True))
 
 
 def _truncated_archive_error(name: str) -> VmInvalidError:

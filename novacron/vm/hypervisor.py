@@ -23,7 +23,6 @@ from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
 from novacron.system.unix_sockets import listener_pid
 from novacron.vm import swtpm
-from novacron.vm.ceph_access import CephAccess
 from novacron.vm.devices import registry
 from novacron.vm.devices.device import LaunchContext
 from novacron.vm.devices.nic import user_netdev_id
@@ -39,6 +38,7 @@ from novacron.vm.networks.driver import PortOpener, TapSources
 from novacron.vm.networks.drivers import driver_of, with_live_settings
 from novacron.vm.passthrough.allocator import PciAllocator
 from novacron.vm.passthrough.sysfs import HostDevice
+from novacron.vm.pool_access import PoolAccess, fencing_drivers
 from novacron.vm.qemu import (
     allowances,
     command_line,
@@ -107,7 +107,7 @@ class Hypervisor:
         self.last_qemu: Qemu | None = None  # the latest result of capabilities()
         self.qemu_missing = False
         """Whether the latest :meth:`capabilities` call found no usable QEMU."""
-        self.ceph = CephAccess(pools, self.grant_access)
+        self.pool_access = PoolAccess(pools, self.grant_access)
         self.cpu = CpuProbe(self._launcher)
         self.pci = PciAllocator(settings.pci_devices, self._launcher)
         self._aio = AioProbe(self._launcher, pools)
@@ -168,7 +168,7 @@ class Hypervisor:
         """Launch QEMU for a VM: running, *paused*, or waiting for an *incoming* migration.
 
         *images* are those that the spec refers to, by id. For *deadline* see :meth:`set_watchdog`.
-        *fence* locks other nodes' QEMUs out of Ceph. Call ``disk_setup.finish_start`` afterwards.
+        *fence* locks other nodes' QEMUs out of its pools. Call ``disk_setup.finish_start`` afterwards.
 
         Raises:
           VmConflictError: the VM is already running; nothing was changed.
@@ -215,7 +215,7 @@ class Hypervisor:
             pci_devices=pci_devices,
         )
         held = not (incoming or paused) and (
-            self.ceph.is_used_by(vm) or any(disk.has_limits() for disk in vm.disks)
+            bool(fencing_drivers(self._pools, vm)) or any(disk.has_limits() for disk in vm.disks)
         )
         invocation = Invocation(
             capabilities.qemu.path,
@@ -235,7 +235,7 @@ class Hypervisor:
                 why=f"its QEMU is process {running.pid}",
                 remedy=f"stop it first: novacron vm stop {vm.name}",
             )
-        await self.ceph.prepare_start(vm, images, fence=fence)
+        await self.pool_access.prepare_start(vm, images, fence=fence)
         if not await trio.Path(self._pools.get(vm.pool).vms / vm.id).is_dir():
             # A clone or an import whose disks are all in other pools has no file in its own.
             await driver_for(self._pools, vm.pool).create_vm(vm.id)
@@ -245,7 +245,8 @@ class Hypervisor:
         for device in () if incoming or paused else registry.devices_of(vm):
             await device.prepare_boot(vm, self._pools)
         await trio.to_thread.run_sync(_prepare_run_directory, directory)
-        await self.ceph.before_open(vm, directory, {vm.pool, *(disk.pool for disk in vm.disks)})
+        opened_pools = {vm.pool, *(disk.pool for disk in vm.disks)}
+        await self.pool_access.before_open(vm, directory, opened_pools)
         if held:
             await trio.Path(directory / START_MARKER).touch()
         await self._save_hardware(vm.id, vm.hardware())

@@ -1,21 +1,36 @@
-"""Orchestration names volumes; only a pool's driver knows where and how they are stored."""
+"""Only a pool's driver knows where and how volumes are stored, and which kind of pool it has."""
 
 from __future__ import annotations
 
 import ast
-from importlib.util import find_spec
+import re
+from importlib.util import find_spec, resolve_name
+from pathlib import Path
+
+import pytest
 
 from novacron.vm.storage import drivers
 from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.registry import DRIVERS
 from tests.architecture.tree import ROOT, python_files
 
-STORAGE_INTERNALS = ("novacron.vm.storage.directory", "novacron.vm.storage.qemu_img")
+STORAGE_INTERNALS = tuple(
+    f"novacron.vm.storage.{name}"
+    for name in ("block_jobs", "directory", "files", "qcow2", "qemu_img")
+)
 DISK_PATHS = {"volume_file_paths", "new_temp_path", "path_of", "path", "vms", "images", "incoming"}
 HOLDERS = ("pool", "home", "hypervisor", "driver")
 REPORT_DIRECTORIES = {"doctor/pools.py", "storage/pools.py"}
 """They tell operators of a pool's own directory."""
+PACKAGES = {name: target.rsplit(".", 2)[0] for name, target in DRIVERS.items()}
+ADMINISTRATORS = {"novacron.orchestration.ceph": "rbd"}
+"""The feature that adds Ceph pools may import their driver's package."""
+DISPATCHERS = ("novacron.vm.storage.drivers", "novacron.vm.storage.pools")
+"""They look a pool's driver up in the registry."""
+RELEVANT = re.compile(r"pool|[dD]river|rbd|storage|Trash|\.product|from \.")
+"""Every question has one of these; parsing the other files too would take seconds."""
 
 
 def disk_paths(source: str) -> list[int]:
@@ -54,5 +69,99 @@ def test_orchestration_handles_no_disk_path() -> None:
         for path in python_files("novacron")
         if path.parts[1] == "orchestration" and "/".join(path.parts[2:]) not in REPORT_DIRECTORIES
         for line in disk_paths((ROOT / path).read_text())
+    ]
+    assert found == []
+
+
+def questions_about_the_kind(source: str, module: str) -> list[int]:
+    """The lines by which *module* could tell the drivers apart, other than by capabilities."""
+    own = {name for name, package in PACKAGES.items() if _is_in(module, package)}
+    known = own | {name for package, name in ADMINISTRATORS.items() if _is_in(module, package)}
+    hidden = [package for name, package in PACKAGES.items() if name not in known]
+    hidden += [] if module in DISPATCHERS else ["novacron.vm.storage.registry"]
+    lines = set()
+    for parent in ast.walk(ast.parse(source)) if RELEVANT.search(source) else ():
+        for node in ast.iter_child_nodes(parent):
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                if any(_is_in(name, one) for name in _imported(node, module) for one in hidden):
+                    lines.add(node.lineno)
+            elif not own and _asks_for_the_kind(node, parent):
+                lines.add(node.lineno)
+    return sorted(lines)
+
+
+def _is_in(module: str, package: str) -> bool:
+    return f"{module}.".startswith(f"{package}.")
+
+
+def _imported(node: ast.Import | ast.ImportFrom, module: str) -> list[str]:
+    if isinstance(node, ast.ImportFrom):
+        base = resolve_name("." * node.level + (node.module or ""), module.rpartition(".")[0])
+        return [f"{base}.{alias.name}" for alias in node.names]
+    return [alias.name for alias in node.names]
+
+
+def _asks_for_the_kind(node: ast.AST, parent: ast.AST) -> bool:
+    match node:
+        case ast.Compare():
+            names = "|".join(DRIVERS)
+            return bool(re.search(rf"'rbd'|\.product\b|driver.*'({names})'", ast.unparse(node)))
+        case ast.Call(func=ast.Name("isinstance" | "issubclass" | "type")):
+            return bool(re.search(r"driver|(Driver|Trash)\)$", ast.unparse(node)))
+        case ast.Attribute(attr="driver_name"):  # It may be shown, and looked up.
+            is_lookup = isinstance(parent, ast.Call) and ast.unparse(parent.func) == "load_driver"
+            return not (is_lookup or isinstance(parent, ast.Dict | ast.keyword))
+        case ast.Attribute(attr="server"):  # A database's pool of connections has one too.
+            return bool(re.search(r"(?<!store\.)\bpool$|pools\.get\(", ast.unparse(node.value)))
+        case ast.Attribute(attr="driver_state"):
+            return True
+    return False
+
+
+def _module_of(path: Path) -> str:
+    return ".".join(path.with_suffix("").parts)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "if pool.server is None: ...",
+        "self._pools.get(name).server.space()",
+        "pool.driver_state.call('space')",
+        "if pool.driver_name != 'directory': ...",
+        "kind = pool.driver_name",
+        "SPECIAL[pool.driver_name]",
+        "view['driver'] == 'directory'",
+        "kind in ('rbd', 'other')",
+        "pool.product == 'Ceph'",
+        "isinstance(driver, Special)",
+        "isinstance(one, DirectoryTrash)",
+        "type(driver_for(pools, name))",
+        "from novacron.vm.storage.rbd.server import server_of",
+        "from novacron.vm.storage import directory",
+        "from .storage.directory import chains",
+        "import novacron.vm.storage.rbd.index",
+        "from novacron.vm.storage.registry import load_driver",
+    ],
+)
+def test_the_search_finds_each_question_about_the_kind(line: str) -> None:
+    assert questions_about_the_kind(line, "novacron.vm.hypervisor") == [1]
+
+
+def test_a_driver_and_its_feature_know_only_that_driver() -> None:
+    source = "\n".join(f"import {PACKAGES[name]}.driver" for name in ("rbd", "directory"))
+    source += "\npool.driver_state"
+    assert questions_about_the_kind(source, "novacron.vm.storage.rbd.server") == [2]
+    assert questions_about_the_kind(source, "novacron.orchestration.ceph.pools") == [2, 3]
+    assert not hasattr(Pool, "server")
+    assert {"driver_name", "driver_state", "product"} <= set(Pool._fields)
+
+
+@pytest.mark.slow
+def test_no_code_outside_a_driver_asks_which_kind_of_pool_it_has() -> None:
+    found = [
+        f"{path}:{line}"
+        for path in python_files("novacron")
+        for line in questions_about_the_kind((ROOT / path).read_text(), _module_of(path))
     ]
     assert found == []

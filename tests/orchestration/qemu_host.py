@@ -164,9 +164,7 @@ def parts_of(node, services):
         if (one := services[component]) is not None:
             found[name] = getattr(one, part) if part else one
     found |= orchestration.host._asdict()
-    return Parts(
-        **found, node=node, context=orchestration.context, rbd_pools=orchestration.rbd_pools
-    )
+    return Parts(**found, node=node, context=orchestration.context, rbd_pools=node["ceph"].saved)
 
 
 def disk_path(parts, disk) -> Path:

@@ -21,7 +21,7 @@ from novacron.cluster.state.etcd.engine import EtcdEngine
 from novacron.cluster.state.etcd.member import Member
 from novacron.data_directory import DataDirectory
 from novacron.vm.qemu.command_line import CONSOLE_LOG
-from novacron.vm.storage.directory.qcow2 import is_in_use
+from novacron.vm.storage.qcow2 import is_in_use
 from novacron.vm.storage.volumes import directory_of
 from tests.integration.commands import run_here
 from tests.integration.joining_nodes import Machine

@@ -139,7 +139,7 @@ async def _measure_storage(services: Services, orchestration: Orchestration | No
             record(index, *recent)
         try:
             record(index, *await orchestration.host.pools.space(pool))
-            if pool.server is None:
+            if pool.capabilities.on_file_system:
                 fault = await orchestration.host.pools.in_thread(pool, read_pool_write_fault)
                 stores[index] = stores[index]._replace(fault=fault)
         except NovaCronError:

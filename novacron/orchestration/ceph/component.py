@@ -21,16 +21,21 @@ class Ceph(Feature["CephServices"]):
         self._nodes = nodes
         self._storage = storage
 
+    async def add_pools(self) -> None:
+        from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
+
+        self.saved = SavedRbdPools(self.context.data, self.host.pools)
+        await self.saved.load()
+
+    async def close_pools(self) -> None:
+        await self.saved.close()
+
     async def has_records(self) -> bool:
-        return await super().has_records() or bool(self.orchestration.rbd_pools.servers)
+        return await super().has_records() or bool(self.saved.servers)
 
     def build(self) -> CephServices:
         from novacron.orchestration.ceph.wiring import CephServices
 
         return CephServices(
-            self.host,
-            self.context,
-            self.orchestration.rbd_pools,
-            self._nodes.services,
-            self._storage.services,
+            self.host, self.context, self.saved, self._nodes.services, self._storage.services
         )

@@ -28,11 +28,10 @@ from novacron.orchestration.doctor.launcher import is_reachable, probe, vm_user
 from novacron.parsing.text import format_size
 from novacron.vm.errors import VmCapacityError, VmError
 from novacron.vm.qemu.launcher import Launcher
+from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.pool import Pool, Space, give_up_hint
 from novacron.vm.storage.pool_identity import PoolMismatchError
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.rbd.blocklist import SHORT_ENTRY_HINT, Blocklist
-from novacron.vm.storage.rbd.server import server_of
 
 LOW_SPACE_RATIO: Final = 0.05
 CLEANUP_SECONDS: Final = 5.0
@@ -45,8 +44,8 @@ async def check_pool(
     pools: Pools, pool: Pool, launcher: Launcher, reserved_bytes: int, unit: str | None
 ) -> Finding:
     """Check that the node and its VMs can write to *pool*. *unit*: the node's systemd service."""
-    if pool.server is not None:
-        return await _check_ceph_pool(pools, pool, reserved_bytes)
+    if not pool.capabilities.on_file_system:
+        return await _check_through_driver(pools, pool, reserved_bytes)
     scratch = pool.new_temp_path()  # If the node crashes now, its next start deletes this.
     try:
         await pools.check(pool)
@@ -119,28 +118,19 @@ def _test_write_as_node_user(place: Path) -> None:
         os.fsync(file.fileno())
 
 
-async def _check_ceph_pool(pools: Pools, pool: Pool, reserved_bytes: int) -> Finding:
-    server = server_of(pool)
+async def _check_through_driver(pools: Pools, pool: Pool, reserved_bytes: int) -> Finding:
+    driver = pool_driver(pools, pool)
     try:
         space = await pools.space(pool)
-        await server.initialize()
-        short_entries = await Blocklist(server).short_entries()
+        caveat = await driver.self_test()
     except VmCapacityError as exc:
         return failed("pool.full", exc.why, exc.remedy)
     except VmError as exc:
-        return failed("pool.absent", exc.why, exc.remedy or "run `ceph status`")
-    shown = pool._replace(path=Path(server.location))
-    lack_of_space = check_pool_free_space(shown, space, reserved_bytes)
-    if short_entries and space.free_bytes > reserved_bytes:
-        return warning(
-            "pool.short_blocklist_entry",
-            "; ".join(one.summary() for one in short_entries),
-            SHORT_ENTRY_HINT,
-            *(one.replace_command() for one in short_entries),
-        )
-    return lack_of_space or ok(
-        f"{server.location} is writable, {format_size(space.free_bytes)} free"
-    )
+        return failed("pool.absent", exc.why, exc.remedy or driver.status_hint)
+    if caveat and space.free_bytes > reserved_bytes:
+        return warning(caveat.code, caveat.summary, caveat.remedy, *caveat.commands)
+    lack = check_pool_free_space(pool._replace(path=Path(pool.location)), space, reserved_bytes)
+    return lack or ok(f"{pool.location} is writable, {format_size(space.free_bytes)} free")
 
 
 async def _remove_scratch_directory(place: Path) -> None:

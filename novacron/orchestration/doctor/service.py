@@ -122,7 +122,7 @@ class Doctor:
                 settings.reserved_disk_bytes,
                 unit,
             )
-        if sum(pool.server is None for pool in self._pools.all()) > 1:
+        if sum(pool.capabilities.on_file_system for pool in self._pools.all()) > 1:
             checks["twin-pools"] = partial(pools.check_twins, self._pools)
         if settings.bridges and settings.network_service:
             service = NetworkServiceClient(Path(settings.network_service))

@@ -27,8 +27,8 @@ from novacron.orchestration.scheduler.candidates import (
 )
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.placement.hosts import disk
-from novacron.vm.ceph_access import fence_other_nodes
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.pool_access import fence_other_nodes
 from novacron.vm.spec import Image, Taken, Vm, next_generation
 from novacron.vm.storage import transfer
 

@@ -53,13 +53,16 @@ def fencing_gaps(hypervisor: str) -> list[str]:
 
 
 def check_replicable(vm: Vm, pools: Iterable[Pool]) -> None:
-    """Raise VmConflictError if *vm* is replicated but has files in a shared pool."""
+    """Raise VmConflictError if *vm* is replicated but has files in a pool that cannot be."""
     used = {vm.pool} | {layer.pool for layer in volumes_of(vm)}
     for pool in pools:
-        if vm.replicate_seconds and pool.shared and pool.name in used:
+        is_suitable = pool.capabilities.qcow2_files and not pool.shared
+        if vm.replicate_seconds and pool.name in used and not is_suitable:
             raise VmConflictError(
                 f"{vm.name} cannot have both a replica and files in pool {pool.name}",
-                why="the pool is shared, so after a node failure its files would be newer than the replica",
+                why="the pool is shared, so after a node failure its files would be newer than the replica"
+                if pool.shared
+                else "only qcow2 files can be replicated",
                 remedy="use only shared pools, which need no --replicate, or only local pools",
             )
 

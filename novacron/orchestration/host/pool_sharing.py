@@ -59,9 +59,9 @@ class PoolSharing:
         Raises PoolUnavailableError if either node's pool is unavailable, UnknownRequestError if the
         node's release has no probes, and NetworkError if it does not respond.
         """
-        if (server := self._pools.get(pool).server) is not None:
+        if id := self._pools.get(pool).id:
             theirs = await POOL_IDENTITY.call(self._peers, node, IdentityRequest(pool=pool))
-            return (pool,) if theirs.id == server.id else ()
+            return (pool,) if theirs.id == id else ()
         async with probes.temporary_probe(self._pools, self._pools.get(pool)) as name:
             request = ProbeRequest(pool=pool, probe=name)
             response = await POOL_PROBE.call(

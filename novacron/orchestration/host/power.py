@@ -330,7 +330,7 @@ class VmPower:
         with contained("read the exit status of a VM", guest.name):
             status = await self._hypervisor.exit_status(guest.id)
         with contained("release the Ceph clients of a VM", guest.name):
-            await self._hypervisor.ceph.after_exit(guest.id, guest.directory)
+            await self._hypervisor.pool_access.after_exit(guest.id, guest.directory)
         await self.tpm_saver.wait_saved(guest)
         crashed = guest.panicked or guest.internal_error
         clean = guest.exited_cleanly = (status == "exit 0" or guest.shut_down) and not crashed

@@ -21,7 +21,6 @@ from novacron.tasks.stored_records import load_records
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.storage.pool import GIVEN_UP_RECORD, LOCAL, Pool
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
 from novacron.vm.storage.volumes import owned_pools
 
 SAVED_POOL_KIND = "shared_pool"
@@ -36,9 +35,7 @@ class SavedPool(Stored):
     stamp: str = ""
 
 
-def build_host(
-    context: NodeContext, missing_handlers: Callable[[], str]
-) -> tuple[Host, SavedRbdPools]:
+def build_host(context: NodeContext, missing_handlers: Callable[[], str]) -> Host:
     data, hooks, vm_settings = context.data, context.hooks, context.vm_settings
 
     def count_trash_entries(pool: str) -> int:
@@ -63,14 +60,12 @@ def build_host(
     admission = VmAdmission(vm_settings, records, inventory, pools, hypervisor, hooks)
     power: VmPower = VmPower(context, inventory, tasks, pools, hypervisor, admission)
     hooks.running_vms = power.running
-    host = Host(records, events, inventory, tasks, pools, hypervisor, admission, power)
-    return host, SavedRbdPools(data, pools)
+    return Host(records, events, inventory, tasks, pools, hypervisor, admission, power)
 
 
-async def open_host(host: Host, rbd_pools: SavedRbdPools, node_id: str) -> list[str]:
+async def open_host(host: Host, node_id: str) -> list[str]:
     """Load the stored records and return warnings for the operator. Raises DatabaseError."""
     notices = await host.records.open()
-    await rbd_pools.load()
     for saved in await load_saved_pools(host.records):
         if saved.name not in host.pools.configured():
             host.pools.add(Pool(saved.name, Path(saved.path), shared=True, node=node_id))

@@ -19,7 +19,7 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.spec import Image
-from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.images import publishers, store
 from novacron.vm.storage.images.download import download, parse
 from novacron.vm.storage.images.file_streams import FileSource
@@ -166,7 +166,7 @@ class Images:
             _check_image_unused(image, await self.users(image) or await self.backing_users(image))
             # Record first: a leftover file only wastes space; a record without a file breaks VMs.
             await self.release(image)
-            await store.remove(pool, image.id)
+            await pool_driver(self._pools, pool).delete_image(image.id)
         return {"deleted": image.id}
 
     async def release(self, image: Image) -> None:
@@ -371,7 +371,7 @@ class Images:
             return
         pool = self._pools.get(step.pool)
         async with self._pools.changing(pool):
-            await store.remove(pool, step.id)
+            await pool_driver(self._pools, pool).delete_image(step.id)
 
 
 def _volume_of(image: Image) -> Volume:

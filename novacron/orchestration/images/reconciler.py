@@ -26,7 +26,7 @@ from novacron.orchestration.images.records import (
     NodePools,
 )
 from novacron.orchestration.images.uses import ImageUses
-from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.images import store
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
@@ -203,7 +203,7 @@ class ImageReconciler:
                 users = [use.user for use in self._uses.recoverable() if image.id in use.images]
                 if users := users or list(await self._local.backing_users(image)):
                     raise ImageInUseError.from_users(image.name, users)
-                await store.remove(pool, image.id)
+                await pool_driver(self._pools, pool).delete_image(image.id)
             await self._locator.change(image.sha256, drop_file_record)
 
     def _cancel_deletion(self, id: str, files: dict[str, ImageFile]) -> None:

@@ -178,7 +178,7 @@ class VmImports:
                     image.model_copy(update={"name": image.name or _invented_name(vm, image)})
                 )
         for duplicate in duplicates:
-            await store.remove(self._pools.get(duplicate.pool), duplicate.id)
+            await driver_for(self._pools, duplicate.pool).delete_image(duplicate.id)
         images = {**self._inventory.images, **{image.id: image for image in new_images}}
         notes += notes_on_protection(vm, images, self._pools.all())
         async with self._admission.names.reserving(vm.name, vm.id), AsyncExitStack() as claims:

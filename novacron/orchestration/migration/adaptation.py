@@ -22,7 +22,7 @@ class StorageMapping:
 
     def __init__(self, offer: Offer, images: Iterable[Image], pools: Sequence[Pool]) -> None:
         self._offer = offer
-        self._directories = {pool.name for pool in pools if pool.server is None}
+        self._receivers = {pool.name for pool in pools if pool.capabilities.qcow2_files}
         self.declared = {pool.name for pool in pools if pool.shared and pool.name in offer.shared}
         """The pools that both configurations declare shared."""
         proven = offer.same_storage
@@ -40,9 +40,7 @@ class StorageMapping:
         if name in self.shared_pools:
             return self.shared_pools[name]
         # The name may refer to other storage here, which already holds files of this VM.
-        return (
-            name if name in self._directories and name not in self.shared_pools.values() else LOCAL
-        )
+        return name if name in self._receivers and name not in self.shared_pools.values() else LOCAL
 
     def image(self, id: str | None) -> Image | None:
         """Return the local equivalent of the source's image with that id."""

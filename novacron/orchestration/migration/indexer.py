@@ -12,6 +12,7 @@ from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.peers import Peers
 from novacron.vm.spec import Image
+from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.images import page_index
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
@@ -57,10 +58,10 @@ class ImageIndexer:
 
     async def _build_page_index(self, pool: Pool, image: Image) -> None:
         """Index an image's pages, so that migrations need not send RAM that matches them."""
-        if pool.server is not None:
-            return  # QEMU has no block node for the parent of an RBD clone.
+        if not pool.capabilities.qcow2_files:
+            return  # QEMU has no block node for the image below such a disk.
         if not await trio.to_thread.run_sync(page_index.exists, pool, image):
-            await page_index.build(pool, image)
+            await page_index.build(pool_driver(self._pools, pool), image)
         if image.id not in self._inventory.images:
             # The image was deleted during indexing, which leaves this index behind.
             await page_index.remove_page_index(pool, image)

@@ -55,8 +55,8 @@ class SharedStorage:
         """
         pools = [self._pools.get(name) for name in sorted(transfer.owned_pools(offer.machine))]
         for pool in pools:
-            if pool.server is not None:
-                await self._check_has_ceph_pool(node, pool)
+            if not pool.capabilities.qcow2_files:
+                await self._check_has_pool(node, pool)
         same: dict[str, str] = {}
         try:
             for pool in pools:
@@ -72,12 +72,12 @@ class SharedStorage:
         declared = tuple(pool.name for pool in pools if pool.shared)
         return offer.model_copy(update={"shared": declared, "same_storage": same})
 
-    async def _check_has_ceph_pool(self, node: Node, pool: Pool) -> None:
+    async def _check_has_pool(self, node: Node, pool: Pool) -> None:
         with contextlib.suppress(UnknownRequestError):
             if await self._sharing.probe(node.id, pool.name):
                 return
         raise VmUnavailableError(
-            f"{node.name} lacks the Ceph pool {pool.name}",
+            f"{node.name} lacks the {pool.product} pool {pool.name}",
             remedy="upgrade that node, or take the disks out of the pool with `novacron vm disk move`",
         )
 

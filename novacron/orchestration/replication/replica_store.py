@@ -130,7 +130,8 @@ class ReplicaStore:
                 )
         private = {}
         for pool in self._pools.all():
-            if not pool.shared and pool.name in transfer.owned_pools(vm):
+            is_suitable = pool.capabilities.qcow2_files and not pool.shared
+            if is_suitable and pool.name in transfer.owned_pools(vm):
                 await self._pools.require_present([pool.name])
                 # The pool may be shared without being declared so. A fail-over would then put the
                 # replica into the directory that the old node moves to its trash.

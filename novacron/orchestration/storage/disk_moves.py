@@ -248,11 +248,11 @@ class DiskMoves:
         names = [file.file for file in registry.state_files(vm)]
         names += [name for one in vm.snapshots for name in one.saved_files()]
         seeds = [disk.file for disk in vm.disks if disk.kind == "seed"]
-        # Ceph stores no seed: each start writes it anew.
-        in_ceph = any(one.name == vm.pool and one.server for one in self._pools.all())
+        seedless = {one.name for one in self._pools.all() if not one.capabilities.stores_seeds}
         for name in seeds + names:
             spare, kept = Volume(pool, name), Volume(vm.pool, name)
-            if (in_ceph and name in seeds) or await is_spare_copy(self._pools, spare, kept):
+            is_rewritten = name in seeds and vm.pool in seedless  # by each start
+            if is_rewritten or await is_spare_copy(self._pools, spare, kept):
                 await unused.delete(name)
         await unused.delete_records(vm.id)
         await unused.delete_empty_vm_directory(vm.id)

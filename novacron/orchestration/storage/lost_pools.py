@@ -119,7 +119,7 @@ class LostPools:
     async def _other_nodes_without(self, name: str) -> list[str]:
         """Return the other nodes that wait for the pool. VmConflictError: one reaches it."""
         pool, known = self._pools.configured().get(name), await self._pools.remembered()
-        own_id = pool.server.id if pool and pool.server else known[name].id if name in known else ""
+        own_id = pool.id if pool and pool.id else known[name].id if name in known else ""
         sharing: dict[str, bool] = {}
 
         async def ask(node: Node) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from functools import partial
 
 import trio
 
@@ -18,9 +17,9 @@ from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.vm.errors import VmError
-from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.driver import Finding
+from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.pool import GIVEN_UP_RECORD, Pool
-from novacron.vm.storage.pool_check import Finding, compare
 from novacron.vm.storage.pools import LOCAL, PoolUnavailableError
 
 MERGE_WAIT_SECONDS = 20.0
@@ -93,8 +92,8 @@ class PoolService:
         status = self._pools.status(pool)
         return {
             "name": pool.name,
-            "path": str(pool.path) if pool.server is None else pool.server.location,
-            "driver": pool.driver,
+            "path": pool.location or str(pool.path),
+            "driver": pool.driver_name,
             "shared": pool.shared,
             "state": "given-up" if pool.name in self._pools.given_up else status.state,
             "id": status.id or None,
@@ -122,17 +121,10 @@ class PoolService:
         return [finding for finding in found if finding in second]
 
     async def _compare_files_with_records(self, pool: Pool) -> list[Finding]:
-        from novacron.vm.storage.rbd.check import compare_rbd  # Here, to keep boot fast.
-
         inventory, twins = self._inventory, await self._pools.twins(pool.name)
         vms, images, claimed = dict(inventory.vms), dict(inventory.images), self._busy_ids_text()
-        findings = await (
-            self._pools.in_thread(
-                pool, partial(compare, [*vms.values()], [*images.values()], twins=twins)
-            )
-            if pool.server is None
-            else compare_rbd([*vms.values()], [*images.values()], pool)
-        )
+        driver = pool_driver(self._pools, pool)
+        findings = await driver.check([*vms.values()], [*images.values()], twins)
         claimed += self._busy_ids_text()
         return [
             finding

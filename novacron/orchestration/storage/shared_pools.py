@@ -219,8 +219,10 @@ class SharedPools:
         existing = self._pools.configured().get(name)
         if existing is None or (name in self._saved and name not in self._settings.pools):
             return Pool(name, Path(path), shared=True, node=self._own.id)
-        if existing.server is not None or not existing.shared:
-            kind = "a pool in Ceph" if existing.server else "a pool that is not in vm.shared_pools"
+        if not existing.capabilities.on_file_system or not existing.shared:
+            kind = "a pool that is not in vm.shared_pools"
+            if existing.product:
+                kind = f"a pool in {existing.product}"
             raise VmConflictError(
                 f"cannot add pool {name}", why=f"{kind} has that name", remedy="choose another name"
             )

@@ -152,7 +152,8 @@ class DiskGuard:
         with trio.move_on_after(STEP_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
                 for pool in self._pools.all():
-                    if pool.server is None and self._pools.status(pool).state != "absent":
+                    is_present = self._pools.status(pool).state != "absent"
+                    if is_present and pool.capabilities.on_file_system:
                         nursery.start_soon(check, pool)
 
     def _fail_writers(self) -> None:

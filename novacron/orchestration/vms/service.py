@@ -107,10 +107,9 @@ class VmService:
             if any(pool.name == disk.pool for pool in self._pools.all())
         }
         used = {disk.id: 0 for disk in vm.disks} | used
-        in_ceph = {pool.name for pool in self._pools.all() if pool.server is not None}
+        raw = {pool.name for pool in self._pools.all() if not pool.capabilities.qcow2_files}
         disks = [
-            one.model_copy(update={"format": "raw"}) if one.pool in in_ceph else one
-            for one in vm.disks
+            one.model_copy(update={"format": "raw"}) if one.pool in raw else one for one in vm.disks
         ]
         vm = vm.model_copy(update={"disks": tuple(disks)})
         copied_at = (self._fence.replica(vm) or {}).get("copied_at")

@@ -25,7 +25,7 @@ from novacron.vm.backups.messages import damaged_error
 from novacron.vm.backups.serving import DAMAGED
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.spec import BackupChain
-from novacron.vm.storage.directory import qcow2
+from novacron.vm.storage import qcow2
 
 START_TIMEOUT_SECONDS: Final = 300.0  # It reads the whole index of the repository.
 EXIT_SECONDS: Final = 5.0

@@ -22,10 +22,11 @@ from novacron.vm.devices import registry
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.pool_layout import PoolChoice
 from novacron.vm.spec import NAME_PATTERN, BackupChain, Disk, Vm
-from novacron.vm.storage import qemu_img
+from novacron.vm.storage import files, qcow2, qemu_img
 from novacron.vm.storage.backup_chains import UNCOPIED
-from novacron.vm.storage.directory import files, qcow2
-from novacron.vm.storage.pool import Pool, publish_volume, sync
+from novacron.vm.storage.driver import PoolDriver
+from novacron.vm.storage.drivers import pool_driver
+from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
@@ -37,15 +38,15 @@ OVERLAY: Final = "create an overlay of a backup"
 class RestoredDisk:
     """A disk from a backup, in a temporary file of a pool."""
 
-    def __init__(self, pool: Pool, file: Path, size_bytes: int) -> None:
-        self._pool = pool
+    def __init__(self, driver: PoolDriver, file: Path, size_bytes: int) -> None:
+        self._driver = driver
         self.file = file
         self.size_bytes = size_bytes
 
     async def publish(self, name: str) -> None:
         """Make it the volume *name*."""
-        with files.translate_pool_os_errors(self._pool):
-            await publish_volume(self._pool, self.file, name, written=True)
+        with files.translate_pool_os_errors(self._driver.pool):
+            await self._driver.publish(self.file, name, written=True)
 
 
 class BackupReader:
@@ -156,10 +157,10 @@ class BackupReader:
         self, pools: Pools, adapt: Callable[[Vm], Awaitable[Vm]], vm: Vm
     ) -> Vm:
         for disk in vm.disks:
-            if disk.name in self.deferred and pools.get(disk.pool).server is not None:
+            if disk.name in self.deferred and not pools.get(disk.pool).capabilities.qcow2_files:
                 raise VmInvalidError(
                     f"cannot restore {self.backup.vm_name} live into pool {disk.pool}",
-                    why="a disk in Ceph cannot be an overlay of a backup",
+                    why=f"a disk in {pools.get(disk.pool).product} cannot be an overlay of a backup",
                     remedy="leave out --live, or choose a directory pool with --pool and move the "
                     "disks afterwards with `novacron vm disk move`",
                 )
@@ -192,7 +193,7 @@ class BackupReader:
                 await trio.Path(directory).mkdir(0o700)
                 path = directory / archive.disk_member_name(disk)
                 size_bytes = await self._download_disk(disk, path)
-            yield RestoredDisk(pool, path, size_bytes)
+            yield RestoredDisk(pool_driver(pools, pool), path, size_bytes)
         finally:
             await files.remove_directory_tree(directory)
 

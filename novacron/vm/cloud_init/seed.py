@@ -24,7 +24,7 @@ from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 from novacron.vm.cloud_init.user_data import check_user_data, content_type_of
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Vm
-from novacron.vm.storage.directory.files import creating
+from novacron.vm.storage.files import creating
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.volumes import directory_of
 

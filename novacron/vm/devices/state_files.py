@@ -99,8 +99,8 @@ async def _read(pools: Pools, file: StateFile) -> bytes:
         if file.working_copy and (newer := await pools.tpm_copies.unsaved(file.working_copy)):
             return newer
         content = await driver.read_file(file.file)
-        if driver.pool.server is not None:
-            return content  # It is one RADOS object, whose reads are atomic.
+        if driver.capabilities.atomic_reads:
+            return content
         # Until two reads agree, because a running QEMU may be writing it.
         for _ in range(MAX_READS):
             previous, content = content, await driver.read_file(file.file)

@@ -34,7 +34,7 @@ from novacron.vm.storage.images import archives, conversion, extents
 from novacron.vm.storage.images.incoming import StepProgress
 from novacron.vm.storage.images.preparation import Preparer, packing_of_file, siblings_of
 from novacron.vm.storage.images.unpacking import Member
-from novacron.vm.storage.pool import Pool, publish_volume
+from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 
 
@@ -83,7 +83,7 @@ async def create_volumes(
                     size_bytes = await convert_disk(
                         pools, pool, staged, source, target, progress, omitted
                     )
-                    await publish_volume(pool, target, disk.file, written=True, replace=True)
+                    await driver.publish(target, disk.file, written=True, replace=True)
             else:
                 await driver.create(disk.file, size_bytes)
             disks.append(disk.model_copy(update={"size_bytes": size_bytes}))
@@ -143,7 +143,7 @@ async def convert_disk(
     omitted += _differences(source, name, declared or apparent, apparent, size_bytes)
     await trio.Path(plain).unlink()
     await trio.to_thread.run_sync(shutil.rmtree, folder)
-    if pool.server is not None:
+    if not pool.capabilities.publishes_by_rename:
         converted_bytes = await trio.to_thread.run_sync(extents.data_bytes, target)
         await pools.require_space(pool, converted_bytes, SUBJECT, staged=False)
     return size_bytes

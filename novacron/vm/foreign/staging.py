@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import io
 import os
-import shutil
 import sys
 import tarfile
 from collections.abc import Iterator
@@ -23,6 +22,7 @@ from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError
 from novacron.vm.foreign import package, packed
 from novacron.vm.foreign.model import import_error
+from novacron.vm.storage.files import remove_directory_tree
 from novacron.vm.storage.images import archives, extents
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.formats import MAX_DISK_BYTES
@@ -54,10 +54,7 @@ class StagedFiles(Stored):
         return await trio.to_thread.run_sync(read)
 
     async def discard(self) -> None:
-        with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(
-                partial(shutil.rmtree, self.directory, ignore_errors=True)
-            )
+        await remove_directory_tree(Path(self.directory))
 
 
 class UnpackedFiles(StagedFiles):

@@ -17,8 +17,7 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import disk_setup, hot_plug, memory_file, overlays
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import block_nodes, qemu_img
-from novacron.vm.storage.directory import block_jobs, files
+from novacron.vm.storage import block_jobs, block_nodes, files, qemu_img
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.qemu_img import Progress
@@ -51,9 +50,8 @@ async def copy_stopped(pools: Pools, old: Disk, new: Disk, progress: Progress) -
 async def check_pools(pools: Pools, old: Disk, new: Disk) -> None:
     """Raise VmError if a copy would hang: Ceph makes QEMU wait where a file system fails."""
     await pools.require_present([old.pool, new.pool])
-    for pool in map(pools.get, (old.pool, new.pool)):
-        if pool.server is not None:
-            await pool.server.require_not_full()
+    for pool in (old.pool, new.pool):
+        await driver_for(pools, pool).require_not_full()
     # Give up at the reserve, since a full Ceph pool also stops the guests that are in it.
     await pools.require_space(pools.get(new.pool), 0, f"disk {old.name}", staged=False)
 
@@ -165,8 +163,7 @@ async def open_state_files(
     nodes = await block_nodes.query_block_node_names(guest)
     for file in registry.state_files(vm):
         if file.node in nodes and _state_node(file, move) not in nodes:
-            if pools.get(file.pool).server is not None:
-                await driver_for(pools, file.pool).prepare(file.file)
+            await driver_for(pools, file.pool).prepare_raw(file.file)
             node = {
                 "node-name": _state_node(file, move),
                 "cache": {"direct": vm.on_node_loss == "restart"},

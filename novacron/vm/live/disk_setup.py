@@ -8,11 +8,11 @@ from typing import Any
 
 import trio
 
-from novacron.vm.ceph_access import written_pools
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import START_MARKER, START_TIMEOUT_SECONDS, Hypervisor
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
+from novacron.vm.pool_access import written_pools
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.driver import BackingFile
@@ -30,7 +30,7 @@ async def finish_start(hypervisor: Hypervisor, guest: Guest, vm: Vm) -> None:
         await guest.wait_started(START_TIMEOUT_SECONDS)
         if guest.ended.is_set():
             return
-        await hypervisor.ceph.after_open(vm, written_pools(vm))
+        await hypervisor.pool_access.after_open(vm, written_pools(vm))
         for disk in filter(Disk.has_limits, vm.disks):
             await set_limits(guest, disk)
         if await marker.exists():
@@ -106,6 +106,6 @@ async def add_node(
     file = node.get("file", node)
     if "filename" in file:
         file |= await guest.passed_files.options(file["filename"])
-    await hypervisor.ceph.before_open(vm, guest.directory, [pool])
+    await hypervisor.pool_access.before_open(vm, guest.directory, [pool])
     await guest.execute("blockdev-add", node, within=IO_TIMEOUT_SECONDS)
-    await hypervisor.ceph.after_open(vm, [pool])
+    await hypervisor.pool_access.after_open(vm, [pool])

@@ -23,9 +23,8 @@ from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.qemu.launcher import Launch
 from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import backup_chains
+from novacron.vm.storage import backup_chains, files, qcow2
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS
-from novacron.vm.storage.directory import files, qcow2
 from novacron.vm.storage.pool import sync
 from novacron.vm.storage.pools import Pools
 

@@ -23,9 +23,8 @@ ATTEMPTS: Final = 10
 async def insert(hypervisor: Hypervisor, pools: Pools, guest: Guest, vm: Vm, drive: Disk) -> None:
     """Give QEMU the ISO of *drive*. Idempotent. If it cannot be opened, the old one stays."""
     driver = driver_for(pools, drive.pool)
-    if driver.pool.server is not None:
-        await driver.prepare(drive.file)
-        await hypervisor.ceph.before_open(vm, guest.directory, [drive.pool])
+    await driver.prepare_raw(drive.file)
+    await hypervisor.pool_access.before_open(vm, guest.directory, [drive.pool])
     name = hot_plug.moved_node_prefix(drive) + secrets.token_hex(8)
     node = driver.vm_blockdev(drive.file, drive.format) | {"node-name": name, "read-only": True}
     if path := node["file"].get("filename"):

@@ -24,9 +24,7 @@ from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import bitmaps, block_nodes, nbd, qemu_img, volumes
-from novacron.vm.storage.directory import files
-from novacron.vm.storage.directory.driver import DirectoryDriver
+from novacron.vm.storage import bitmaps, block_nodes, files, nbd, qemu_img, volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
@@ -80,14 +78,13 @@ async def open_stopped(
     async with contextlib.AsyncExitStack() as stack:
         views = []
         for disk in data_disks(vm):
-            # Only local pools are replicated.
-            driver, bitmap = DirectoryDriver(pools, pools.get(disk.pool)), _bitmap_name(earlier)
+            driver, bitmap = driver_for(pools, disk.pool), _bitmap_name(earlier)
             await driver.prepare(disk.file)
             tracked = disk.id in known and bitmap in await driver.bitmaps(disk.file)
-            export = driver.open_export(disk.file, bitmap if tracked else "")
-            views.append(
-                DiskView(await stack.enter_async_context(export), disk.size_bytes, tracked)
-            )
+            opened = driver.open_export(disk.file, bitmap if tracked else "")
+            export = await stack.enter_async_context(opened)
+            assert isinstance(export, nbd.Export), "only qcow2 files are replicated"
+            views.append(DiskView(export, disk.size_bytes, tracked))
         yield views
 
 

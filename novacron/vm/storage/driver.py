@@ -1,35 +1,58 @@
 """The storage interface: a volume is a pool and a name, and the pool's driver does the rest.
 
 A new kind of pool is one subclass of :class:`PoolDriver`, one line in
-:mod:`novacron.vm.storage.drivers`, and one in ``tests/contracts/test_pool_drivers.py``.
+:mod:`novacron.vm.storage.registry`, and one test in ``tests/contracts/test_pool_drivers.py``.
 """
 
 from __future__ import annotations
 
+import contextlib
+import json
+import os
+import re
+import shutil
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, ClassVar, Protocol
+from typing import Any, BinaryIO, ClassVar, Literal, Protocol
 
+import trio
+
+from novacron.durable import fsync_directory
 from novacron.record import Record
-from novacron.vm.errors import VmConflictError
-from novacron.vm.spec import Image
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.spec import Image, Vm
+from novacron.vm.storage import files, qemu_img
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import RunningVm
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.nbd import Extent
-from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.pools import PoolStorage
 from novacron.vm.storage.qemu_img import Progress
-from novacron.vm.storage.volumes import Volume
+from novacron.vm.storage.trash import PoolTrash
+from novacron.vm.storage.volumes import INDEX_SUFFIX, Volume, directory_of
+
+RESTORE_HINT = "restore the file from a backup, or restore a snapshot that does not need it"
+TRASH_HINT = "`novacron pool check --repair` moves it to the trash"
 
 
-class Capabilities(Record):
-    thin_clones: bool  # whether a clone of an image in the same pool initially takes no space
-    max_chain_length: int  # the most volumes in one backing chain
-    switches_in_qemu: bool = True  # whether a live snapshot joins a QMP transaction
-    bitmaps_keep_blocks: bool = False  # whether a dirty bitmap keeps what the guest overwrites
+class Finding(Record):
+    pool: str
+    kind: Literal["absent", "missing", "broken", "orphan", "unmerged", "stale"]
+    file: str  # relative to the pool
+    owner: str  # the id of the file's VM or image, if known
+    summary: str
+    remedy: str
+
+
+class Caveat(Record):
+    """A warning of ``novacron doctor`` about a pool that works."""
+
+    code: str
+    summary: str
+    remedy: str
+    commands: Sequence[str] = ()
 
 
 class VolumeInfo(Record):
@@ -58,7 +81,7 @@ class VolumeOwner(Protocol):
     async def rename(self, old: str, new: str) -> None:
         """Record durably that the content of *old* is in *new* from now on."""
 
-    def paused(self) -> AbstractAsyncContextManager[None]:
+    def paused(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Pause the guest during the block. It stays paused if the block fails."""
 
 
@@ -76,18 +99,70 @@ class StagedVolume(Record):
     discard: Callable[[], Awaitable[None]]  # harmless after publish
 
 
-class PoolDriver(ABC):
+class Writers:
+    """The QEMUs that write to one VM's volumes. Only a pool that ``fences_writers`` tracks them."""
+
+    async def fence_other_nodes(self, vm: Vm) -> None:
+        """Lock out every QEMU that another node has started for *vm*."""
+
+    async def note_foreign_clients(self) -> None:
+        """Called before QEMU opens a volume."""
+
+    async def register(self, vm: Vm) -> None:
+        """Called before QEMU writes. Raises VmConflictError if another node has taken the VM."""
+
+    async def release(self) -> None:
+        """Forget this node's QEMU after its exit."""
+
+
+class PoolDriver(PoolStorage, ABC):
     """Manages the volumes of one pool. Volumes are created atomically and never overwritten.
 
     Every mutating method raises PoolUnavailableError while the pool is absent, and VmCapacityError
-    if it would use the pool's reserve. Deleting and merging may use the reserve.
+    if it would use the pool's reserve. Deleting and merging may use the reserve. Where a method
+    deals with files by default, those are in the pool's directory, as seeds and fetched images are.
     """
 
-    capabilities: ClassVar[Capabilities]
+    trash: ClassVar[type[PoolTrash]]
+    status_hint: ClassVar[str] = "run `novacron pool check`"  # for errors without a remedy
 
-    def __init__(self, pools: Pools, pool: Pool) -> None:
-        self._pools = pools
-        self.pool = pool
+    def _changing(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return a context that checks that the pool is available before and after a change."""
+        return files.changing(self._pools, self.pool)
+
+    @abstractmethod
+    async def check(
+        self, vms: Sequence[Vm], images: Sequence[Image], twins: Collection[str]
+    ) -> list[Finding]:
+        """Compare the volumes with the node's records, also with those of the pool's *twins*."""
+
+    async def self_test(self) -> Caveat | None:
+        """Try what VMs need of storage off a file system, for the doctor. Raises VmError."""
+        return None
+
+    async def require_not_full(self) -> None:
+        """Raise VmCapacityError while QEMU would wait for space, even to open or close a disk."""
+
+    def writers(self, vm_id: str) -> Writers:
+        return Writers()
+
+    def client_config(self) -> str:
+        """Return the text of the file ``Pool.client_config``, if QEMU needs one."""
+        return ""
+
+    @abstractmethod
+    async def publish(self, path: Path, name: str, *, written: bool, replace: bool = False) -> None:
+        """Make the staged file at *path* a volume or image. *written*: QEMU writes to it."""
+
+    async def delete_image(self, id: str) -> None:
+        """Delete the files of the image *id*, if there are any."""
+
+        def delete_image_files() -> None:
+            for ending in (".qcow2", ".raw", ".iso", ".boot", INDEX_SUFFIX):
+                (self.pool.images / (id + ending)).unlink(missing_ok=True)
+            fsync_directory(self.pool.images)
+
+        await trio.to_thread.run_sync(delete_image_files)
 
     @abstractmethod
     async def create(
@@ -157,9 +232,8 @@ class PoolDriver(ABC):
     async def has_unmerged_overlays(self, vm_id: str, needed: Collection[str]) -> bool:
         """Return whether any overlays of the VM are waiting to be merged."""
 
-    @abstractmethod
     async def exists(self, name: str) -> bool:
-        """Return whether the volume exists."""
+        return await self._pools.in_thread(self.pool, lambda pool: pool.path_of(name).exists())
 
     @abstractmethod
     async def info(self, name: str) -> VolumeInfo:
@@ -179,17 +253,18 @@ class PoolDriver(ABC):
             total += info.used_bytes
         return min(total, top.size_bytes)
 
-    def copying(self) -> AbstractContextManager[None]:
+    def copying(self) -> contextlib.AbstractContextManager[None]:
         """Enclose a qemu-img that opens :meth:`blockdev`, to end it if the pool is lost."""
-        return nullcontext()
+        return contextlib.nullcontext()
 
     @abstractmethod
     async def rename_file(self, name: str, target: str) -> None:
         """Replace the state file *target* with *name*, if that exists. Needs no space."""
 
-    @abstractmethod
     async def delete(self, name: str) -> None:
         """Delete a volume, if it exists."""
+        async with self._changing():
+            await files.remove_pool_file(self.pool, name)
 
     @abstractmethod
     async def list_vm_volumes(self, vm_id: str) -> dict[str, str]:
@@ -206,9 +281,22 @@ class PoolDriver(ABC):
     @abstractmethod
     async def has_vm_directory(self, vm_id: str) -> bool: ...
 
-    @abstractmethod
     async def delete_vm(self, vm_id: str) -> None:
         """Delete all volumes of a VM, if it has any."""
+        directory = self._vm_directory_path(vm_id)
+
+        def remove_vm_directory() -> None:
+            with contextlib.suppress(FileNotFoundError):
+                shutil.rmtree(directory)
+            fsync_directory(directory.parent)
+
+        async with self._changing():
+            await trio.to_thread.run_sync(remove_vm_directory)
+
+    def _vm_directory_path(self, vm_id: str) -> Path:
+        if not re.fullmatch(r"[0-9A-Za-z-]+", vm_id):
+            raise ValueError(f"{vm_id!r} is not a valid VM id")
+        return self.pool.path_of(directory_of(vm_id))
 
     @abstractmethod
     async def delete_empty_vm_directory(self, vm_id: str) -> None:
@@ -230,6 +318,9 @@ class PoolDriver(ABC):
     async def prepare(self, name: str, guest: RunningVm | None = None) -> None:
         """Make sure that another process can open a disk volume, which *guest* may have open."""
 
+    async def prepare_raw(self, name: str) -> None:
+        """Make sure that a QEMU can open an ISO or a state file."""
+
     async def prepare_writing(self, name: str) -> None:
         """Make sure that a QEMU can open a VM's active volume for writing."""
         await self.prepare(name)
@@ -242,9 +333,10 @@ class PoolDriver(ABC):
     async def acquire_qemu_image_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
         """Make QEMU lock the volumes of *nodes*; return False if another process holds one."""
 
-    @abstractmethod
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
         """Return a new or prepared volume's ``-blockdev`` options, without node name or per-disk options."""
+        file = {"driver": "file", "filename": str(self.pool.path_of(name)), "discard": "unmap"}
+        return {"driver": format, "file": file}
 
     def vm_blockdev(self, name: str, format: str) -> dict[str, Any]:
         """Return :meth:`blockdev` for a VM's sandboxed QEMU."""
@@ -299,16 +391,35 @@ class PoolDriver(ABC):
         """Switch a stopped VM from its active volume to *overlay*, with the dirty bitmaps."""
 
     @abstractmethod
-    def open_export(self, name: str, bitmap: str = "") -> AbstractAsyncContextManager[DiskReader]:
+    def open_export(
+        self, name: str, bitmap: str = ""
+    ) -> contextlib.AbstractAsyncContextManager[DiskReader]:
         """Read an idle volume without locking it. Extents show *bitmap*, or else allocation."""
 
     @abstractmethod
     async def data_bytes(self, name: str) -> int:
         """Return the stored bytes of a volume or image without its holes; 0 if it is missing."""
 
-    @abstractmethod
-    def as_qcow2(self, name: str) -> AbstractAsyncContextManager[Path]:
+    @contextlib.asynccontextmanager
+    async def as_qcow2(self, name: str) -> AsyncIterator[Path]:
         """Yield a temporary, compressed, standalone qcow2 copy of an idle disk volume."""
+        source, needed = await self._copy_source(name)
+        path, format = self.pool.new_temp_path(), self.blockdev(name)["driver"]
+        await self._pools.require_space(self.pool, needed, "a compressed copy of a disk")
+        try:
+            with self.copying():
+                await qemu_img.convert(
+                    source, path, format=format, compressed=True, what="copy a disk"
+                )
+            yield path
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.Path(path).unlink(missing_ok=True)
+
+    async def _copy_source(self, name: str) -> tuple[str, int]:
+        """Prepare a disk volume; return its name for qemu-img, and the space that a copy takes."""
+        needed = await self.chain_bytes(name)
+        return "json:" + json.dumps(self.blockdev(name)), needed
 
     @abstractmethod
     async def stage(
@@ -326,12 +437,26 @@ class PoolDriver(ABC):
         VmInvalidError if the length is wrong or it uses an external data file.
         """
 
-    @abstractmethod
     async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
         """Open the stored bytes of a large state file, an image or an idle volume, unbuffered.
 
         *create* makes a state file in place; the caller deletes a failed one.
         """
+
+        def open_unbuffered_file() -> BinaryIO:
+            opener = partial(os.open, mode=0o600)
+            return open(self.pool.path_of(name), "xb" if create else "rb", 0, opener=opener)
+
+        if create:
+            await self._pools.check(self.pool)
+        try:
+            with files.translate_pool_os_errors(self.pool):
+                return await trio.to_thread.run_sync(open_unbuffered_file)
+        except VmUnavailableError:
+            # The file itself, even where exists() looks elsewhere.
+            if create or await PoolDriver.exists(self, name):
+                raise
+            raise files.missing_volume_error(self.pool.name, name) from None
 
     @abstractmethod
     async def read_file(self, name: str) -> bytes:

@@ -1,41 +1,14 @@
-"""The registry of pool drivers. Each is imported when a pool first needs it, to keep boot fast."""
+"""Finds a pool's driver and trash."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import cache
-from typing import TYPE_CHECKING, Final, cast
+from typing import cast
 
+from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
-
-if TYPE_CHECKING:
-    from novacron.vm.storage.driver import PoolDriver
-    from novacron.vm.storage.trash import PoolTrash
-
-    _Classes = tuple[type[PoolDriver], type[PoolTrash]]
-
-
-@cache
-def _import_directory() -> _Classes:
-    from novacron.vm.storage.directory.driver import DirectoryDriver
-    from novacron.vm.storage.directory.trash import DirectoryTrash
-
-    return DirectoryDriver, DirectoryTrash
-
-
-@cache
-def _import_rbd() -> _Classes:
-    from novacron.vm.storage.rbd.driver import RbdDriver
-    from novacron.vm.storage.rbd.trash import RbdTrash
-
-    return RbdDriver, RbdTrash
-
-
-DRIVERS: Final[dict[str, Callable[[], _Classes]]] = {
-    "directory": _import_directory,
-    "rbd": _import_rbd,
-}
+from novacron.vm.storage.registry import load_driver
+from novacron.vm.storage.trash import PoolTrash
 
 
 def driver_for(pools: Pools, name: str) -> PoolDriver:
@@ -43,12 +16,15 @@ def driver_for(pools: Pools, name: str) -> PoolDriver:
     if name in pools.given_up:
         from novacron.vm.storage.given_up import GivenUpDriver
 
-        return cast("PoolDriver", GivenUpDriver(name))
-    pool = pools.get(name)
-    driver, _ = DRIVERS[pool.driver]()
+        return cast(PoolDriver, GivenUpDriver(name))
+    return pool_driver(pools, pools.get(name))
+
+
+def pool_driver(pools: Pools, pool: Pool) -> PoolDriver:
+    driver: type[PoolDriver] = load_driver(pool.driver_name)
     return driver(pools, pool)
 
 
 def trash_of(pool: Pool) -> PoolTrash:
-    _, trash = DRIVERS[pool.driver]()
-    return trash(pool)
+    driver: type[PoolDriver] = load_driver(pool.driver_name)
+    return driver.trash(pool)

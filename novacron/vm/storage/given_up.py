@@ -49,7 +49,7 @@ async def find_former_directory(pools: Pools, name: str) -> Path | None:
     known = (await pools.remembered()).get(name)
     if known is None or not known.id:
         return None
-    places = [pool for pool in pools.all() if pool.server is None and pool.name != name]
+    places = [one for one in pools.all() if one.capabilities.on_file_system and one.name != name]
     paths = [pool.path for pool in places if not pools.absence_error([pool.name])]
     if name not in pools.configured():
         paths.append(Path(known.path))

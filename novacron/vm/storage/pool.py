@@ -9,11 +9,8 @@ import re
 import secrets
 import shutil
 import stat
-from functools import partial
 from pathlib import Path
-from typing import Protocol
-
-import trio
+from typing import Literal
 
 from novacron.durable import fsync_directory
 from novacron.parsing.text import format_size
@@ -31,30 +28,30 @@ class PoolUnavailableError(VmUnavailableError):
     """A pool is not mounted, does not respond, or cannot be written to."""
 
 
-class PoolServer(Protocol):
-    """The storage of a pool that is no directory. The pool's path is then only for staging."""
+class Capabilities(Record):
+    """How pools differ. Code outside a driver asks these, and never which driver a pool has."""
 
-    id: str
-    location: str
+    max_chain_length: int  # the most volumes in one backing chain
+    thin_clones: bool = False  # a clone of an image in the same pool initially takes no space
+    on_file_system: bool = False  # the pool's directory is its storage, not only for staging
+    qcow2_files: bool = False  # others may write a disk as that file; else QEMU sees raw disks
+    publishes_by_rename: bool = False  # a staged file needs no further space to become a volume
+    stores_seeds: bool = False  # else each start writes the seed into the pool's directory
+    atomic_reads: bool = False  # a state file is read whole, even while QEMU writes it
+    fences_writers: bool = False  # it can lock out another node's QEMU; see ``driver.Writers``
+    switches_in_qemu: bool = False  # a live snapshot joins a QMP transaction
+    bitmaps_keep_blocks: bool = False  # a dirty bitmap keeps what the guest overwrites
 
-    async def probe(self) -> None:
-        """Raise PoolUnavailableError unless the storage responds within seconds."""
 
-    async def space(self) -> Space: ...
-
-    async def require_not_full(self) -> None:
-        """Raise VmCapacityError while QEMU would wait for space, even to open or close a disk."""
-
-    async def clean_up(self) -> None:
-        """Delete what this node's interrupted operations have left."""
-
-    async def upload(self, path: Path, name: str) -> None:
-        """Move a finished file into the storage."""
-
-    async def download(self, name: str) -> None:
-        """Copy an image to its name below the pool's path, where it stays for an hour."""
-
-    async def remove_all(self, prefix: str) -> None: ...
+_DIRECTORY = Capabilities(
+    max_chain_length=300,  # QEMU's memory, open files and replies all grow with the chain.
+    thin_clones=True,
+    on_file_system=True,
+    qcow2_files=True,
+    publishes_by_rename=True,
+    stores_seeds=True,
+    switches_in_qemu=True,
+)
 
 
 class Pool(Record):
@@ -63,8 +60,12 @@ class Pool(Record):
     shared: bool = False
     node: str = ""
     """This node's id, if the pool is shared: each node deletes only its own unfinished files."""
-    driver: str = "directory"  # a key of drivers.DRIVERS
-    server: PoolServer | None = None
+    driver_name: str = "directory"  # a key of registry.DRIVERS
+    capabilities: Capabilities = _DIRECTORY
+    id: str = ""  # empty on a file system, which has it in pool.json
+    location: str = ""  # what operators see instead of the path
+    product: str = ""  # what messages call its storage, as in "a pool in Ceph"
+    driver_state: object = None  # what its driver keeps between calls
 
     @property
     def images(self) -> Path:
@@ -81,6 +82,11 @@ class Pool(Record):
         """The directory for unfinished files."""
         return self.path / "incoming"
 
+    @property
+    def client_config(self) -> str:
+        """The file in a VM's run directory, which its sandbox allows, with QEMU's key to the pool."""
+        return f"{self.product.lower()}-{self.name}.conf"
+
     def path_of(self, file: str) -> Path:
         """Return the absolute path of a pool-relative *file*."""
         return self.path / file
@@ -95,16 +101,10 @@ class Space(Record):
     free_bytes: int
 
 
-async def publish_volume(
-    pool: Pool, path: Path, name: str, *, written: bool, replace: bool = False
-) -> None:
-    """Make the finished file at *path* a volume or image of any kind of pool."""
-    if pool.server is not None:
-        await pool.server.upload(path, name)
-    else:
-        await trio.to_thread.run_sync(
-            partial(publish, pool, path, name, written=written, replace=replace)
-        )
+class PoolStatus(Record):
+    state: Literal["available", "new", "absent"]
+    id: str = ""  # the identity that the node remembers, if any
+    error: PoolUnavailableError | None = None  # why the pool is absent
 
 
 def publish(pool: Pool, path: Path, file: str, *, written: bool, replace: bool = False) -> None:

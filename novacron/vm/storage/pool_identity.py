@@ -21,12 +21,13 @@ from novacron.durable import fsync_directory, make_directory, write_durably
 from novacron.environment.identity import decode_identity
 from novacron.record import Record
 from novacron.vm.storage import mounts
-from novacron.vm.storage.pool import DIRECTORY_MODE, LOCAL, Pool
+from novacron.vm.storage.pool import DIRECTORY_MODE, LOCAL, Pool, PoolStatus, has_contents
 
 log = logging.getLogger("novacron.vm")
 
 IDENTITY_FILE = "pool.json"
 _MAX_FILE_BYTES = 4096
+_NOT_WRITABLE = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES, errno.EPERM)
 _NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
 
 
@@ -183,6 +184,59 @@ class KnownPools:
         except PoolMismatchError:
             found = replace_identity(pool.path)
         self.remember(pool.name, KnownPool(str(pool.path), found or create_identity(pool.path)))
+
+    def verify(self, pool: Pool) -> PoolStatus | None:
+        """Compare a pool's directory with its remembered identity; None if there is none."""
+        known = self.get(pool.name)
+        if pool.name == LOCAL and not os.path.lexists(pool.path):
+            if known is not None and known.id:
+                raise PoolMismatchError(f"directory {pool.path} does not exist")
+            make_directory(pool.path, DIRECTORY_MODE)
+        found = read_identity(pool.path)
+        if known is None or not known.id:
+            return None
+        if found == known.id:
+            self.remember(pool.name, KnownPool(str(pool.path), found))
+            return PoolStatus("available", found)
+        if known.path != str(pool.path):
+            return None  # The operator pointed the pool at another directory.
+        raise PoolMismatchError(
+            f"{pool.path} holds another pool (identity {found[:8]}, expected {known.id[:8]})"
+            if found
+            else f"{pool.path} is not mounted, or was emptied: it lacks the pool's identity file"
+        )
+
+    def adopt(
+        self, recorded: Mapping[str, str], on_peers: str, initialize: bool, pool: Pool
+    ) -> PoolStatus:
+        """Remember or create the identity of a pool seen for the first time, if it is mounted."""
+        path, known = str(pool.path), self.get(pool.name)
+        found = read_identity(pool.path)
+        if on_peers and not found:
+            self.remember(pool.name, KnownPool(path, on_peers))
+            raise PoolMismatchError(
+                f"{path} is not mounted: it lacks the identity that other nodes see"
+            )
+        seen_at = known.mount_point if known and known.path == path and not found else ""
+        # The pool local is on the file system of the data directory, unless it is a mount point itself.
+        below = pool.path.parent if pool.name == LOCAL else Path("/")
+        check_mounted(pool.path, seen_at, below)
+        check_contents(pool.path, recorded, lenient=bool(found) or pool.name == LOCAL)
+        if not found:
+            in_use = has_contents(pool)
+            if not in_use and not initialize:
+                mount_point = mounts.mount_point_of(pool.path)
+                self.remember(pool.name, KnownPool(path, "", str(mount_point or "")))
+                return PoolStatus("new")
+            try:
+                found = create_identity(pool.path)
+            except OSError as exc:
+                if not in_use or exc.errno not in _NOT_WRITABLE:
+                    raise
+                # Its VMs must start, and deleting must free space. The next poll tries again.
+                return PoolStatus("available")
+        self.remember(pool.name, KnownPool(path, found))
+        return PoolStatus("available", found)
 
     def _load_from_disk_once(self) -> dict[str, KnownPool]:
         """Return the remembered pool identities, reading their file on first use."""

@@ -13,45 +13,40 @@ A pool that is *given up* is never touched, even if it returns, and counts as em
 from __future__ import annotations
 
 import contextlib
-import errno
 import logging
-import os
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Literal, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import trio
 
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.durable import make_directory
-from novacron.record import Record
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
-from novacron.vm.storage import mounts, pool_identity
+from novacron.vm.storage import pool_identity
+from novacron.vm.storage.pool import LOCAL as LOCAL
 from novacron.vm.storage.pool import (
-    DIRECTORY_MODE,
     Pool,
-    PoolServer,
+    PoolStatus,
     Space,
     admit_any_write,
     copy_error,
     ensure_writable_pool_directories,
     give_up_hint,
     given_up_error,
-    has_contents,
     pool_full_error,
     pool_timeout_error,
     pool_unavailable_error,
     read_pool_disk_space,
     remove_leftovers,
 )
-from novacron.vm.storage.pool import LOCAL as LOCAL
 from novacron.vm.storage.pool import PoolUnavailableError as PoolUnavailableError
 from novacron.vm.storage.pool_identity import KnownPool, KnownPools, PoolMismatchError
 from novacron.vm.storage.qemu_img import kill_orphans
+from novacron.vm.storage.registry import DRIVERS, load_driver
 from novacron.vm.storage.tpm_state import TpmWorkingCopies
 
 log = logging.getLogger("novacron.vm")
@@ -64,13 +59,6 @@ ABSENT_POLL_INTERVAL_SECONDS = 1.0
 PEER_POLL_INTERVAL_SECONDS = 30.0
 CLEAN_UP_INTERVAL_SECONDS = 60.0
 _ADD_HINT = "add it to the configuration, or with `novacron pool add` if it is shared or in Ceph"
-_NOT_WRITABLE = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES, errno.EPERM)
-
-
-class PoolStatus(Record):
-    state: Literal["available", "new", "absent"]
-    id: str = ""  # the identity that the node remembers, if any
-    error: PoolUnavailableError | None = None  # why the pool is absent
 
 
 class PoolEvidence(Protocol):
@@ -81,6 +69,30 @@ class PoolEvidence(Protocol):
 
     async def identity_on_peers(self, pool: str) -> str:
         """Return the identity that another node knows for the shared *pool*, if any."""
+
+
+class PoolStorage:
+    """The part of ``PoolDriver`` that :class:`Pools` calls. A file system gets this very class."""
+
+    def __init__(self, pools: Pools, pool: Pool) -> None:
+        self._pools, self.pool, self.capabilities = pools, pool, pool.capabilities
+
+    @classmethod
+    def configure(cls, pool: Pool) -> Pool | None:
+        """Complete a pool that ``vm.pools`` has as ``DRIVER:LOCATION``, if it may. No I/O."""
+        return None
+
+    async def probe(self) -> None:
+        """Raise PoolUnavailableError unless storage off a file system responds within seconds."""
+
+    async def space(self) -> Space:
+        return await self._pools.in_thread(self.pool, read_pool_disk_space)
+
+    async def clean_up(self) -> None:
+        """Delete what this node's interrupted operations have left off the file system."""
+
+    async def fetch_image(self, name: str) -> None:
+        """Make sure that an image is also the file of that name in the pool's directory."""
 
 
 class Pools:
@@ -110,24 +122,24 @@ class Pools:
                 why = "the name is reserved for the pool in the data directory"
                 self._misconfigured.append(pool_unavailable_error(name, why))
             else:
-                self._pools[name] = Pool(name, Path(path), name in settings.shared_pools)
+                self._pools[name] = _configured(name, path, name in settings.shared_pools, data)
         for name in settings.shared_pools:
             if name not in settings.pools:
                 why = "the pool is in vm.shared_pools, but not in vm.pools"
                 self._misconfigured.append(pool_unavailable_error(name, why))
-        self._status = {name: PoolStatus("new") for name in self._pools}
+        self._status = {name: PoolStatus("new", pool.id) for name, pool in self._pools.items()}
         self.unusable_at_start: dict[str, VmError] = {}
         self._stamps: dict[str, str] = {}
         self._status_changed = trio.Event()
         self._limiters = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(2))
         self._locks = {name: trio.Lock() for name in self._pools}
-        self._with_leftovers: set[str] = set()
+        self._with_leftovers = {pool.name for pool in self._pools.values() if pool.id}
         self.given_up: set[str] = set()
 
     def add(self, pool: Pool) -> None:
         """Add a pool of the cluster, which is not in the configuration; :meth:`monitor` polls it."""
         self._pools[pool.name] = pool
-        self._status[pool.name] = PoolStatus("new", pool.server.id if pool.server else "")
+        self._status[pool.name] = PoolStatus("new", pool.id)
         self._locks[pool.name] = trio.Lock()
         self._with_leftovers.add(pool.name)
         self._signal_change()
@@ -188,9 +200,7 @@ class Pools:
         node = await trio.to_thread.run_sync(pool_identity.read_node_id, self._node_identity)
         await trio.to_thread.run_sync(kill_orphans)
         problems = list(self._misconfigured)
-        # An unreachable Ceph must not delay the start of other pools' VMs.
-        directories = [pool for pool in self._pools.values() if pool.server is None]
-        for pool in directories:
+        for pool in [one for one in self._pools.values() if one.capabilities.on_file_system]:
             self._with_leftovers.add(pool.name)
             self._pools[pool.name] = pool._replace(node=node) if pool.shared else pool
         task_status.started()
@@ -203,7 +213,8 @@ class Pools:
                 self.unusable_at_start[pool.name] = exc
 
         async with trio.open_nursery() as nursery:
-            for pool in (one for one in self.all() if one.server is None):
+            # An unreachable Ceph must not delay the start of other pools' VMs.
+            for pool in (one for one in self.all() if one.capabilities.on_file_system):
                 nursery.start_soon(check_pool_at_startup, pool)
         return problems
 
@@ -265,8 +276,8 @@ class Pools:
         async def poll_pool_availability(pool: Pool) -> None:
             was_absent = self.status(pool).state == "absent"
             peers_asked_at = float("-inf")
-            if pool.server is not None:
-                await self._probe_server(pool, pool.server)
+            if not pool.capabilities.on_file_system:
+                await self._probe(pool)
             while True:
                 await trio.sleep(
                     ABSENT_POLL_INTERVAL_SECONDS if was_absent else POLL_INTERVAL_SECONDS
@@ -278,8 +289,8 @@ class Pools:
                     peers_asked_at = trio.current_time()
                 status = await (
                     self._refresh_pool_status(pool, ask_peers=ask_peers, initialize=False)
-                    if pool.server is None
-                    else self._probe_server(pool, pool.server)
+                    if pool.capabilities.on_file_system
+                    else self._probe(pool)
                 )
                 on_poll(status.error if status.state == "absent" else None)
                 if was_absent != (status.state == "absent"):
@@ -291,10 +302,10 @@ class Pools:
                     on_change(pool)
 
         async def clean_up(pool: Pool) -> None:
-            while pool.server is not None and pool in self.all():
+            while not pool.capabilities.on_file_system and pool in self.all():
                 with contextlib.suppress(VmError):
                     await self.require_present([pool.name])
-                    await pool.server.clean_up()
+                    await self._storage(pool).clean_up()
                 await trio.sleep(CLEAN_UP_INTERVAL_SECONDS)
 
         monitored: set[Pool] = set()
@@ -309,19 +320,27 @@ class Pools:
     async def probe_new_servers(self, names: Container[str]) -> None:
         """Find out the state of those of these pools whose servers have not been probed yet."""
         for pool in self.all():
-            if pool.name in names and pool.server is not None and self.status(pool).state == "new":
+            is_new = pool.name in names and self.status(pool).state == "new"
+            if is_new and not pool.capabilities.on_file_system:
                 await self.refresh(pool)
 
-    async def _probe_server(self, pool: Pool, server: PoolServer) -> PoolStatus:
+    def _storage(self, pool: Pool) -> PoolStorage:
+        # Every boot uses file systems, and must not import their driver for that.
+        if pool.capabilities.on_file_system:
+            return PoolStorage(self, pool)
+        driver: type[PoolStorage] = load_driver(pool.driver_name)
+        return driver(self, pool)
+
+    async def _probe(self, pool: Pool) -> PoolStatus:
         try:
             async with self._locks[pool.name]:
                 if pool.name in self._with_leftovers:
                     await self.in_thread(pool, remove_leftovers)
                     self._with_leftovers.discard(pool.name)
-            await server.probe()
+            await self._storage(pool).probe()
         except PoolUnavailableError as exc:
-            return self._set_status(pool, PoolStatus("absent", server.id, exc))
-        return self._set_status(pool, PoolStatus("available", server.id))
+            return self._set_status(pool, PoolStatus("absent", pool.id, exc))
+        return self._set_status(pool, PoolStatus("available", pool.id))
 
     def _set_status(self, pool: Pool, status: PoolStatus) -> PoolStatus:
         if status.error and pool.name != LOCAL:
@@ -336,9 +355,7 @@ class Pools:
         """Return the path on this host of an image's file, in any kind of pool."""
         pool = self.get(pool_name)
         await self.require_present([pool_name])
-        if pool.server is not None:
-            await self.check(pool)
-            await pool.server.download(name)
+        await self._storage(pool).fetch_image(name)
         return pool.path_of(name)
 
     async def refresh(self, pool: Pool) -> PoolStatus:
@@ -377,10 +394,10 @@ class Pools:
 
     async def accept(self, pool: Pool) -> PoolStatus:
         """Adopt the directory's current identity as the pool's, also if that was given up."""
-        if pool.server is None:
+        if pool.capabilities.on_file_system:
             async with self._locks[pool.name]:
                 await self.in_thread(pool, self._known.trust)
-        elif error := (await self._probe_server(pool, pool.server)).error:
+        elif error := (await self._probe(pool)).error:
             raise copy_error(error)
         self.given_up.discard(pool.name)
         self._signal_change()
@@ -403,8 +420,8 @@ class Pools:
 
         async def fingerprint(name: str) -> set[object]:
             found: set[object] = {known[name].id} if name in known else set()
-            if (pool := self._pools.get(name)) is not None and pool.server is not None:
-                return {pool.server.id}
+            if (pool := self._pools.get(name)) is not None and pool.id:
+                return {pool.id}
             if pool is not None and not self.absence_error([name]):
                 with contextlib.suppress(PoolUnavailableError):
                     found |= await self.in_thread(pool, pool_identity.read_fingerprint)
@@ -421,9 +438,7 @@ class Pools:
     async def space(self, pool: Pool) -> Space:
         """Return the size and free space of *pool*. Raises PoolUnavailableError."""
         await self.require_present([pool.name])
-        if pool.server is not None:
-            return await pool.server.space()
-        return await self.in_thread(pool, read_pool_disk_space)
+        return await self._storage(pool).space()
 
     async def require_space(self, pool: Pool, size: int, what: str, *, staged: bool = True) -> None:
         """Raise VmCapacityError unless *size* more bytes fit into *pool* outside its reserve.
@@ -432,13 +447,11 @@ class Pools:
         *staged* bytes reach a pool's server through a file on this host.
         """
         await self.check(pool)
-        free = (await self.in_thread(pool, read_pool_disk_space)).free_bytes
-        if pool.server is not None:
-            if staged and size:
-                await self.require_space(self.get(LOCAL), size, f"a temporary copy of {what}")
-            free = (await pool.server.space()).free_bytes
+        if staged and size and not pool.capabilities.on_file_system:
+            await self.require_space(self.get(LOCAL), size, f"a temporary copy of {what}")
+        free = (await self._storage(pool).space()).free_bytes
         fits = size + self._reserved_bytes <= free
-        if pool.server is None:
+        if pool.capabilities.on_file_system:
             await self.admit_write(pool.path, size if fits else 0, what)
         if not fits:
             where, remedy = f"{pool.name} on {self._node_name}", self.how_to_free_space(pool)
@@ -487,10 +500,10 @@ class Pools:
     ) -> PoolStatus:
         if pool.name in self.given_up:
             return PoolStatus("absent", self.status(pool).id, given_up_error(pool.name))
-        if pool.server is not None:
+        if not pool.capabilities.on_file_system:
             # Only the monitor waits for a server that is known to be down.
             known = self.status(pool)
-            return known if known.error else await self._probe_server(pool, pool.server)
+            return known if known.error else await self._probe(pool)
         status = await self._identify_once(pool, "", initialize=False)
         if status.state == "new":
             on_peers = ""
@@ -514,11 +527,11 @@ class Pools:
         """Verify or adopt the pool's identity and remove leftovers. The pool's lock is held."""
         pool = self._pools.get(pool.name, pool)
         try:
-            status = await self.in_thread(pool, self._verify_identity)
+            status = await self.in_thread(pool, self._known.verify)
             if status is None:
                 recorded = self._evidence.recorded(pool.name) if self._evidence else {}
                 status = await self.in_thread(
-                    pool, partial(self._adopt, recorded, on_peers, initialize)
+                    pool, partial(self._known.adopt, recorded, on_peers, initialize)
                 )
             if status.state == "available" and pool.shared:
                 self._stamps[pool.name] = await self.in_thread(
@@ -531,58 +544,13 @@ class Pools:
             return PoolStatus("absent", self._known.identity(pool.name), exc)
         return status
 
-    def _verify_identity(self, pool: Pool) -> PoolStatus | None:
-        """Compare a pool's directory with its remembered identity; None if there is none."""
-        known = self._known.get(pool.name)
-        if pool.name == LOCAL and not os.path.lexists(pool.path):
-            if known is not None and known.id:
-                raise PoolMismatchError(f"directory {pool.path} does not exist")
-            make_directory(pool.path, DIRECTORY_MODE)
-        found = pool_identity.read_identity(pool.path)
-        if known is None or not known.id:
-            return None
-        if found == known.id:
-            self._known.remember(pool.name, KnownPool(str(pool.path), found))
-            return PoolStatus("available", found)
-        if known.path != str(pool.path):
-            return None  # The operator pointed the pool at another directory.
-        raise PoolMismatchError(
-            f"{pool.path} holds another pool (identity {found[:8]}, expected {known.id[:8]})"
-            if found
-            else f"{pool.path} is not mounted, or was emptied: it lacks the pool's identity file"
-        )
 
-    def _adopt(
-        self, recorded: Mapping[str, str], on_peers: str, initialize: bool, pool: Pool
-    ) -> PoolStatus:
-        """Remember or create the identity of a pool seen for the first time, if it is mounted."""
-        path, known = str(pool.path), self._known.get(pool.name)
-        found = pool_identity.read_identity(pool.path)
-        if on_peers and not found:
-            self._known.remember(pool.name, KnownPool(path, on_peers))
-            raise PoolMismatchError(
-                f"{path} is not mounted: it lacks the identity that other nodes see"
-            )
-        seen_at = known.mount_point if known and known.path == path and not found else ""
-        # The pool local is on the file system of the data directory, unless it is a mount point itself.
-        below = pool.path.parent if pool.name == LOCAL else Path("/")
-        pool_identity.check_mounted(pool.path, seen_at, below)
-        pool_identity.check_contents(pool.path, recorded, lenient=bool(found) or pool.name == LOCAL)
-        if not found:
-            in_use = has_contents(pool)
-            if not in_use and not initialize:
-                mount_point = mounts.mount_point_of(pool.path)
-                self._known.remember(pool.name, KnownPool(path, "", str(mount_point or "")))
-                return PoolStatus("new")
-            try:
-                found = pool_identity.create_identity(pool.path)
-            except OSError as exc:
-                if not in_use or exc.errno not in _NOT_WRITABLE:
-                    raise
-                # Its VMs must start, and deleting must free space. The next poll tries again.
-                return PoolStatus("available")
-        self._known.remember(pool.name, KnownPool(path, found))
-        return PoolStatus("available", found)
+def _configured(name: str, value: str, shared: bool, data: DataDirectory) -> Pool:
+    """Return the pool of an entry in ``vm.pools``: a directory, or ``DRIVER:LOCATION``."""
+    prefix = value.partition(":")[0]
+    driver: type[PoolStorage] = load_driver(prefix) if prefix in DRIVERS else PoolStorage
+    pool = Pool(name, data.root / "vm" / prefix / name, shared, driver_name=prefix, location=value)
+    return driver.configure(pool) or Pool(name, Path(value), shared)
 
 
 def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import AsyncIterator, Collection, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -17,9 +16,9 @@ import trio
 
 from novacron.durable import make_directory
 from novacron.vm.spec import Disk
-from novacron.vm.storage import nbd, qemu_img
-from novacron.vm.storage.directory import chains, files, qcow2
-from novacron.vm.storage.pool import Pool, publish, sync
+from novacron.vm.storage import files, nbd, qcow2, qemu_img
+from novacron.vm.storage.drivers import pool_driver
+from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
 
 REPLICAS: Final = "replicas"
@@ -60,18 +59,18 @@ async def commit_round(pools: Pools, id: str, disks: Sequence[Disk]) -> None:
         if not await trio.Path(path).exists():
             continue
         if await _has_backing_file(path):
-            await commit(pool, file)
+            await _commit(pools, pool, file)
         else:
             await trio.Path(path).rename(pool.path_of(replica_file(id, disk)))
         await files.remove_pool_file(pool, file)
     await remove_replica_files(pools, id, but=disks)
 
 
-async def commit(pool: Pool, file: str) -> None:
+async def _commit(pools: Pools, pool: Pool, file: str) -> None:
     """Commit an overlay into its backing file. An interruption does not change its content."""
-    links = await trio.to_thread.run_sync(chains.read_chain, pool, file)
+    below = await pool_driver(pools, pool).backing_files(file)
     await qemu_img.commit(pool.path_of(file), what=ACTION)
-    await trio.to_thread.run_sync(sync, pool.path_of(links[1].name))
+    await trio.to_thread.run_sync(sync, Path(below[0].path))
 
 
 async def _has_backing_file(path: Path) -> bool:
@@ -120,7 +119,7 @@ async def promote(pools: Pools, id: str, disk: Disk) -> None:
     pool = pools.get(disk.pool)
     path = pool.path_of(replica_file(id, disk))
     async with pools.changing(pool):
-        await trio.to_thread.run_sync(partial(publish, pool, path, disk.file, written=True))
+        await pool_driver(pools, pool).publish(path, disk.file, written=True)
 
 
 def _non_shared_pools(pools: Pools) -> list[Pool]:

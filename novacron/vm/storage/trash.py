@@ -8,6 +8,7 @@ from pathlib import PurePosixPath
 from typing import Final
 
 from novacron.record import Record
+from novacron.vm.errors import VmConflictError
 from novacron.vm.storage import volumes
 from novacron.vm.storage.backup_chains import UNCOPIED
 from novacron.vm.storage.pool import Pool
@@ -85,6 +86,10 @@ class PoolTrash(ABC):
     @abstractmethod
     async def move(self, source: str, target: str) -> bool:
         """Rename durably; return False if *source* is missing. VmConflictError: both exist."""
+
+    def _move_conflict(self, source: str, target: str) -> VmConflictError:
+        what = f"cannot move {source} in pool {self.pool.name}"
+        return VmConflictError(what, why=f"{target} exists", remedy="run `novacron pool check`")
 
     @abstractmethod
     async def remove(self, directory: str) -> None:

@@ -1,9 +1,11 @@
-"""Names and sizes of volumes, whatever driver stores them. Pure."""
+"""Names, sizes and backing trees of volumes, whatever driver stores them. Pure."""
 
 from __future__ import annotations
 
 import hashlib
+import re
 import secrets
+from collections.abc import Collection, Mapping
 
 from novacron.parsing.text import format_size
 from novacron.record import Record
@@ -14,6 +16,7 @@ from novacron.vm.storage import tpm_state
 from novacron.vm.storage.images.formats import MAX_DISK_BYTES
 
 EMPTY_VOLUME_BYTES = MIB
+INDEX_SUFFIX = ".index"  # of an image's page index
 
 
 class Volume(Record):
@@ -93,3 +96,41 @@ def clone_size(image: Image, size_bytes: int | None) -> int:
 def owned_pools(vm: Vm) -> set[str]:
     """Return the pools in which *vm* has its own files, as opposed to images."""
     return {volume.pool for volume in volumes_of(vm)} | {vm.pool}
+
+
+def other_files(vm: Vm, pool: str) -> set[str]:
+    """Return the VM's files other than disk volumes: seed, saved memory, state files."""
+    files = {disk.file for disk in vm.disks if disk.kind == "seed" and disk.pool == pool}
+    if vm.pool == pool:
+        # By pattern, so that a new kind of file in a snapshot is never taken for an orphan.
+        pattern = re.compile(rf'"({re.escape(directory_of(vm.id))}/[^"]+)"')
+        for snapshot in vm.snapshots:
+            files.update(pattern.findall(snapshot.model_dump_json(exclude={"disks", "hardware"})))
+    return files
+
+
+def overlays_of(tree: Mapping[str, str]) -> dict[str, list[str]]:
+    """Map each file to its overlays, given a *tree* that maps files to backing files."""
+    overlays: dict[str, list[str]] = {name: [] for name in tree}
+    for name, backing in tree.items():
+        if backing in overlays:
+            overlays[backing].append(name)
+    return overlays
+
+
+def plan_deletions(
+    tree: Mapping[str, str], needed: Collection[str], discarded: Collection[str]
+) -> list[str]:
+    """Return the *discarded* files without overlays, and the files that only they use.
+
+    Lowest first, so that after an interruption the rest is still reachable from the top.
+    """
+    overlays, found = overlays_of(tree), []
+    for name in sorted(discarded):
+        while name in overlays and name not in needed and not overlays[name]:
+            found.append(name)
+            del overlays[name]
+            if tree[name] in overlays:
+                overlays[tree[name]].remove(name)
+            name = tree[name]
+    return found[::-1]

@@ -21,8 +21,7 @@ from novacron.vm.backups import writer
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live import bitmap_files
-from novacron.vm.storage import block_nodes
-from novacron.vm.storage.directory import block_jobs
+from novacron.vm.storage import block_jobs, block_nodes
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.backups.nodes import (
     assert_no_leftovers,

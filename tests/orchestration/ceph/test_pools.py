@@ -32,7 +32,7 @@ from novacron.orchestration.storage.requests import (
 )
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import disk_move
-from novacron.vm.storage.directory import block_jobs
+from novacron.vm.storage import block_jobs
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.rbd import server

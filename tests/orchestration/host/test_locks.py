@@ -14,7 +14,7 @@ from novacron.orchestration.requests import OfVm
 from novacron.orchestration.storage.requests import AddDisk, DeleteSnapshot, TakeSnapshot
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.spec import Taken
-from novacron.vm.storage.directory.qcow2 import is_in_use
+from novacron.vm.storage.qcow2 import is_in_use
 from tests.orchestration.qemu_host import MIB, create, disk_path, ended, state, until
 from tests.orchestration.replicas import content, write
 

@@ -24,7 +24,7 @@ from novacron.orchestration.storage.requests import (
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.errors import VmError
 from novacron.vm.live import hot_plug
-from novacron.vm.storage.directory import block_jobs
+from novacron.vm.storage import block_jobs
 from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, limits, mebibytes, move
 from tests.orchestration.qemu_host import MIB, bring, create, disk_path, failure, state, until

@@ -21,8 +21,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
-from novacron.vm.storage import qemu_img
-from novacron.vm.storage.directory import qcow2
+from novacron.vm.storage import qcow2, qemu_img
 from tests.vm.disk_files import qcow2_disk
 
 

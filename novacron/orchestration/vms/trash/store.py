@@ -196,7 +196,7 @@ class TrashStore:
     async def adopt_unrecorded(self, may_be_shared: Callable[[Pool], Awaitable[bool]]) -> None:
         """Create records for trash that an earlier release or a crash left in local pools."""
         own = []
-        for pool in (one for one in self._pools.all() if one.server is None):
+        for pool in (one for one in self._pools.all() if one.capabilities.on_file_system):
             try:
                 await self._pools.check(pool)
                 await trash_of(pool).prepare()

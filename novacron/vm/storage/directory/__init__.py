@@ -1,1 +1,1 @@
-"""Directory pools of qcow2 files. Only this package knows about backing chains and merging."""
+"""Directory pools of qcow2 files. Only this package follows and merges backing chains."""

@@ -13,9 +13,10 @@ import posixpath
 from pathlib import Path
 
 from novacron.record import Record
-from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.storage import qcow2
 from novacron.vm.storage.backup_chains import UNCOPIED
-from novacron.vm.storage.directory import qcow2
+from novacron.vm.storage.files import missing_volume_error
 from novacron.vm.storage.pool import Pool
 
 SAFE_PATH_BYTES = 2048  # half of PATH_MAX: another node may mount the pool at a longer path
@@ -54,7 +55,7 @@ def read_chain(pool: Pool, name: str) -> list[ChainLink]:
         if not Path(os.path.realpath(pool.path_of(name))).is_relative_to(root):
             raise _escape_error(pool, top, os.path.realpath(pool.path_of(name)))
         if not pool.path_of(name).exists():
-            raise missing_volume_error(pool, name)
+            raise missing_volume_error(pool.name, name)
         if is_image:
             break
         header = qcow2.read_header(pool.path_of(name))
@@ -94,13 +95,6 @@ def links_to_shorten(pool: Pool, links: list[ChainLink]) -> list[ChainLink]:
 def long_prefix(name: str) -> str:
     """Return the long prefix that earlier releases put before an overlay's backing file name."""
     return f"../../{posixpath.dirname(name)}/"
-
-
-def missing_volume_error(pool: Pool, name: str) -> VmNotFoundError:
-    return VmNotFoundError(
-        f"volume {name} is missing from pool {pool.name}",
-        remedy="run `novacron pool check` to list the missing files",
-    )
 
 
 def _escape_error(pool: Pool, name: str, other: str) -> VmInvalidError:

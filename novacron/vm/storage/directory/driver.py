@@ -5,36 +5,26 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import re
 import secrets
-import shutil
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, BinaryIO
 
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
-from novacron.vm.spec import Image
-from novacron.vm.storage import bitmaps, block_nodes, nbd, qemu_img
+from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.spec import Image, Vm
+from novacron.vm.storage import bitmaps, block_jobs, block_nodes, files, nbd, qcow2, qemu_img
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
-from novacron.vm.storage.directory import (
-    block_jobs,
-    chains,
-    files,
-    image_locks,
-    merging,
-    qcow2,
-    records,
-    stored_bitmaps,
-)
+from novacron.vm.storage.directory import chains, image_locks, merging, records, stored_bitmaps
+from novacron.vm.storage.directory.check import compare
+from novacron.vm.storage.directory.trash import DirectoryTrash
 from novacron.vm.storage.driver import (
     BackingFile,
-    Capabilities,
+    Finding,
     PoolDriver,
     StagedVolume,
     VolumeInfo,
@@ -57,12 +47,16 @@ from novacron.vm.storage.volumes import (
 
 
 class DirectoryDriver(PoolDriver):
-    # QEMU's memory, its open files and the depth of its replies all grow with the chain.
-    capabilities = Capabilities(thin_clones=True, max_chain_length=300)
+    trash = DirectoryTrash
 
-    def _changing(self) -> contextlib.AbstractAsyncContextManager[None]:
-        """Return a context that checks that the pool is available before and after a change."""
-        return files.changing(self._pools, self.pool)
+    async def check(
+        self, vms: Sequence[Vm], images: Sequence[Image], twins: Collection[str]
+    ) -> list[Finding]:
+        return await self._pools.in_thread(self.pool, partial(compare, vms, images, twins=twins))
+
+    async def publish(self, path: Path, name: str, *, written: bool, replace: bool = False) -> None:
+        move = partial(publish, self.pool, path, name, written=written, replace=replace)
+        await trio.to_thread.run_sync(move)
 
     @contextlib.asynccontextmanager
     async def _creating_volume_file(
@@ -76,7 +70,6 @@ class DirectoryDriver(PoolDriver):
     async def create(
         self, name: str, size_bytes: int, first_bytes: bytes = b"", *, exact: bool = False
     ) -> int:
-        """Create a zero-filled qcow2 disk volume; return its rounded-up size."""
         what = "create an empty disk"
         size_bytes = size_bytes if exact else round_disk_size(size_bytes, what)
         async with self._creating_volume_file(name, EMPTY_VOLUME_BYTES, "an empty disk") as path:
@@ -163,27 +156,14 @@ class DirectoryDriver(PoolDriver):
                 origin.path_of(source.name), path, format="qcow2", what=what, progress=progress
             )
 
-    @contextlib.asynccontextmanager
-    async def as_qcow2(self, name: str) -> AsyncIterator[Path]:
-        """Yield a temporary, compressed, standalone qcow2 copy of a disk volume."""
+    async def _copy_source(self, name: str) -> tuple[str, int]:
         links = await merging.prepare_chain(self.pool, name)
         names = [link.name for link in links]
         base = chains.resolve_backing(names[-1], links[-1].header.backing)
         size = await files.used_bytes(self.pool, [*names, base] if base else names)
-        await self._pools.require_space(self.pool, size, "a compressed copy of a disk")
-        path = self.pool.new_temp_path()
-        try:
-            source = self.pool.path_of(name)
-            await qemu_img.convert(
-                source, path, format="qcow2", compressed=True, what="copy a disk"
-            )
-            yield path
-        finally:
-            with trio.CancelScope(shield=True):
-                await trio.Path(path).unlink(missing_ok=True)
+        return str(self.pool.path_of(name)), size
 
     async def resize(self, name: str, size_bytes: int, guest: RunningVm | None = None) -> int:
-        """Grow a disk volume, through QEMU if its VM is running; return the new size."""
         what, path = "resize the disk", self.pool.path_of(name)
         size_bytes = round_disk_size(size_bytes, what)
         async with self._changing():
@@ -232,13 +212,7 @@ class DirectoryDriver(PoolDriver):
         )
         return bool(marked or merging.plan_merges(tree, needed))
 
-    async def exists(self, name: str) -> bool:
-        """Return whether the volume's file exists."""
-        return await self._pools.in_thread(self.pool, lambda pool: pool.path_of(name).exists())
-
     async def info(self, name: str) -> VolumeInfo:
-        """Return a volume's sizes and backing file."""
-
         def read_volume_info() -> VolumeInfo:
             path = self.pool.path_of(name)
             status = path.stat()
@@ -253,16 +227,10 @@ class DirectoryDriver(PoolDriver):
         try:
             return await trio.to_thread.run_sync(read_volume_info)
         except FileNotFoundError:
-            raise chains.missing_volume_error(self.pool, name) from None
+            raise files.missing_volume_error(self.pool.name, name) from None
 
     async def used_bytes(self, names: Iterable[str]) -> int:
-        """Return the disk space that these volumes take."""
         return await files.used_bytes(self.pool, names)
-
-    async def delete(self, name: str) -> None:
-        """Delete a volume's file, if it exists."""
-        async with self._changing():
-            await files.remove_pool_file(self.pool, name)
 
     async def rename_file(self, name: str, target: str) -> None:
         def replace() -> None:
@@ -295,24 +263,11 @@ class DirectoryDriver(PoolDriver):
         return await trio.to_thread.run_sync(find_vms_backed_by_image)
 
     async def create_vm(self, vm_id: str) -> None:
-        """Create the VM's directory in the pool, unless it exists."""
         async with self._changing():
             await trio.Path(self._vm_directory_path(vm_id)).mkdir(mode=0o770, exist_ok=True)
 
     async def has_vm_directory(self, vm_id: str) -> bool:
         return await trio.Path(self._vm_directory_path(vm_id)).is_dir()
-
-    async def delete_vm(self, vm_id: str) -> None:
-        """Delete the VM's directory with all its volumes."""
-        directory = self._vm_directory_path(vm_id)
-
-        def remove_vm_directory() -> None:
-            with contextlib.suppress(FileNotFoundError):
-                shutil.rmtree(directory)
-            fsync_directory(directory.parent)
-
-        async with self._changing():
-            await trio.to_thread.run_sync(remove_vm_directory)
 
     async def delete_empty_vm_directory(self, vm_id: str) -> None:
         def remove_directory_if_empty() -> None:
@@ -322,13 +277,7 @@ class DirectoryDriver(PoolDriver):
         async with self._changing():
             await trio.to_thread.run_sync(remove_directory_if_empty)
 
-    def _vm_directory_path(self, vm_id: str) -> Path:
-        if not re.fullmatch(r"[0-9A-Za-z-]+", vm_id):
-            raise ValueError(f"{vm_id!r} is not a valid VM id")
-        return self.pool.path_of(directory_of(vm_id))
-
     async def read_records(self, vm_id: str) -> dict[str, bytes]:
-        """Return each node's record of a VM in this pool, by node id."""
         found = await self._pools.in_thread(
             self.pool, partial(records.read_vm_records, vm_id=vm_id)
         )
@@ -338,13 +287,11 @@ class DirectoryDriver(PoolDriver):
         return found
 
     async def write_record(self, vm_id: str, node: str, content: bytes) -> None:
-        """Atomically write one node's record of a VM into the pool."""
         await self._pools.require_present([self.pool.name])
         write = partial(records.write_vm_record, vm_id=vm_id, node=node, content=content)
         await self._pools.in_thread(self.pool, write)
 
     async def delete_records(self, vm_id: str, node: str | None = None) -> None:
-        """Delete one node's record of a VM from the pool, or all its records."""
         await self._pools.require_present([self.pool.name])
         await self._pools.in_thread(
             self.pool, partial(records.delete_vm_records, vm_id=vm_id, node=node)
@@ -366,7 +313,6 @@ class DirectoryDriver(PoolDriver):
             await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
 
     async def is_volume_locked(self, name: str) -> bool:
-        """Return whether a QEMU process on any host has the volume's file open."""
         return await self._pools.in_thread(
             self.pool, lambda pool: qcow2.is_in_use(pool.path_of(name))
         )
@@ -376,11 +322,6 @@ class DirectoryDriver(PoolDriver):
             return await self._pools.in_thread(self.pool, lambda _: qcow2.is_in_use(path))
 
         return await image_locks.acquire(guest, nodes, is_file_locked_by_qemu)
-
-    def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
-        """Return the volume's QEMU ``-blockdev`` options."""
-        file = {"driver": "file", "filename": str(self.pool.path_of(name)), "discard": "unmap"}
-        return {"driver": format, "file": file}
 
     def volume_file_paths(self, name: str) -> list[str]:
         return [str(self.pool.path_of(name))]
@@ -395,7 +336,6 @@ class DirectoryDriver(PoolDriver):
         return found
 
     async def node_name(self, guest: RunningVm, name: str) -> str | None:
-        """Return the name of QEMU's block node for a volume; None if it is not open."""
         return (await block_nodes.open_files(guest)).get(
             block_nodes.file_key(self.pool.path_of(name))
         )
@@ -461,7 +401,6 @@ class DirectoryDriver(PoolDriver):
         backing: str = "",
         image: Image | None = None,
     ) -> StagedVolume:
-        """Receive a volume from another node into a temporary file, to be published later."""
         temp_dir = self.pool.new_temp_path()
         path = temp_dir / os.path.basename(name)
         is_disk = path.suffix == ".qcow2"
@@ -480,9 +419,7 @@ class DirectoryDriver(PoolDriver):
 
         async def move_staged_volume_into_place() -> None:
             async with self._changing():
-                await trio.to_thread.run_sync(
-                    partial(publish, self.pool, path, name, written=is_disk)
-                )
+                await self.publish(path, name, written=is_disk)
             await files.remove_directory_tree(temp_dir)
 
         return StagedVolume(
@@ -508,29 +445,12 @@ class DirectoryDriver(PoolDriver):
             await self._pools.require_space(self.pool, needed, f"a copy of image {image.name}")
             await qemu_img.rebase(path, "", format="", what=what)
 
-    async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
-        def open_unbuffered_file() -> BinaryIO:
-            opener = partial(os.open, mode=0o600)
-            return open(self.pool.path_of(name), "xb" if create else "rb", 0, opener=opener)
-
-        if create:
-            await self._pools.check(self.pool)
-        try:
-            with files.translate_pool_os_errors(self.pool):
-                return await trio.to_thread.run_sync(open_unbuffered_file)
-        except VmUnavailableError:
-            if create or await self.exists(name):
-                raise
-            raise chains.missing_volume_error(self.pool, name) from None
-
     async def read_file(self, name: str) -> bytes:
-        """Return the content of a small state file in the pool."""
         try:
             return await trio.Path(self.pool.path_of(name)).read_bytes()
         except FileNotFoundError:
-            raise chains.missing_volume_error(self.pool, name) from None
+            raise files.missing_volume_error(self.pool.name, name) from None
 
     async def write_file(self, name: str, content: bytes) -> None:
-        """Create or atomically replace a small state file in the pool."""
         async with self._changing(), files.creating(self.pool, name, replace=True) as path:
             await trio.Path(path).write_bytes(content)

@@ -19,13 +19,14 @@ from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError, VmConflictError
-from novacron.vm.storage import bitmaps, block_nodes, qemu_img
+from novacron.vm.storage import bitmaps, block_jobs, block_nodes, files, qcow2, qemu_img
 from novacron.vm.storage.block_nodes import RunningVm
-from novacron.vm.storage.directory import block_jobs, chains, files, qcow2, stored_bitmaps
+from novacron.vm.storage.directory import chains, stored_bitmaps
 from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.qemu_img import Progress
+from novacron.vm.storage.volumes import overlays_of, plan_deletions
 
 MARKER_SUFFIX = ".merged"  # so that a committed, unrecorded overlay is deleted even after a crash
 CHEAP_STREAM_BYTES = 256 * MIB
@@ -38,33 +39,6 @@ class Merge(Record):
 
     lower: str
     upper: str
-
-
-def overlays_of(tree: Mapping[str, str]) -> dict[str, list[str]]:
-    """Map each file to its overlays, given a *tree* that maps files to backing files."""
-    overlays: dict[str, list[str]] = {name: [] for name in tree}
-    for name, backing in tree.items():
-        if backing in overlays:
-            overlays[backing].append(name)
-    return overlays
-
-
-def plan_deletions(
-    tree: Mapping[str, str], needed: Collection[str], discarded: Collection[str]
-) -> list[str]:
-    """Return the *discarded* files without overlays, and the files that only they use. Pure.
-
-    Lowest first, so that after an interruption the rest is still reachable from the top.
-    """
-    overlays, found = overlays_of(tree), []
-    for name in sorted(discarded):
-        while name in overlays and name not in needed and not overlays[name]:
-            found.append(name)
-            del overlays[name]
-            if tree[name] in overlays:
-                overlays[tree[name]].remove(name)
-            name = tree[name]
-    return found[::-1]
 
 
 def plan_merges(tree: Mapping[str, str], needed: Collection[str]) -> list[Merge]:

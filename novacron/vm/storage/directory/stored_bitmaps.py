@@ -9,9 +9,8 @@ from pathlib import Path
 import trio
 
 from novacron.vm.errors import VmError
-from novacron.vm.storage import qemu_img
+from novacron.vm.storage import qcow2, qemu_img
 from novacron.vm.storage.bitmaps import PREFIXES
-from novacron.vm.storage.directory import qcow2
 
 log = logging.getLogger("novacron.vm")
 

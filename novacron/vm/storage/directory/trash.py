@@ -18,9 +18,8 @@ from typing import Final, TypeVar
 import trio
 
 from novacron.durable import fsync_directory, make_directory
-from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage import qemu_img
-from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.trash import TRASH, Overlay, PoolTrash, TrashedVm
 
 Result = TypeVar("Result")
@@ -32,10 +31,18 @@ _MAX_L1_BYTES: Final = 32 * 1024**2
 
 
 class DirectoryTrash(PoolTrash):
+    async def _in_thread(self, work: Callable[[], Result]) -> Result:
+        try:
+            return await trio.to_thread.run_sync(work)
+        except OSError as exc:
+            raise VmUnavailableError(
+                f"cannot use the trash of pool {self.pool.name}",
+                why=f"{exc.filename or self.pool.path}: {exc.strerror}",
+                remedy="check the pool's file system, then try again",
+            ) from exc
+
     async def prepare(self) -> None:
-        await _run_trash_io_in_thread(
-            self.pool, lambda: self.pool.path_of(TRASH).mkdir(mode=0o700, exist_ok=True)
-        )
+        await self._in_thread(lambda: self.pool.path_of(TRASH).mkdir(mode=0o700, exist_ok=True))
 
     async def move(self, source: str, target: str) -> bool:
         def rename_durably() -> bool:
@@ -43,18 +50,14 @@ class DirectoryTrash(PoolTrash):
             if not os.path.lexists(old):
                 return False
             if os.path.lexists(new):
-                raise VmConflictError(
-                    f"cannot move {source} in pool {self.pool.name}",
-                    why=f"{new} exists",
-                    remedy="run `novacron pool check`",
-                )
+                raise self._move_conflict(source, str(new))
             make_directory(new.parent, 0o711)
             old.rename(new)
             for directory in (new.parent, new.parent.parent, old.parent):
                 fsync_directory(directory)
             return True
 
-        return await _run_trash_io_in_thread(self.pool, rename_durably)
+        return await self._in_thread(rename_durably)
 
     async def remove(self, directory: str) -> None:
         area, name, *_ = PurePosixPath(directory).parts
@@ -66,7 +69,7 @@ class DirectoryTrash(PoolTrash):
                 shutil.rmtree(self.pool.path / area / name)
                 fsync_directory(self.pool.path / area)
 
-        await _run_trash_io_in_thread(self.pool, delete_trash_directory)
+        await self._in_thread(delete_trash_directory)
 
     async def list_trashed_vms(self) -> list[TrashedVm]:
         def scan_trash_for_vms() -> list[TrashedVm]:
@@ -88,11 +91,11 @@ class DirectoryTrash(PoolTrash):
                 ]
             return found
 
-        return await _run_trash_io_in_thread(self.pool, scan_trash_for_vms)
+        return await self._in_thread(scan_trash_for_vms)
 
     async def list_file_names(self, directory: str) -> list[str]:
-        return await _run_trash_io_in_thread(
-            self.pool, lambda: [path.name for path in _list_directory(self.pool.path_of(directory))]
+        return await self._in_thread(
+            lambda: [path.name for path in _list_directory(self.pool.path_of(directory))]
         )
 
     async def used_bytes(self, directory: str) -> int:
@@ -101,17 +104,13 @@ class DirectoryTrash(PoolTrash):
                 path.lstat().st_blocks * 512 for path in self.pool.path_of(directory).rglob("*")
             )
 
-        return await _run_trash_io_in_thread(self.pool, sum_allocated_bytes)
+        return await self._in_thread(sum_allocated_bytes)
 
     async def read_overlay(self, file: str) -> Overlay | None:
-        return await _run_trash_io_in_thread(
-            self.pool, lambda: _read_qcow2_overlay_header(self.pool.path_of(file))
-        )
+        return await self._in_thread(lambda: _read_qcow2_overlay_header(self.pool.path_of(file)))
 
     async def exists_in_pool(self, file: str) -> bool:
-        return await _run_trash_io_in_thread(
-            self.pool, lambda: os.path.lexists(self.pool.path_of(file))
-        )
+        return await self._in_thread(lambda: os.path.lexists(self.pool.path_of(file)))
 
     async def relink(self, directory: str) -> None:
         for overlay in (await self.read_overlays(directory)).values():
@@ -129,7 +128,7 @@ class DirectoryTrash(PoolTrash):
             for file in files:
                 self.pool.path_of(file).unlink(missing_ok=True)
 
-        await _run_trash_io_in_thread(self.pool, unlink_files)
+        await self._in_thread(unlink_files)
 
 
 def _read_qcow2_overlay_header(path: Path) -> Overlay | None:
@@ -156,14 +155,3 @@ def _list_directory(directory: Path) -> list[Path]:
         return sorted(directory.iterdir())
     except (FileNotFoundError, NotADirectoryError):
         return []
-
-
-async def _run_trash_io_in_thread(pool: Pool, work: Callable[[], Result]) -> Result:
-    try:
-        return await trio.to_thread.run_sync(work)
-    except OSError as exc:
-        raise VmUnavailableError(
-            f"cannot use the trash of pool {pool.name}",
-            why=f"{exc.filename or pool.path}: {exc.strerror}",
-            remedy="check the pool's file system, then try again",
-        ) from exc

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import struct
-from pathlib import Path
 from typing import BinaryIO, Literal
 
 from novacron.record import Record
@@ -191,12 +190,6 @@ def _incompatible_features(head: bytes) -> int:
     """Return the incompatible feature bits of a qcow2 header."""
     version = int.from_bytes(head[4:8], "big")
     return int.from_bytes(head[72:80], "big") if version == 3 and len(head) >= 80 else 0
-
-
-def has_data_file(path: Path) -> bool:
-    """Return whether the qcow2 file uses an external data file. Blocks."""
-    with open(path, "rb") as file:
-        return bool(_incompatible_features(file.read(80)) & DATA_FILE_FLAG)
 
 
 def _reject_truncated_iso(head: bytes, size: int, name: str) -> None:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import trio
 
 from novacron.dwcp import guest_memory
 from novacron.vm.spec import Image
 from novacron.vm.storage import nbd, qemu_img
+from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.images.store import image_file, index_file
-from novacron.vm.storage.pool import Pool, publish
+from novacron.vm.storage.pool import Pool
 
 EXPORT = "image/0"
 MAGIC = b"NCPAGES1"
@@ -32,9 +31,9 @@ async def remove_page_index(pool: Pool, image: Image) -> None:
     await trio.to_thread.run_sync(lambda: path.unlink(missing_ok=True))
 
 
-async def build(pool: Pool, image: Image) -> None:
+async def build(driver: PoolDriver, image: Image) -> None:
     """Build the page index of *image* at the lowest CPU priority. Raises VmError, NativeError."""
-    what = f"index image {image.name}"
+    pool, what = driver.pool, f"index image {image.name}"
     path = pool.path_of(image_file(image))
     ranges = await qemu_img.data_extents(path, image.format, what=what)
     temp_path = pool.new_temp_path()
@@ -45,14 +44,7 @@ async def build(pool: Pool, image: Image) -> None:
             await trio.open_file(temp_path, "xb") as file,
         ):
             await guest_memory.index_image(server, ranges, file.fileno())
-        await trio.to_thread.run_sync(
-            _install_page_index_file, pool, temp_path, index_file(image.id)
-        )
+        # Another node that mounts the pool may have built the index too.
+        await driver.publish(temp_path, index_file(image.id), written=False, replace=True)
     finally:
         temp_path.unlink(missing_ok=True)
-
-
-def _install_page_index_file(pool: Pool, temp_path: Path, file: str) -> None:
-    """Move a newly built index of an image's pages to its final path in the pool."""
-    # Another node that mounts the pool may have built the index too.
-    publish(pool, temp_path, file, written=False, replace=True)

@@ -7,7 +7,6 @@ import io
 import itertools
 import posixpath
 import re
-import shutil
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -16,6 +15,7 @@ import trio
 
 from novacron.system.system_calls import start_writeback
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.storage.files import remove_directory_tree
 from novacron.vm.storage.images import archives, conversion, vmdk
 from novacron.vm.storage.images.archives import BY_HAND, ArchiveReader
 from novacron.vm.storage.images.formats import (
@@ -162,14 +162,13 @@ async def prepare(
         await trio.Path(received.path).unlink(missing_ok=True)
         stored = await trio.Path(disk.path).rename(received.path)
         size_bytes = (await stored.stat()).st_size
-        if pool.server is not None:
+        if not pool.capabilities.publishes_by_rename:
             await pools.require_space(pool, size_bytes, name, staged=False)
         return received._replace(sha256=disk.sha256, size_bytes=size_bytes)
     except OSError as exc:
         raise storage_error(pool, name, exc) from exc
     finally:
-        with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(shutil.rmtree, folder, True)
+        await remove_directory_tree(folder)
 
 
 def is_needed(path: Path, kind: Kind | None) -> bool:

@@ -8,21 +8,20 @@ from importlib import import_module
 
 import trio
 
-from novacron.durable import fsync_directory
 from novacron.files.stored import new_id
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image
+from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.images.checksum import sha256_of, sha512_of
 from novacron.vm.storage.images.formats import Kind
 from novacron.vm.storage.images.incoming import Progress, Received, StepProgress
 from novacron.vm.storage.images.inspection import inspect
 from novacron.vm.storage.images.names import name_from_source
 from novacron.vm.storage.images.sums import SHA256_DIGITS, read_checksum
-from novacron.vm.storage.pool import Pool, publish_volume
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.volumes import INDEX_SUFFIX
 
 SUFFIXES = {"qcow2": ".qcow2", "raw": ".raw"}
-INDEX_SUFFIX = ".index"
 
 
 async def accept(
@@ -37,7 +36,7 @@ async def accept(
 ) -> Image:
     """Unpack, convert and validate a received file, and publish it in its pool as an image.
 
-    :func:`remove` finds its files by *id*, so the caller can record the undo step first. *name*
+    The driver finds its files by *id*, so the caller can record the undo step first. *name*
     defaults to one derived from the file name. *checksum* is that of the received file; the
     image's SHA-256 is that of the stored one, by which nodes verify their copies.
 
@@ -74,7 +73,7 @@ async def accept(
         )
         ending = SUFFIXES[found.format] if found.kind == "disk" else f".{found.kind}"
         image = image.model_copy(update={"file": image.id + ending})
-        await publish_volume(pool, received.path, image_file(image), written=False)
+        await pool_driver(pools, pool).publish(received.path, image_file(image), written=False)
     except FileNotFoundError:
         raise VmConflictError(
             f"cannot import {received.name}",
@@ -106,19 +105,6 @@ async def _verify(received: Received, expected: str, progress: Progress) -> Rece
 def discard(received: Received) -> None:
     """Delete a received file, if it still exists. Blocks."""
     received.path.unlink(missing_ok=True)
-
-
-async def remove(pool: Pool, id: str) -> None:
-    """Remove the files of the image *id*, if there are any."""
-
-    def delete_image_files() -> None:
-        for ending in (".qcow2", ".raw", ".iso", ".boot", INDEX_SUFFIX):
-            (pool.images / (id + ending)).unlink(missing_ok=True)
-        fsync_directory(pool.images)
-
-    await trio.to_thread.run_sync(delete_image_files)
-    if pool.server is not None:
-        await pool.server.remove_all(f"images/{id}.")
 
 
 def image_file(image: Image) -> str:

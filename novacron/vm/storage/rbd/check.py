@@ -7,18 +7,18 @@ from typing import Final
 
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.driver import RESTORE_HINT, TRASH_HINT, Finding
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pool_check import RESTORE_HINT, TRASH_HINT, Finding, other_files
 from novacron.vm.storage.rbd import snapshots
 from novacron.vm.storage.rbd.index import Entry
 from novacron.vm.storage.rbd.server import RbdServer, base_of, server_of
-from novacron.vm.storage.volumes import device_state_files, directory_of, volumes_of
+from novacron.vm.storage.volumes import device_state_files, directory_of, other_files, volumes_of
 
 _IMAGE_HINT: Final = "import the image again under another name; disks made from it are unharmed"
 
 
-async def compare_rbd(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Finding]:
+async def compare(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Finding]:
     server, found = server_of(pool), []
     for image in (one for one in images if one.pool == pool.name):
         files = {image_file(image), base_of(image_file(image))}
@@ -80,7 +80,7 @@ async def _find_lost_bitmaps(
 async def _check_vm(server: RbdServer, vm: Vm) -> list[Finding]:
     pool = server.pool.name
     needed = {one.name for one in volumes_of(vm) if one.pool == pool}
-    others = other_files(vm, server.pool) - {disk.file for disk in vm.disks}
+    others = other_files(vm, pool) - {disk.file for disk in vm.disks}
     missing = await _find_missing(server, needed | others)
     entries = await server.index.list(f"{directory_of(vm.id)}/")
     found = [_missing_volume(pool, vm, file, what) for file, what in missing.items()]

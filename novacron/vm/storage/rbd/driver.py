@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import posixpath
-from collections.abc import AsyncIterator, Collection, Iterable
+import time
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
@@ -13,30 +15,33 @@ from typing import Any, BinaryIO, Final, cast
 import trio
 
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
-from novacron.vm.spec import Image
-from novacron.vm.storage import block_nodes, qemu_img
+from novacron.vm.spec import Image, Vm
+from novacron.vm.storage import block_nodes, qcow2, qemu_img
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
-from novacron.vm.storage.directory.driver import DirectoryDriver
 from novacron.vm.storage.driver import (
-    Capabilities,
+    Caveat,
     DiskReader,
+    Finding,
     PoolDriver,
     StagedVolume,
     VolumeInfo,
     VolumeOwner,
 )
 from novacron.vm.storage.images.file_streams import FileSource
-from novacron.vm.storage.images.incoming import receive
+from novacron.vm.storage.images.incoming import receive, writing
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pool import Pool, Space, publish
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.rbd import snapshots
+from novacron.vm.storage.rbd.blocklist import SHORT_ENTRY_HINT, Blocklist
+from novacron.vm.storage.rbd.check import compare
+from novacron.vm.storage.rbd.fencing import RbdWriters
 from novacron.vm.storage.rbd.index import Entry
-from novacron.vm.storage.rbd.names import vm_config_name
 from novacron.vm.storage.rbd.server import base_of, server_of
-from novacron.vm.storage.rbd.streams import RbdFile, RbdReader
+from novacron.vm.storage.rbd.streams import CHUNK_BYTES, RbdFile, RbdReader
+from novacron.vm.storage.rbd.trash import RbdTrash
 from novacron.vm.storage.volumes import (
     EMPTY_VOLUME_BYTES,
     Volume,
@@ -48,6 +53,7 @@ from novacron.vm.storage.volumes import (
 
 DIRECTORY_MARKER: Final = ".directory"
 USAGE_TIMEOUT_SECONDS: Final = 5.0
+CACHE_SECONDS: Final = 3600.0  # how long an unused copy of an image stays on this host
 
 
 def _is_seed(name: str) -> bool:
@@ -56,16 +62,88 @@ def _is_seed(name: str) -> bool:
 
 
 class RbdDriver(PoolDriver):
-    capabilities = Capabilities(
-        thin_clones=True, max_chain_length=1000, switches_in_qemu=False, bitmaps_keep_blocks=True
-    )
+    trash = RbdTrash
+    status_hint = "run `ceph status`"
 
     def __init__(self, pools: Pools, pool: Pool) -> None:
         super().__init__(pools, pool)
         self._server = server_of(pool)
         self._index, self._call = self._server.index, self._server.call
         self._snapshots = snapshots.RbdSnapshots(self._server)
-        self._local = DirectoryDriver(pools, pool)
+
+    async def probe(self) -> None:
+        await self._server.probe()
+
+    async def space(self) -> Space:
+        stored, free = await self._server.call_briefly("space")
+        return Space(stored + free, free)
+
+    async def require_not_full(self) -> None:
+        await self._server.require_not_full()
+
+    async def check(
+        self, vms: Sequence[Vm], images: Sequence[Image], twins: Collection[str]
+    ) -> list[Finding]:
+        return await compare(vms, images, self.pool)
+
+    async def self_test(self) -> Caveat | None:
+        await self._server.initialize()
+        if not (entries := await Blocklist(self._server).short_entries()):
+            return None
+        summary = "; ".join(one.summary() for one in entries)
+        commands = [one.replace_command() for one in entries]
+        return Caveat("pool.short_blocklist_entry", summary, SHORT_ENTRY_HINT, commands)
+
+    def writers(self, vm_id: str) -> RbdWriters:
+        return RbdWriters(self._server, vm_id)
+
+    def client_config(self) -> str:
+        return self._server.client.settings.config_text()
+
+    async def clean_up(self) -> None:
+        def remove_unused_copies() -> None:
+            for path in self.pool.images.glob("*"):
+                with contextlib.suppress(OSError):
+                    if path.stat().st_mtime < time.time() - CACHE_SECONDS:
+                        path.unlink()
+
+        await trio.to_thread.run_sync(remove_unused_copies)
+        await self._index.sweep()
+
+    async def publish(self, path: Path, name: str, *, written: bool, replace: bool = False) -> None:
+        is_image = name.startswith("images/")
+        if name.endswith(".qcow2"):
+            size_bytes = (await trio.to_thread.run_sync(qcow2.read_header, path)).size_bytes
+            await self._server.import_disk(
+                base_of(name) if is_image else name, str(path), "qcow2", size_bytes
+            )
+        if is_image or not name.endswith(".qcow2"):
+            # Also an image's original bytes: nodes that copy it verify its SHA-256.
+            size_bytes = (await trio.Path(path).stat()).st_size
+            # qemu-img copies whole sectors.
+            async with self._server.new_volume(name, size_bytes + -size_bytes % 512) as entry:
+                with self.copying():
+                    await qemu_img.copy_into(str(path), "raw", self._server.file_name(entry), "raw")
+                await self._call("resize", entry.image, size_bytes)
+        await trio.Path(path).unlink()
+
+    async def fetch_image(self, name: str) -> None:
+        await self._pools.check(self.pool)
+        with contextlib.suppress(FileNotFoundError):
+            await trio.to_thread.run_sync(os.utime, self.pool.path_of(name))
+            return
+        entry = await self._index.get(name)
+        async with self._server.client.connected() as connection, writing(self.pool, name) as file:
+            read = partial(connection.call, "read", entry.image, entry.snapshot)
+            while data := await read(file.size, CHUNK_BYTES):
+                await trio.to_thread.run_sync(file.write, data)
+            await trio.to_thread.run_sync(file.finish)
+            move = partial(publish, self.pool, file.path, name, written=False, replace=True)
+            await trio.to_thread.run_sync(move)
+
+    async def delete_image(self, id: str) -> None:
+        await super().delete_image(id)
+        await self._server.remove_all(f"images/{id}.")
 
     async def _require_present(self) -> None:
         await self._pools.require_present([self.pool.name])
@@ -135,22 +213,6 @@ class RbdDriver(PoolDriver):
 
     def copying(self) -> contextlib.AbstractContextManager[None]:
         return self._server.copying()
-
-    @contextlib.asynccontextmanager
-    async def as_qcow2(self, name: str) -> AsyncIterator[Path]:
-        source = self._server.file_name(await self._get(name))
-        needed = await self.chain_bytes(name)
-        await self._pools.require_space(self.pool, needed, "a compressed copy of a disk")
-        path = self.pool.new_temp_path()
-        try:
-            with self.copying():
-                await qemu_img.convert(
-                    source, path, format="raw", compressed=True, what="copy a disk"
-                )
-            yield path
-        finally:
-            with trio.CancelScope(shield=True):
-                await trio.Path(path).unlink(missing_ok=True)
 
     async def resize(self, name: str, size_bytes: int, guest: RunningVm | None = None) -> int:
         size_bytes = round_disk_size(size_bytes, "resize the disk")
@@ -233,7 +295,7 @@ class RbdDriver(PoolDriver):
 
     async def delete(self, name: str) -> None:
         await self._require_present()
-        await (self._local.delete(name) if _is_seed(name) else self._index.commit({name: None}))
+        await (super().delete(name) if _is_seed(name) else self._index.commit({name: None}))
 
     async def rename_file(self, name: str, target: str) -> None:
         await self._require_present()
@@ -256,7 +318,7 @@ class RbdDriver(PoolDriver):
         return bool(await self._entries_of(vm_id))
 
     async def delete_vm(self, vm_id: str) -> None:
-        await self._local.delete_vm(vm_id)
+        await super().delete_vm(vm_id)
         await self._server.remove_all(f"{directory_of(vm_id)}/")
         await self._remove_keys(f"writers/{vm_id}/")
 
@@ -286,6 +348,8 @@ class RbdDriver(PoolDriver):
         if not _is_seed(name):
             await self._get(name)
 
+    prepare_raw = prepare
+
     async def prepare_writing(self, name: str) -> None:
         await self._require_present()
         await self._snapshots.make_writable(name)
@@ -299,13 +363,13 @@ class RbdDriver(PoolDriver):
 
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
         if _is_seed(name):
-            return self._local.blockdev(name, format)
+            return super().blockdev(name, format)
         return self._server.blockdev(self._index.cached[name])
 
     def vm_blockdev(self, name: str, format: str) -> dict[str, Any]:
         node = self.blockdev(name, format)
         if not _is_seed(name):
-            node["file"]["conf"] = vm_config_name(self.pool.name)
+            node["file"]["conf"] = self.pool.client_config
         return node
 
     def volume_file_paths(self, name: str) -> list[str]:
@@ -370,7 +434,7 @@ class RbdDriver(PoolDriver):
         if name.startswith("images/"):
             # The transport sends images from a file descriptor.
             await self._pools.local_file(self.pool.name, name)
-            return await self._local.open_file(name)
+            return await super().open_file(name)
         if create:
             await self._check_new(name, "a state file")
             await self._write_volume(name, 0, b"")

@@ -15,6 +15,7 @@ from typing import Final
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
+from novacron.vm.storage.driver import Writers
 from novacron.vm.storage.rbd.blocklist import Blocklist
 from novacron.vm.storage.rbd.server import RbdServer
 from novacron.vm.storage.volumes import directory_of
@@ -29,7 +30,7 @@ def _addresses(keys: Iterable[str]) -> set[str]:
     return {key.partition("/")[2] for key in keys} - {""}
 
 
-class RbdWriters:
+class RbdWriters(Writers):
     def __init__(self, server: RbdServer, vm_id: str) -> None:
         self._server = server
         self._call = server.call

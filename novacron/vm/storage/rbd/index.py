@@ -18,7 +18,8 @@ from typing import Any, Self
 from pydantic import Field
 
 from novacron.files.stored import Stored
-from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
+from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.storage.files import missing_volume_error
 from novacron.vm.storage.rbd.client import CephClient
 
 log = logging.getLogger("novacron.vm")
@@ -66,10 +67,7 @@ class Index:
 
     async def get(self, name: str) -> Entry:
         if (entry := await self.find(name)) is None:
-            raise VmNotFoundError(
-                f"volume {name} is missing from pool {self._client.pool}",
-                remedy="run `novacron pool check` to list the missing files",
-            )
+            raise missing_volume_error(self._client.pool, name)
         self.cached[name] = entry
         return entry
 

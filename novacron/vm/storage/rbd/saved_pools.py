@@ -17,11 +17,10 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
 from novacron.files.stored import Stored
 from novacron.log.redaction import register_secret
-from novacron.vm.storage.directory.files import remove_directory_tree
+from novacron.vm.storage.files import remove_directory_tree
 from novacron.vm.storage.pool import DIRECTORY_MODE
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.rbd.names import CONFIG_FILE
-from novacron.vm.storage.rbd.settings import CephSettings
+from novacron.vm.storage.rbd.settings import CONFIG_FILE, CephSettings
 
 if TYPE_CHECKING:
     from novacron.vm.storage.rbd.server import RbdServer
@@ -63,7 +62,7 @@ class SavedRbdPools:
 
     def is_directory_pool(self, name: str) -> bool:
         pool = self._pools.configured().get(name)
-        return pool is not None and pool.server is None
+        return pool is not None and pool.driver_name != "rbd"
 
     async def load(self) -> None:
         for path in await trio.to_thread.run_sync(sorted, self._root.glob(f"*/{SETTINGS_FILE}")):
@@ -88,7 +87,7 @@ class SavedRbdPools:
         """Add, update or remove a pool. Raises OSError."""
         async with self._lock:
             server = self.servers.get(name)
-            if server is not None and (settings is None or settings.id != server.id):
+            if server is not None and (settings is None or settings.id != server.pool.id):
                 self._pools.remove(name)
                 await self.servers.pop(name).close()
                 await remove_directory_tree(self._root / name)

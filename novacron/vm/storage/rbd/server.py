@@ -9,9 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import math
-import os
 import secrets
-import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
@@ -22,22 +20,25 @@ import trio
 
 from novacron.vm.errors import VmError
 from novacron.vm.storage import qemu_img
-from novacron.vm.storage.directory import qcow2
-from novacron.vm.storage.images.incoming import writing
-from novacron.vm.storage.pool import Pool, Space, publish
+from novacron.vm.storage.pool import Capabilities, Pool
 from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.rbd.client import INSTALL_HINT, CephClient, full_error, unreachable_error
 from novacron.vm.storage.rbd.index import Entry, Index, new_image_name
-from novacron.vm.storage.rbd.names import CONFIG_FILE
-from novacron.vm.storage.rbd.settings import CephSettings
+from novacron.vm.storage.rbd.settings import CONFIG_FILE, CephSettings
 from novacron.vm.storage.rbd.streams import CHUNK_BYTES
 
 PROBE_TIMEOUT_SECONDS = 10.0
 MAX_OUTAGE_SECONDS = 30.0
 """After the first failed probe; then running operations fail. Ceph takes about 25 seconds to replace a dead OSD."""
-CACHE_SECONDS: Final = 3600.0
 FORMAT: Final = "1"
+CAPABILITIES: Final = Capabilities(
+    max_chain_length=1000,
+    thin_clones=True,
+    atomic_reads=True,  # A state file is one RADOS object.
+    fences_writers=True,
+    bitmaps_keep_blocks=True,
+)
 
 
 def base_of(image_file: str) -> str:
@@ -46,16 +47,24 @@ def base_of(image_file: str) -> str:
 
 
 class RbdServer:
-    """Implements :class:`novacron.vm.storage.pool.PoolServer`. *node* is unique to this node."""
+    """The state that all drivers of one pool share. *node* is unique to this node."""
 
     def __init__(self, name: str, directory: Path, settings: CephSettings, node: str) -> None:
         self.node = node
         self.client = CephClient(name, settings, directory / CONFIG_FILE)
         self.call = self.client.call
         self.index = Index(self.client, node)
-        self.location = f"rbd:{settings.rbd_pool}"
-        self.id = settings.id
-        self.pool = Pool(name, directory, shared=True, driver="rbd", server=self)
+        self.pool = Pool(
+            name,
+            directory,
+            shared=True,
+            driver_name="rbd",
+            capabilities=CAPABILITIES,
+            id=settings.id,
+            location=f"rbd:{settings.rbd_pool}",
+            product="Ceph",
+            driver_state=self,
+        )
         self.foreign_clients: dict[str, set[str]] = {}
         """By VM id: the clients that had its images open before its QEMU did."""
         self._down_since = math.inf
@@ -64,7 +73,7 @@ class RbdServer:
     async def initialize(self) -> str:
         """Create the index unless it exists, try QEMU's access, and return the pool's identity."""
         await self.call("update", {f"format/{FORMAT}": FORMAT})
-        await self.space()
+        await self.call_briefly("space")
         await self.require_not_full()
         async with self.index.creating(Entry(image=new_image_name("pool/probe"))) as entry:
             await self.call("create", entry.image, CHUNK_BYTES)
@@ -79,7 +88,7 @@ class RbdServer:
         error = unreachable_error(self.pool.name)
         with trio.move_on_after(PROBE_TIMEOUT_SECONDS) as waiting:
             try:
-                if await self._identity() == self.id:
+                if await self._identity() == self.pool.id:
                     await self.call("keys", "format/")
                     self._down_since = math.inf
                     if self._copies and (full := await self.call("full_pool")):
@@ -104,10 +113,6 @@ class RbdServer:
             return await self.call(method, *arguments)
         raise unreachable_error(self.pool.name)
 
-    async def space(self) -> Space:
-        stored, free = await self.call_briefly("space")
-        return Space(stored + free, free)
-
     async def require_not_full(self) -> None:
         if full := await self.call_briefly("full_pool"):
             raise self._full_error(full)
@@ -123,16 +128,6 @@ class RbdServer:
     async def close(self) -> None:
         self._fail_copies(partial(unreachable_error, self.pool.name))
         await self.client.close()
-
-    async def clean_up(self) -> None:
-        def remove_unused_copies() -> None:
-            for path in self.pool.images.glob("*"):
-                with contextlib.suppress(OSError):
-                    if path.stat().st_mtime < time.time() - CACHE_SECONDS:
-                        path.unlink()
-
-        await trio.to_thread.run_sync(remove_unused_copies)
-        await self.index.sweep()
 
     @contextlib.contextmanager
     def copying(self) -> Iterator[None]:
@@ -185,40 +180,10 @@ class RbdServer:
             with self.copying():
                 await qemu_img.copy_into(source, format, self.file_name(entry), "raw", progress)
 
-    async def upload(self, path: Path, name: str) -> None:
-        is_image = name.startswith("images/")
-        if name.endswith(".qcow2"):
-            size_bytes = (await trio.to_thread.run_sync(qcow2.read_header, path)).size_bytes
-            await self.import_disk(
-                base_of(name) if is_image else name, str(path), "qcow2", size_bytes
-            )
-        if is_image or not name.endswith(".qcow2"):
-            # Also an image's original bytes: nodes that copy it verify its SHA-256.
-            size_bytes = (await trio.Path(path).stat()).st_size
-            # qemu-img copies whole sectors.
-            async with self.new_volume(name, size_bytes + -size_bytes % 512) as entry:
-                with self.copying():
-                    await qemu_img.copy_into(str(path), "raw", self.file_name(entry), "raw")
-                await self.call("resize", entry.image, size_bytes)
-        await trio.Path(path).unlink()
-
-    async def download(self, name: str) -> None:
-        with contextlib.suppress(FileNotFoundError):
-            await trio.to_thread.run_sync(os.utime, self.pool.path_of(name))
-            return
-        entry = await self.index.get(name)
-        async with self.client.connected() as connection, writing(self.pool, name) as file:
-            read = partial(connection.call, "read", entry.image, entry.snapshot)
-            while data := await read(file.size, CHUNK_BYTES):
-                await trio.to_thread.run_sync(file.write, data)
-            await trio.to_thread.run_sync(file.finish)
-            move = partial(publish, self.pool, file.path, name, written=False, replace=True)
-            await trio.to_thread.run_sync(move)
-
     async def remove_all(self, prefix: str) -> None:
         await self.index.commit(dict.fromkeys(await self.index.list(prefix)))
 
 
 def server_of(pool: Pool) -> RbdServer:
-    assert isinstance(pool.server, RbdServer)
-    return pool.server
+    assert isinstance(pool.driver_state, RbdServer)
+    return pool.driver_state

@@ -16,9 +16,9 @@ import secrets
 from collections.abc import Collection, Mapping
 
 from novacron.vm.errors import VmConflictError, VmNotFoundError
-from novacron.vm.storage.directory.merging import plan_deletions
 from novacron.vm.storage.rbd.index import Entry, new_image_name
 from novacron.vm.storage.rbd.server import RbdServer
+from novacron.vm.storage.volumes import plan_deletions
 
 
 def backing_of(name: str, entry: Entry) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable
 
-from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.errors import VmNotFoundError
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.rbd.index import Entry
 from novacron.vm.storage.rbd.server import server_of
@@ -26,11 +26,7 @@ class RbdTrash(PoolTrash):
         if not (entries := await self._below(source)):
             return False
         if await self._below(target):
-            raise VmConflictError(
-                f"cannot move {source} in pool {self.pool.name}",
-                why=f"{target} exists",
-                remedy="run `novacron pool check`",
-            )
+            raise self._move_conflict(source, target)
         moved = {target + key.removeprefix(source): one for key, one in entries.items()}
         await self._index.commit({**dict.fromkeys(entries), **moved})
         return True

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from novacron.vm.errors import VmCapacityError
 from novacron.vm.storage.directory import merging
 from novacron.vm.storage.pool import Space
+from novacron.vm.storage.volumes import plan_deletions
 from tests.vm.storage.volume_owner import BLOCK, VM, Owner
 
 either_state = pytest.mark.parametrize("running", [False, True], ids=["stopped", "running"])
@@ -37,7 +38,7 @@ def test_plans_keep_needed_and_unknown_overlays_and_leave_short_chains(tree, dat
         return content(tree[name]) | blocks[name] if name else {}
 
     before = {name: content(name) for name in needed | unknown}
-    for name in merging.plan_deletions(tree, needed, discarded):
+    for name in plan_deletions(tree, needed, discarded):
         del tree[name]
     while merges := merging.plan_merges(tree, needed):
         lower, upper = merges[0]

@@ -16,8 +16,8 @@ from novacron.data_directory import DataDirectory
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError, VmInvalidError
 from novacron.vm.spec import NAME_PATTERN
+from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.images.names import name_from_source
-from novacron.vm.storage.images.store import remove
 from novacron.vm.storage.images.sums import read_checksum
 from tests.vm.disk_files import (
     CONTENT,
@@ -44,8 +44,8 @@ async def test_an_image_is_kept_under_its_id_with_what_is_known_of_it(
     pool = pools.get("local")
     assert (pool.images / image.file).read_bytes() == path.read_bytes()
     assert not list(pool.incoming.iterdir())
-    await remove(pool, image.id)
-    await remove(pool, image.id)
+    await pool_driver(pools, pool).delete_image(image.id)
+    await pool_driver(pools, pool).delete_image(image.id)
     assert not list(pool.images.iterdir())
 
 

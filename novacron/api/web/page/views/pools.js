@@ -58,7 +58,7 @@ const poolColumns = (node) => [
   { title: "Pool", cell: (pool) => [pool.name, note(pool.shared ? "Shared" : "Not shared")] },
   // An older release reports no state, and cannot accept a pool.
   { title: "State", cell: (pool) => badge(pool.state ?? (pool.why ? "absent" : "available")) },
-  { title: "Driver", minor: true, cell: (pool) => (isCeph(pool) ? "Ceph RBD" : "Directory") },
+  { title: "Driver", minor: true, cell: (pool) => ({ directory: "Directory", rbd: "Ceph RBD" })[pool.driver ?? "directory"] ?? pool.driver },
   { title: "Usage", cell: poolUsageBar },
   { title: "Location", long: true, cell: (pool) => [pool.path, note(pool.why)] },
   listColumn("Nodes", (pool) => (pool.nodes ?? []).toSorted(ORDER.compare)),

@@ -1,4 +1,4 @@
-"""Creating and deleting the files of a directory pool, durably."""
+"""Files in a pool's directory, which every driver has: staging, publishing and deleting them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from novacron.durable import remove_durably
-from novacron.vm.errors import VmCapacityError, VmUnavailableError
+from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError
 from novacron.vm.storage.pool import Pool, publish
 from novacron.vm.storage.pools import Pools
 
@@ -79,3 +79,10 @@ async def used_bytes(pool: Pool, names: Iterable[str]) -> int:
         return total
 
     return await trio.to_thread.run_sync(sum_allocated_bytes)
+
+
+def missing_volume_error(pool: str, name: str) -> VmNotFoundError:
+    return VmNotFoundError(
+        f"volume {name} is missing from pool {pool}",
+        remedy="run `novacron pool check` to list the missing files",
+    )

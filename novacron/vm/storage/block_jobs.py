@@ -1,4 +1,4 @@
-"""QEMU's block jobs that merge overlays under a running guest. One runs at a time."""
+"""QEMU's block jobs that merge overlays or mirror a disk under a running guest. One runs at a time."""
 
 from __future__ import annotations
 

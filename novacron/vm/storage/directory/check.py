@@ -5,29 +5,24 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Collection, Iterator, Sequence
-from typing import Literal
 
-from novacron.record import Record
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Image, Vm
+from novacron.vm.storage import qcow2
 from novacron.vm.storage.backup_chains import UNCOPIED, restoring_disks
-from novacron.vm.storage.directory import merging, qcow2
+from novacron.vm.storage.directory import merging
+from novacron.vm.storage.driver import RESTORE_HINT, TRASH_HINT, Finding
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.volumes import Volume, device_state_files, directory_of, volumes_of
+from novacron.vm.storage.volumes import (
+    Volume,
+    device_state_files,
+    directory_of,
+    other_files,
+    volumes_of,
+)
 
 _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-RESTORE_HINT = "restore the file from a backup, or restore a snapshot that does not need it"
-TRASH_HINT = "`novacron pool check --repair` moves it to the trash"
-
-
-class Finding(Record):
-    pool: str
-    kind: Literal["absent", "missing", "broken", "orphan", "unmerged", "stale"]
-    file: str  # relative to the pool
-    owner: str  # the id of the file's VM or image, if known
-    summary: str
-    remedy: str
 
 
 def compare(
@@ -75,7 +70,7 @@ def _check_image_file_against_record(image: Image, pool: Pool) -> Iterator[Findi
 def _check_vm_files_against_record(vm: Vm, pool: Pool, twins: Collection[str]) -> Iterator[Finding]:
     """Yield findings where a VM's files in a pool do not match the VM's spec."""
     volumes = {volume for volume in volumes_of(vm) if volume.pool == pool.name}
-    others = other_files(vm, pool)
+    others = other_files(vm, pool.name)
     if not volumes and not others:
         return
     chains: dict[Volume, Volume | None] = {}
@@ -97,7 +92,7 @@ def _check_vm_files_against_record(vm: Vm, pool: Pool, twins: Collection[str]) -
         for volume in (one for one in volumes_of(vm) if one.pool == twin.name):
             if list(_follow_chain(vm, twin, volume, theirs)):
                 return  # The twin's own check reports a broken chain.
-        used |= other_files(vm, twin) | {volume.name for volume in theirs}
+        used |= other_files(vm, twin.name) | {volume.name for volume in theirs}
     for name in _list_directory(pool, directory_of(vm.id)):
         file = f"{directory_of(vm.id)}/{name}"
         # Replication and merges remove their own files; NFS renames open, deleted files to .nfsXXXX.
@@ -109,17 +104,6 @@ def _check_vm_files_against_record(vm: Vm, pool: Pool, twins: Collection[str]) -
         summary = f"an overlay of a deleted snapshot of {vm.name} is not merged yet"
         remedy = "`novacron pool check --repair` merges it"
         yield Finding(pool.name, "unmerged", merges[0].lower, vm.id, summary, remedy)
-
-
-def other_files(vm: Vm, pool: Pool) -> set[str]:
-    """Return the VM's files other than disk volumes: seed, saved memory, state files."""
-    files = {disk.file for disk in vm.disks if disk.kind == "seed" and disk.pool == pool.name}
-    if vm.pool == pool.name:
-        # By pattern, so that a new kind of file in a snapshot is never taken for an orphan.
-        pattern = re.compile(rf'"({re.escape(directory_of(vm.id))}/[^"]+)"')
-        for snapshot in vm.snapshots:
-            files.update(pattern.findall(snapshot.model_dump_json(exclude={"disks", "hardware"})))
-    return files
 
 
 def _follow_chain(

@@ -1,0 +1,97 @@
+"""What a VM's QEMU needs of its pools before, while and after it has volumes open."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron.durable import write_atomically
+from novacron.vm.cloud_init.seed import write_seed
+from novacron.vm.devices import registry
+from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.driver import PoolDriver
+from novacron.vm.storage.drivers import pool_driver
+from novacron.vm.storage.files import remove_directory_tree
+from novacron.vm.storage.images.store import image_file
+from novacron.vm.storage.pools import Pools
+
+RELEASE_TIMEOUT_SECONDS: Final = 10.0
+
+
+def _drivers(pools: Pools, names: Collection[str]) -> list[PoolDriver]:
+    """Skips pools that are unknown or given up."""
+    return [pool_driver(pools, one) for one in pools.all() if one.name in names]
+
+
+def written_pools(vm: Vm) -> set[str]:
+    return {vm.pool, *(disk.pool for disk in registry.writable_disks(vm))}
+
+
+def fencing_drivers(pools: Pools, vm: Vm) -> list[PoolDriver]:
+    return [one for one in _drivers(pools, written_pools(vm)) if one.capabilities.fences_writers]
+
+
+async def fence_other_nodes(pools: Pools, vm: Vm) -> None:
+    """Lock out every QEMU that another node has started for *vm*. Raises VmError."""
+    for driver in fencing_drivers(pools, vm):
+        await pools.require_present([driver.pool.name])
+        await driver.writers(vm.id).fence_other_nodes(vm)
+
+
+class PoolAccess:
+    def __init__(self, pools: Pools, grant_access: Callable[[str], Awaitable[None]]) -> None:
+        self._pools = pools
+        self._grant_access = grant_access
+
+    async def prepare_start(self, vm: Vm, images: Mapping[str, Image], *, fence: bool) -> None:
+        """Lock out the VM's earlier QEMUs, and provide the files that QEMU reads from this host."""
+        pools = self._pools
+        if fence and (vm.move is None or vm.move.state != "arriving"):
+            await fence_other_nodes(pools, vm)
+        for driver in fencing_drivers(pools, vm):
+            await driver.writers(vm.id).release()
+        for home in pools.all():
+            if home.name == vm.pool and not home.capabilities.stores_seeds:
+                await pools.check(home)
+                await trio.Path(home.vms / vm.id).mkdir(0o770, exist_ok=True)
+                if any(disk.kind == "seed" for disk in vm.disks):
+                    await write_seed(home, vm)
+        opened = [(one.pool, one.file) for one in registry.cdrom_drives(vm) if one.file]
+        for pool, name in opened + [(one.pool, one.file) for one in registry.state_files(vm)]:
+            for driver in _drivers(pools, [pool]):
+                await driver.prepare_raw(name)
+        for image in (images[id] for id in (vm.kernel, vm.initrd) if id):
+            for driver in _drivers(pools, [image.pool]):
+                await driver.fetch_image(image_file(image))
+
+    async def before_open(self, vm: Vm, run_directory: Path, pools: Collection[str]) -> None:
+        for driver in _drivers(self._pools, pools):
+            await driver.require_not_full()
+            if text := driver.client_config():
+                config = run_directory / driver.pool.client_config
+                await trio.to_thread.run_sync(write_atomically, config, text.encode())
+                await self._grant_access(str(config))
+            await driver.writers(vm.id).note_foreign_clients()
+
+    async def after_open(self, vm: Vm, pools: Collection[str]) -> None:
+        """Call this before QEMU writes. Raises VmConflictError if another node has taken the VM."""
+        for driver in _drivers(self._pools, pools):
+            await driver.writers(vm.id).register(vm)
+
+    async def after_exit(self, vm_id: str, run_directory: Path) -> None:
+        """Whatever this cannot do now, the VM's next start does."""
+        for pool in self._pools.all():
+            config = trio.Path(run_directory / pool.client_config)
+            # On a file system, the VM's directory has its disks.
+            if not pool.capabilities.on_file_system and await config.exists():
+                await config.unlink()
+                await remove_directory_tree(pool.vms / vm_id)
+                if not self._pools.absence_error([pool.name]):
+                    with trio.move_on_after(RELEASE_TIMEOUT_SECONDS):
+                        await pool_driver(self._pools, pool).writers(vm_id).release()
+        # The key of a pool that was removed meanwhile.
+        for config in await trio.Path(run_directory).glob("*-*.conf"):
+            await config.unlink(missing_ok=True)

@@ -1,0 +1,16 @@
+"""The pool drivers. Each is imported when a pool first needs it, to keep boot fast."""
+
+from functools import cache
+from importlib import import_module
+
+DRIVERS = {
+    "directory": "novacron.vm.storage.directory.driver.DirectoryDriver",
+    "rbd": "novacron.vm.storage.rbd.driver.RbdDriver",
+}
+
+
+@cache
+def load_driver(name: str) -> type:
+    module, _, attribute = DRIVERS[name].rpartition(".")
+    driver: type = getattr(import_module(module), attribute)
+    return driver
