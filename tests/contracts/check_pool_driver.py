@@ -7,12 +7,15 @@ import random
 import pytest
 
 from novacron.units import MIB
+from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import nbd
 from novacron.vm.storage.images.file_streams import Upload
 from novacron.vm.storage.images.store import image_file
+from novacron.vm.storage.trash import trashed_vm_directory
 from novacron.vm.storage.volumes import Volume, directory_of, new_name
-from tests.vm.disk_files import CONTENT
+from tests.vm.disk_files import CONTENT, qcow2_disk
 from tests.vm.storage.volume_owner import BLOCK, VM, Owner
 
 CASES = []
@@ -168,6 +171,47 @@ async def stored_bytes_arrive_as_the_same_volume(driver, image):
         backing = copy
     await driver.delete_vm(VM)
     assert owner.content(copy) == owner.expected[owner.disk]
+
+
+@case
+async def a_staged_qcow2_file_is_published_as_a_disk(driver, image):
+    owner, staged = Owner(driver), qcow2_disk(driver.pool.new_temp_path())
+    await driver.publish(staged, owner.disk, written=True)
+    assert not staged.exists()
+    assert owner.content(owner.disk)[MIB : 2 * MIB] == CONTENT
+
+
+@case
+async def a_usable_pool_responds_and_reports_its_space(driver, image):
+    await driver.probe()
+    await driver.require_not_full()
+    space = await driver.space()
+    assert 0 < space.free_bytes <= space.size_bytes
+
+
+@case
+async def a_deleted_image_is_gone_from_the_pool_and_the_host(driver, image):
+    await driver.fetch_image(image_file(image))
+    assert driver.pool.path_of(image_file(image)).stat().st_size == image.file_bytes
+    await driver.delete_image(image.id)
+    assert not await driver.exists(image_file(image))
+    assert not driver.pool.path_of(image_file(image)).exists()
+
+
+@case
+async def a_check_misses_a_disk_while_it_is_in_the_trash(driver, image):
+    owner, trash, pool = await Owner(driver).create(), driver.trash(driver.pool), driver.pool.name
+    disk = Disk(name="root", pool=pool, file=owner.disk, size_bytes=4 * MIB, slot=BOOT_DISK_SLOT)
+    vm = Vm(name="db", memory_bytes=MIB, pool=pool, disks=(disk,)).model_copy(update={"id": VM})
+    await owner.write(0, 1, 1)
+    assert await trash.move(directory_of(VM), folder := trashed_vm_directory(VM, "1"))
+    assert [one.vm_id for one in await trash.list_trashed_vms()] == [VM]
+    findings = await driver.check([vm], [image], ())
+    assert [(one.kind, one.file) for one in findings] == [("missing", owner.disk)]
+    assert await trash.move(folder, directory_of(VM))
+    assert await driver.check([vm], [image], ()) == []
+    await driver.prepare(owner.disk)
+    owner.check()
 
 
 @case

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from novacron.vm.storage.drivers import DRIVERS, driver_for
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
+from novacron.vm.storage.registry import DRIVERS
 from tests.contracts.check_pool_driver import CASES
 from tests.vm.disk_files import imported, raw_disk, ready_pools
+from tests.vm.storage.blob_pools import blobs as blobs
 from tests.vm.storage.rbd.pools import ceph_settings
 
 by_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
@@ -21,6 +23,13 @@ def test_every_driver_has_its_test():
 async def test_the_directory_driver(case, data_directory, tmp_path):
     pools = await ready_pools(data_directory)
     await case(driver_for(pools, "local"), await imported(pools, raw_disk(tmp_path / "a.img")))
+
+
+@by_case
+async def test_a_driver_that_the_product_does_not_know(case, blobs, data_directory, tmp_path):
+    pools = await ready_pools(data_directory, pools={"fast": blobs})
+    image = await imported(pools, raw_disk(tmp_path / "a.img"), "fast")
+    await case(driver_for(pools, "fast"), image)
 
 
 @pytest.mark.slow
