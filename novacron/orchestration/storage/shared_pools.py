@@ -220,9 +220,8 @@ class SharedPools:
         if existing is None or (name in self._saved and name not in self._settings.pools):
             return Pool(name, Path(path), shared=True, node=self._own.id)
         if not existing.capabilities.on_file_system or not existing.shared:
-            kind = "a pool that is not in vm.shared_pools"
-            if existing.product:
-                kind = f"a pool in {existing.product}"
+            product = existing.product
+            kind = f"a pool in {product}" if product else "a pool that is not in vm.shared_pools"
             raise VmConflictError(
                 f"cannot add pool {name}", why=f"{kind} has that name", remedy="choose another name"
             )
