@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable, Mapping, Sequence
 
+from novacron.cli.calls import quote_segment as quote_segment
 from novacron.cli.client import add_node_options
 from novacron.cli.manual import manual
 from novacron.cli.stored import Subparsers
@@ -78,10 +79,3 @@ def add_task_options(parser: argparse.ArgumentParser) -> None:
 
 def add_quiet_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-q", "--quiet", action="store_true", help="print only errors")
-
-
-def quote_segment(text: str) -> str:
-    """Percent-encode *text* as one URL path segment; the node validates it."""
-    from urllib.parse import quote
-
-    return quote(text, safe="") or "-"

@@ -18,6 +18,7 @@ from novacron.cli.client_errors import ResourceMissingError as ResourceMissingEr
 from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, selected_context
 from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
+from novacron.cli.options import CONNECTION, JSON
 from novacron.errors import ApiError
 from novacron.parsing.address import connectable_host, is_loopback, join_address
 from novacron.system import rights
@@ -46,34 +47,12 @@ _OUTCOME_HINTS = (
 
 
 def add_node_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options for the node's address and credentials, and ``--json``."""
-    add_address_options(parser)
-    parser.add_argument("--json", action="store_true", help="print the result as JSON")
+    CONNECTION(parser)
+    JSON(parser)
 
 
 def add_address_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options for the node's address and credentials."""
-    group = parser.add_argument_group("connection")
-    group.add_argument(
-        "--context",
-        metavar="CONTEXT",
-        help="cluster to connect to, as listed by `novacron context`",
-    )
-    group.add_argument(
-        "--address",
-        metavar="HOST:PORT",
-        help="REST API address (default port 7400) or URL, such as https://example.org/novacron (default: the local node)",
-    )
-    group.add_argument(
-        "--token-file",
-        metavar="FILE",
-        help="API token file (default: secrets/admin.token in the data directory)",
-    )
-    group.add_argument(
-        "--ca-file",
-        metavar="FILE",
-        help="CA certificate (PEM) to verify the node with (default: pki/ca.pem)",
-    )
+    CONNECTION(parser)
 
 
 class NodeClient(ApiEndpoint):

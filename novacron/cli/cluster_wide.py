@@ -9,20 +9,21 @@ from typing import Any
 from urllib.parse import urlencode
 
 from novacron.cli.client import NodeClient, ResourceMissingError
+from novacron.cli.options import Option, flag
 from novacron.cli.output.tables import cell
 
 TIMEOUT_SECONDS = 20.0  # Covers a long poll on the node plus its wait for the other nodes.
 
 
-def add_all_nodes_option(parser: argparse._ActionsContainer, rows: str) -> None:
-    """Add ``--cluster``, which makes a command list its *rows* (e.g. "events") from all nodes."""
+def all_nodes_option(rows: str) -> Option:
+    """Declare ``--cluster``, which makes a command list its *rows* (e.g. "events") from all nodes."""
     # Not `cluster`: a command with that set to false runs with the rights of the node's user.
-    parser.add_argument(
-        "--cluster",
-        dest="all_nodes",
-        action="store_true",
-        help=f"list the {rows} of all nodes, and report unreachable nodes",
-    )
+    help = f"list the {rows} of all nodes, and report unreachable nodes"
+    return flag("--cluster", help, dest="all_nodes")
+
+
+def add_all_nodes_option(parser: argparse._ActionsContainer, rows: str) -> None:
+    all_nodes_option(rows)(parser)
 
 
 def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> Any:

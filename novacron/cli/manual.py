@@ -13,6 +13,7 @@ from novacron.config.errors import closest_match
 from novacron.system import locales
 
 Rows = list[tuple[str, str]]
+Examples = Mapping[str, str] | Sequence[tuple[str, str]]  # As rows, if a command line repeats.
 
 COMMAND_GROUPS = {
     "novacron": {
@@ -184,7 +185,7 @@ def printable(text: str) -> str:
 
 def manual(
     *,
-    examples: Sequence[tuple[str, str]] = (),
+    examples: Examples = (),
     files: Mapping[str, str] | None = None,
     environment: Mapping[str, str] | None = None,
     exit_codes: Mapping[str, str] | None = None,
@@ -196,7 +197,7 @@ def manual(
     """
     codes = {code: text for code, text in {**EXIT_CODES, **(exit_codes or {})}.items() if text}
     sections = (
-        ("examples", "\n    ", examples),
+        ("examples", "\n    ", examples.items() if isinstance(examples, Mapping) else examples),
         ("files", "    ", (files or {}).items()),
         ("environment", "    ", (environment or {}).items()),
         ("exit codes", "    ", codes.items()),

@@ -8,6 +8,7 @@ from importlib import import_module
 from typing import Any
 
 from novacron import __version__
+from novacron.cli.command import ANY_NODE
 from novacron.cli.manual import GENERAL_SECTIONS, Parser, manual, subcommand_parsers
 from novacron.config.options import add_configuration_options
 
@@ -105,7 +106,11 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
     subparsers = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     modules = [COMMANDS[command]] if command in COMMANDS else list(dict.fromkeys(COMMANDS.values()))
     for module in modules:
-        import_module(f"novacron.cli.{module}").register(subparsers)
+        loaded = import_module(f"novacron.cli.{module}")
+        if hasattr(loaded, "register"):
+            loaded.register(subparsers)
+        for one in getattr(loaded, "COMMANDS", ()):
+            one.add_to(subparsers, ANY_NODE, (arguments or ())[1:] if one.name == command else ())
     _add_watch_option(parser)
     return parser
 
@@ -114,7 +119,7 @@ def _add_watch_option(parser: argparse.ArgumentParser) -> None:
     for child in subcommand_parsers(parser).values():
         _add_watch_option(child)
     kind = WATCHED.get(parser.prog.removeprefix("novacron "))
-    if kind is not None:
+    if kind is not None and "--watch" not in parser._option_string_actions:
         parser.add_argument(
             "-w",
             "--watch",
@@ -131,7 +136,7 @@ def _run_command_once_or_watch(args: argparse.Namespace) -> int:
         return int(args.show(args))
     from novacron.cli.watch import watch
 
-    return watch(args)
+    return watch(args, args.show)
 
 
 def _add_options_before_command(parser: argparse.ArgumentParser) -> None:

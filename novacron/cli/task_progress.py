@@ -6,7 +6,7 @@ import argparse
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.client import NodeClient
@@ -23,7 +23,11 @@ from novacron.cli.output.tables import as_json, cell
 from novacron.cli.times import format_time
 from novacron.errors import ApiError, UnavailableError
 
-Task = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron.responses import Task as Task
+else:
+    Task = Mapping
+
 StartTask = Callable[[NodeClient], Any]  # Sends a request whose response contains a `task`.
 
 EXIT_FAILED = 1

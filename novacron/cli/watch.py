@@ -12,7 +12,9 @@ import time
 from contextlib import redirect_stdout, suppress
 
 from novacron.cli.client import client_for
+from novacron.cli.command import Run
 from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
+from novacron.cli.output.result import prints_json
 from novacron.cli.output.tables import cell
 from novacron.errors import ApiError
 
@@ -42,7 +44,7 @@ class _CapturedOutput(io.StringIO):
         return self._terminal
 
 
-def watch(args: argparse.Namespace) -> int:
+def watch(args: argparse.Namespace, run: Run) -> int:
     """Rerun a command forever: redraw it on a terminal, otherwise print it when it changes.
 
     A command whose output contains times sets ``args.essence`` to what counts as a change. With
@@ -62,7 +64,7 @@ def watch(args: argparse.Namespace) -> int:
     def run_and_capture_output() -> str:
         """Run the watched CLI command once and return what it printed."""
         with redirect_stdout(_CapturedOutput(terminal)) as output:
-            args.show(args)
+            run(args)
         return output.getvalue()
 
     follower = RetryingClient(args, print_connection_notice)
@@ -70,11 +72,11 @@ def watch(args: argparse.Namespace) -> int:
     shown, seen = follower.first_call(run_and_capture_output), None
     while True:
         essence = getattr(args, "essence", shown)
-        if terminal and not (args.json or history):
+        if terminal and not (prints_json(args) or history):
             text, drawn = redraw(shown, drawn, shutil.get_terminal_size())
         elif essence == last:
             text = ""
-        elif args.json:
+        elif prints_json(args):
             text = json.dumps(json.loads(shown)) + "\n"
         else:
             text = f"{time.strftime('%H:%M:%S')}\n{shown}\n" if history else shown

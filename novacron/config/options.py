@@ -32,7 +32,7 @@ FILE_VARIABLE = "NOVACRON_CONFIG"
 PRECEDENCE = "Precedence: options, NOVACRON_ variables, files, the settings of `cluster init` or `cluster join`, the profile of dwcp.mode, defaults."
 
 
-def add_configuration_options(parser: argparse.ArgumentParser) -> None:
+def add_configuration_options(parser: argparse._ActionsContainer) -> None:
     """Add ``--config``, ``--set`` and the shorthands for common keys to *parser*."""
     group = parser.add_argument_group("configuration", PRECEDENCE)
     group.add_argument(

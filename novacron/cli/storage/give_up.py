@@ -4,18 +4,33 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import add_node_action, quote_segment
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
-from novacron.cli.output.tables import cell, print_result, table
-from novacron.cli.stored import Subparsers
+from novacron.cli.command import (
+    Command,
+)
+from novacron.cli.options import (
+    YES,
+    argument,
+    flag,
+)
+from novacron.cli.output.result import (
+    can_ask,
+    confirmed,
+    print_note,
+    print_result,
+)
+from novacron.cli.output.tables import cell, table
 from novacron.errors import VmConflictError
 
-Report = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
 
-_COMMANDS = {
+
+_DELETIONS = {
     "vm": "vm delete {vm}",
     "disk": "vm disk remove {vm} {name}",
     "iso": "vm disk remove {vm} {name}",
@@ -25,26 +40,9 @@ _COMMANDS = {
 }
 
 
-def register(actions: Subparsers) -> None:
-    parser = add_node_action(
-        actions,
-        "give-up",
-        give_up_pool,
-        "Give up a pool that is gone for good",
-        "Stop waiting for a pool that is absent or no longer configured, so that its VMs, disks, snapshots,\nimages and trash entries can be deleted. This lists them first, and deletes nothing itself. Without\n--node, a shared pool is given up on all nodes that have it. `pool accept` undoes it.",
-        [
-            ("novacron pool give-up old --dry-run", "list what was in the pool"),
-            ("novacron pool give-up old", "ask, then give it up"),
-        ],
-    )
-    parser.add_argument("pool", metavar="POOL", help="storage pool name")
-    parser.add_argument("--dry-run", action="store_true", help="only list what would be lost")
-    parser.add_argument("--yes", action="store_true", help="skip confirmation")
-
-
 def give_up_pool(args: argparse.Namespace) -> int:
     client, path = client_for(args), f"pools/{quote_segment(args.pool)}/give-up"
-    reports = [client.post(path, {"dry_run": True})]
+    reports: list[responses.PoolLosses] = [client.post(path, {"dry_run": True})]
     others = [] if args.at_node else reports[0]["other_nodes"]
     paths = [path, *(f"nodes/{quote_segment(node)}/{path}" for node in others)]
     # Every node agrees before the first one gives up.
@@ -52,8 +50,8 @@ def give_up_pool(args: argparse.Namespace) -> int:
     losses = _format_losses(reports)
     if args.dry_run:
         return print_result(args, {"nodes": reports}, losses)
-    if not args.json:
-        print(losses, flush=True)
+    print_note(args, losses)
+    sys.stdout.flush()
     if not args.yes:
         _confirm(args)
     # The first node last, so that after a failure the same command finds the others again.
@@ -62,7 +60,7 @@ def give_up_pool(args: argparse.Namespace) -> int:
     return print_result(args, {"nodes": reports}, cell(f"gave up pool {args.pool} on {nodes}"))
 
 
-def _format_losses(reports: Sequence[Report]) -> str:
+def _format_losses(reports: Sequence[responses.PoolLosses]) -> str:
     rows, images = [], set()
     for report in reports:
         lost_vms = {one["vm"] for one in report["losses"] if one["kind"] == "vm"}
@@ -73,7 +71,9 @@ def _format_losses(reports: Sequence[Report]) -> str:
                     continue
                 images.add(one["name"])
             with_vm = one["vm"] in lost_vms and one["kind"] != "trash"
-            command = _COMMANDS["vm" if with_vm else one["kind"]].format(**one, node=report["node"])
+            command = _DELETIONS["vm" if with_vm else one["kind"]].format(
+                **one, node=report["node"]
+            )
             rows.append(
                 [report["node"], one["vm"], one["kind"], one["name"], f"novacron {command}"]
             )
@@ -84,8 +84,23 @@ def _format_losses(reports: Sequence[Report]) -> str:
 
 def _confirm(args: argparse.Namespace) -> None:
     what = f"pool {args.pool} was not given up"
-    if args.json or not sys.stdin.isatty():
+    if not can_ask(args):
         raise VmConflictError(what, why="no confirmation prompt is possible", remedy="add --yes")
-    print(f"Give up pool {cell(args.pool)}? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not confirmed(f"Give up pool {cell(args.pool)}?"):
         raise VmConflictError(what, why="cancelled at the prompt")
+
+
+COMMANDS = [
+    Command(
+        "give-up - Give up a pool that is gone for good",
+        "Stop waiting for a pool that is absent or no longer configured, so that its VMs, disks, snapshots,\nimages and trash entries can be deleted. This lists them first, and deletes nothing itself. Without\n--node, a shared pool is given up on all nodes that have it. `pool accept` undoes it.",
+        {
+            "novacron pool give-up old --dry-run": "list what was in the pool",
+            "novacron pool give-up old": "ask, then give it up",
+        },
+        give_up_pool,
+        argument("POOL", "storage pool name"),
+        flag("--dry-run", "only list what would be lost"),
+        YES,
+    )
+]

@@ -5,121 +5,38 @@ from __future__ import annotations
 import argparse
 import os
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from novacron.cli.actions import (
-    add_group,
-    add_node_action,
-    add_quiet_option,
-    add_shared_options,
-    add_task_options,
-    quote_segment,
-)
+from novacron.cli.calls import Call, Columns, quote_segment, try_each
 from novacron.cli.client import NodeClient, ResourceMissingError, client_for
-from novacron.cli.output.failure import print_error
+from novacron.cli.command import (
+    Command,
+    Group,
+)
+from novacron.cli.options import (
+    QUIET,
+    TASK,
+    argument,
+    option,
+)
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.tables import as_json, cell, pairs, table
+from novacron.cli.output.result import (
+    print_note,
+    print_result,
+)
+from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.storage.upload import looks_like_file, upload_image
-from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import EXIT_FAILED, Task, TaskRunner
+from novacron.cli.stored import ArgumentError
+from novacron.cli.task_progress import EXIT_FAILED, TaskRunner
 from novacron.cli.vm.arguments import parse_name, read_file
 from novacron.cli.vm.show import display_fields
-from novacron.errors import ApiError
 from novacron.parsing import urls
 
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron image`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "image",
-        "Manage disk images and ISOs",
-        "Import and manage disk images, ISOs and kernels. The default action is `list`.",
-        [
-            (
-                "novacron image import debian-12.qcow2",
-                "then: novacron vm create web --image debian-12",
-            ),
-            ("novacron image", ""),
-        ],
-    )
-    importing = add_node_action(
-        actions,
-        "import",
-        import_image,
-        "Import an image from a file or URL",
-        "Import a disk image (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO from a local file, or from a URL\nthat the node downloads. It may be packed with xz, gzip, bzip2, zstd, lz4, zip or tar.",
-        [
-            ("novacron image import debian-12.qcow2", "import a file as debian-12"),
-            (
-                "novacron image import https://images.example.org/debian-12.qcow2 --checksum 9f2b…",
-                "download and verify the checksum",
-            ),
-        ],
-    )
-    importing.add_argument(
-        "source",
-        metavar="FILE|URL",
-        help="image to import: local file, http(s) URL, or a name in the catalog",
-    )
-    importing.add_argument(
-        "--name", type=parse_name, metavar="NAME", help="image name (default: from FILE)"
-    )
-    importing.add_argument(
-        "--checksum",
-        "--sha256",
-        dest="sha256",
-        metavar="HASH|FILE|URL",
-        help="expected SHA-256 or SHA-512 before unpacking, or a file or URL that lists it",
-    )
-    importing.add_argument("--pool", metavar="POOL", help="storage pool (see `novacron pool`)")
-    importing.add_argument(
-        "--kind",
-        choices=("disk", "iso", "boot"),
-        help="image type, if it cannot be detected (boot: a kernel or initrd)",
-    )
-    add_task_options(importing)
-
-    add_node_action(
-        actions,
-        "list",
-        list_images,
-        "List images",
-        "List the images on all nodes and the VMs that use them; with --node, on one node.",
-        [("novacron image list --json | jq -r '.images[].name'", "for scripts")],
-    )
-    add_node_action(
-        actions,
-        "catalog",
-        list_catalog,
-        "List the images available from publishers",
-        "List the names that `vm create --image` and `image import` download from their publishers.\nThe key vm.image_catalog adds your own.",
-        [("novacron image catalog", "then: novacron vm create web --image debian/13")],
-    )
-    show = add_node_action(
-        actions,
-        "show",
-        show_image,
-        "Show the details of an image",
-        "Show an image with its copies and users across the cluster.",
-        [("novacron image show debian-12", "includes its source and checksum")],
-    )
-    show.add_argument("name", metavar="IMAGE", help="image name or id; NAME@NODE if ambiguous")
-
-    delete = add_node_action(
-        actions,
-        "delete",
-        delete_images,
-        "Delete images",
-        "Delete images on all nodes; with --node, only that node's copy. An image in use is not deleted.",
-        [("novacron image delete debian-11", "free its space")],
-    )
-    delete.add_argument("names", nargs="+", metavar="IMAGE", help="image names or ids")
-    add_quiet_option(delete)
-    add_shared_options(actions)
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 def import_image(args: argparse.Namespace) -> int:
@@ -159,14 +76,11 @@ def import_image(args: argparse.Namespace) -> int:
         return runner.run([lambda client: {"task": task}], summarize)
 
 
-def _format_imported_image(runner: TaskRunner, task: Task) -> str:
-    image = runner.follower.get(f"images/{quote_segment(task['subject'])}", "")
+def _format_imported_image(runner: TaskRunner, task: responses.Task) -> str:
+    image: responses.Image = runner.follower.get(f"images/{quote_segment(task['subject'])}", "")
     shown = cell(image["name"])
     use = {"disk": f"--image {shown}", "iso": f"--iso {shown}", "boot": f"--kernel {shown}"}
     return f"imported {shown} ({format_size(image['size_bytes'])}); use it with `novacron vm create NAME {use[image['kind']]}`"
-
-
-_COLUMNS = ("name", "kind", "size", "file", "pool", "nodes", "used by")
 
 
 def _call_cluster_wide(client: NodeClient, call: Callable[[str], Any], path: str) -> Any:
@@ -182,42 +96,35 @@ def _call_cluster_wide(client: NodeClient, call: Callable[[str], Any], path: str
 
 def list_images(args: argparse.Namespace) -> int:
     client = client_for(args)
-    response = _call_cluster_wide(client, client.get, "images")
-    if args.json:
-        print(as_json(response))
-    elif images := response["images"]:
-        rows = [_image_table_row(image) for image in images]
-        columns = [one for one in _COLUMNS if "nodes" in images[0] or one != "nodes"]
-        print(
-            table(
-                columns, [[row[one] for one in columns] for row in rows], optional=("file", "pool")
-            )
-        )
-    else:
-        print("no images; add one with `novacron image import FILE`")
-    return 0
-
-
-def list_catalog(args: argparse.Namespace) -> int:
-    response = client_for(args).get("image-catalog")
-    columns = ("name", "image", "url")
-    rows = [[entry[column] for column in columns] for entry in response["catalog"]]
-    print(as_json(response) if args.json else table(columns, rows))
-    return 0
-
-
-def _image_table_row(image: Mapping[str, Any]) -> dict[str, Any]:
-    pools = sorted({copy["pool"] for copy in image.get("copies", [image])})
-    cells = (
-        image.get("reference", image["name"]),
-        image["kind"],
-        format_size(image["size_bytes"]),
-        format_size(image["file_bytes"]),
-        ", ".join(filter(None, pools)),
-        _abbreviate_list(image.get("nodes", ())),
-        _abbreviate_list(image.get("uses", image["used_by"])),
+    response: responses.ClusterImageList | responses.ImageList = _call_cluster_wide(
+        client, client.get, "images"
     )
-    return dict(zip(_COLUMNS, cells, strict=True))
+    return print_result(args, response, lambda: _format_images(response["images"]))
+
+
+def _format_images(images: Sequence[responses.ClusterImage | responses.Image]) -> str:
+    if not images:
+        return "no images; add one with `novacron image import FILE`"
+    rows = [_image_table_row(image) for image in images]
+    return table(list(rows[0]), [list(row.values()) for row in rows], optional=("file", "pool"))
+
+
+def _image_table_row(image: responses.ClusterImage | responses.Image) -> dict[str, object]:
+    row: dict[str, object] = {
+        "name": image["name"],
+        "kind": image["kind"],
+        "size": format_size(image["size_bytes"]),
+        "file": format_size(image["file_bytes"]),
+        "pool": image["pool"],
+    }
+    if "copies" not in image:
+        return row | {"used by": _abbreviate_list(image["used_by"])}
+    return row | {
+        "name": image["reference"],
+        "pool": ", ".join(filter(None, sorted({copy["pool"] for copy in image["copies"]}))),
+        "nodes": _abbreviate_list(image["nodes"]),
+        "used by": _abbreviate_list(image["uses"]),
+    }
 
 
 def _abbreviate_list(names: Sequence[str]) -> str | None:
@@ -227,28 +134,91 @@ def _abbreviate_list(names: Sequence[str]) -> str | None:
 
 def show_image(args: argparse.Namespace) -> int:
     client = client_for(args)
-    image = _call_cluster_wide(
+    image: responses.Image = _call_cluster_wide(
         client, lambda path: client.get(path, ""), f"images/{quote_segment(args.name)}"
     )
-    print(as_json(image) if args.json else pairs(display_fields(image)))
-    return 0
+    return print_result(args, image, lambda: pairs(display_fields(image)))
 
 
 def delete_images(args: argparse.Namespace) -> int:
+    def delete(image: str) -> str:
+        done: responses.Deleted = _call_cluster_wide(
+            client, client.delete, f"images/{quote_segment(image)}"
+        )
+        print_note(args, f"deleted image {cell(image)}")
+        return done["deleted"]
+
     client = client_for(args)
-    deleted = []
-    for image in args.names:
-        try:
-            deleted.append(
-                _call_cluster_wide(client, client.delete, f"images/{quote_segment(image)}")[
-                    "deleted"
-                ]
-            )
-        except ApiError as error:
-            print_error(error)
-        else:
-            if not args.quiet and not args.json:
-                print(f"deleted image {cell(image)}")
-    if args.json:
-        print(as_json({"deleted": deleted}))
+    deleted = try_each(args.names, delete)
+    print_result(args, {"deleted": deleted}, ())
     return 0 if len(deleted) == len(args.names) else EXIT_FAILED
+
+
+COMMANDS = [
+    Group(
+        "image - Manage disk images and ISOs",
+        "Import and manage disk images, ISOs and kernels. The default action is `list`.",
+        {
+            "novacron image import debian-12.qcow2": "then: novacron vm create web --image debian-12",
+            "novacron image": "",
+        },
+        Command(
+            "import - Import an image from a file or URL",
+            "Import a disk image (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO from a local file, or from a URL\nthat the node downloads. It may be packed with xz, gzip, bzip2, zstd, lz4, zip or tar.",
+            {
+                "novacron image import debian-12.qcow2": "import a file as debian-12",
+                "novacron image import https://images.example.org/debian-12.qcow2 --checksum 9f2b…": "download and verify the checksum",
+            },
+            import_image,
+            argument(
+                "FILE|URL",
+                "image to import: local file, http(s) URL, or a name in the catalog",
+                dest="source",
+            ),
+            option("--name NAME", "image name (default: from FILE)", type=parse_name),
+            option(
+                "--checksum --sha256 HASH|FILE|URL",
+                "expected SHA-256 or SHA-512 before unpacking, or a file or URL that lists it",
+                dest="sha256",
+            ),
+            option("--pool POOL", "storage pool (see `novacron pool`)"),
+            option(
+                "--kind",
+                "image type, if it cannot be detected (boot: a kernel or initrd)",
+                choices=("disk", "iso", "boot"),
+            ),
+            TASK,
+        ),
+        Command(
+            "list - List images",
+            "List the images on all nodes and the VMs that use them; with --node, on one node.",
+            {"novacron image list --json | jq -r '.images[].name'": "for scripts"},
+            list_images,
+            watch="image",
+        ),
+        Command(
+            "catalog - List the images available from publishers",
+            "List the names that `vm create --image` and `image import` download from their publishers.\nThe key vm.image_catalog adds your own.",
+            {"novacron image catalog": "then: novacron vm create web --image debian/13"},
+            Call("GET /image-catalog", Columns("catalog", "name image url")),
+        ),
+        Command(
+            "show - Show the details of an image",
+            "Show an image with its copies and users across the cluster.",
+            {"novacron image show debian-12": "includes its source and checksum"},
+            show_image,
+            argument("IMAGE", "image name or id; NAME@NODE if ambiguous", dest="name"),
+            watch="image",
+        ),
+        Command(
+            "delete - Delete images",
+            "Delete images on all nodes; with --node, only that node's copy. An image in use is not deleted.",
+            {"novacron image delete debian-11": "free its space"},
+            delete_images,
+            argument("IMAGE", "image names or ids", dest="names", nargs="+"),
+            QUIET,
+        ),
+        default="list",
+        synonyms=True,
+    )
+]

@@ -3,112 +3,36 @@
 from __future__ import annotations
 
 import argparse
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import add_group, add_node_action, add_shared_options, quote_segment
+from novacron.cli.calls import Call
 from novacron.cli.client import client_for
+from novacron.cli.command import (
+    Command,
+    Group,
+)
+from novacron.cli.options import (
+    argument,
+    flag,
+    one_of,
+    option,
+)
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.tables import cell, print_result, table
+from novacron.cli.output.result import (
+    print_result,
+)
+from novacron.cli.output.tables import cell, table
 from novacron.cli.storage import give_up
-from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import EXIT_FAILED
+from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import parse_name, read_secret
 
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron pool`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "pool",
-        "List, add and check storage pools",
-        "Storage pools hold disks and images. A node's own directories are configured in vm.pools.\nShared directories and pools in Ceph are added to all nodes with `pool add`.",
-        [("novacron pool", "show the free space")],
-    )
-    add_node_action(
-        actions,
-        "list",
-        list_storage_pools,
-        "List storage pools",
-        "List the pools, with their space and the nodes that share them.",
-        [("novacron pool list --json", "")],
-    )
-    check = add_node_action(
-        actions,
-        "check",
-        check_pool_consistency,
-        "Check pools for orphaned or missing files",
-        "Compare records, backing chains and files, and report what is orphaned, missing or broken.\nExits with 1 if any problem remains.",
-        [
-            ("novacron pool check", "all pools; changes nothing"),
-            ("novacron pool check fast --repair", "clean up the pool fast"),
-        ],
-    )
-    check.add_argument("pool", nargs="?", metavar="POOL", help="check only this storage pool")
-    check.add_argument(
-        "--repair", action="store_true", help="move orphans to the trash, and finish pending merges"
-    )
-    accept = add_node_action(
-        actions,
-        "accept",
-        accept_new_pool_directory,
-        "Accept a new or replaced directory for a pool",
-        "Accept the pool's current directory, although it is not the one that the node recorded. Do not\nuse this for a pool that is merely unmounted: new disks would be written to the mount point.\nIt also returns a pool that was given up to use.",
-        [("novacron pool accept fast", "after its disk was replaced")],
-    )
-    accept.add_argument("pool", metavar="POOL", help="storage pool name")
-    give_up.register(actions)
-    _register_add_and_remove(actions)
-    add_shared_options(actions)
-
-
-def _register_add_and_remove(actions: Subparsers) -> None:
-    add = add_node_action(
-        actions,
-        "add",
-        add_pool,
-        "Add a shared directory or a pool in Ceph",
-        "Add a pool to all nodes, also to those that are down or join later. Each node checks that a shared\ndirectory is the same storage. Adding a Ceph pool again updates its monitors and key.",
-        [
-            ("novacron pool add team --shared /mnt/team", "a directory that every host mounts"),
-            (
-                "novacron pool add fast --rbd vms --ceph-config ceph.conf --keyring novacron.keyring",
-                "",
-            ),
-        ],
-    )
-    add.add_argument("pool", type=parse_name, metavar="NAME", help="storage pool name")
-    kind = add.add_mutually_exclusive_group(required=True)
-    kind.add_argument("--shared", metavar="MOUNTPOINT", help="where every host mounts the storage")
-    kind.add_argument("--rbd", metavar="POOL", help="the pool's name in Ceph")
-    add.add_argument("--ceph-config", metavar="FILE", help="with --rbd: a ceph.conf with mon_host")
-    add.add_argument(
-        "--keyring",
-        metavar="FILE",
-        help="with --rbd: the client's keyring; - for standard input",
-    )
-    add.add_argument(
-        "--ceph-user",
-        default="",
-        metavar="NAME",
-        help="the client (default: the keyring's only one)",
-    )
-    remove = add_node_action(
-        actions,
-        "remove",
-        remove_pool,
-        "Remove a shared directory or a pool in Ceph",
-        "Remove an empty pool, and a Ceph pool's key, from all nodes. No data is deleted.",
-        [("novacron pool remove fast", "")],
-    )
-    remove.add_argument("pool", metavar="POOL", help="storage pool name")
-    remove.add_argument(
-        "--force",
-        action="store_true",
-        help="also if it is unreachable or in use; its VMs then cannot start",
-    )
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 def add_pool(args: argparse.Namespace) -> int:
     what = f"cannot add pool {args.pool}"
+    pool: responses.AddedPool
     if args.shared is not None:
         if args.ceph_config or args.keyring or args.ceph_user:
             raise ArgumentError(what, why="the options for Ceph apply only to --rbd")
@@ -139,14 +63,11 @@ def add_pool(args: argparse.Namespace) -> int:
     return print_result(args, pool, "\n".join(map(cell, (text, *pool.get("notes", ())))))
 
 
-def remove_pool(args: argparse.Namespace) -> int:
-    query = "?force=true" if args.force else ""
-    response = client_for(args).delete(f"pools/{quote_segment(args.pool)}{query}")
-    return print_result(args, response, cell(f"removed pool {response['deleted']}"))
+def _format_removed(args: argparse.Namespace, response: responses.Deleted) -> str:
+    return cell(f"removed pool {response['deleted']}")
 
 
-def list_storage_pools(args: argparse.Namespace) -> int:
-    response = client_for(args).get("pools")
+def _format_pools(args: argparse.Namespace, response: responses.PoolList) -> str:
     rows = [
         [
             pool["name"],
@@ -160,26 +81,89 @@ def list_storage_pools(args: argparse.Namespace) -> int:
         for pool in response["pools"]
     ]
     lines = [table(("name", "size", "free", "shared", "state", "nodes", "path"), rows)]
-    lines += [cell(pool["why"]) for pool in response["pools"] if pool.get("why")]
-    return print_result(args, response, "\n".join(lines))
+    return "\n".join(lines + [cell(pool["why"]) for pool in response["pools"] if pool.get("why")])
 
 
-def check_pool_consistency(args: argparse.Namespace) -> int:
-    report = client_for(args).post("pools/check", {"pool": args.pool, "repair": args.repair})
+def _format_findings(args: argparse.Namespace, report: responses.PoolReport) -> str:
     lines = []
     for finding in report["findings"]:
         where = "/".join(filter(None, (finding["pool"], finding["file"])))
         lines.append(cell(f"{finding['kind']}: {where}: {finding['summary']}"))
         done = "moved to the trash" if finding["kind"] == "orphan" else "repaired"
         lines.append("  " + (done if finding["repaired"] else cell(finding["remedy"])))
-    print_result(
-        args, report, "\n".join(lines) or "records, backing chains and files are consistent"
+    return "\n".join(lines) or "records, backing chains and files are consistent"
+
+
+def _format_accepted(args: argparse.Namespace, pool: responses.Pool) -> str:
+    return f"accepted {cell(pool['path'])} for pool {cell(pool['name'])}; `novacron pool check` lists missing files"
+
+
+COMMANDS = [
+    Group(
+        "pool - List, add and check storage pools",
+        "Storage pools hold disks and images. A node's own directories are configured in vm.pools.\nShared directories and pools in Ceph are added to all nodes with `pool add`.",
+        {"novacron pool": "show the free space"},
+        Command(
+            "list - List storage pools",
+            "List the pools, with their space and the nodes that share them.",
+            {"novacron pool list --json": ""},
+            Call("GET /pools", _format_pools),
+            watch="image",
+        ),
+        Command(
+            "check - Check pools for orphaned or missing files",
+            "Compare records, backing chains and files, and report what is orphaned, missing or broken.\nExits with 1 if any problem remains.",
+            {
+                "novacron pool check": "all pools; changes nothing",
+                "novacron pool check fast --repair": "clean up the pool fast",
+            },
+            Call(
+                "POST /pools/check",
+                _format_findings,
+                lambda args: {"pool": args.pool, "repair": args.repair},
+                succeeded=lambda report: report["clean"],
+            ),
+            argument("POOL", "check only this storage pool", nargs="?"),
+            flag("--repair", "move orphans to the trash, and finish pending merges"),
+        ),
+        Command(
+            "accept - Accept a new or replaced directory for a pool",
+            "Accept the pool's current directory, although it is not the one that the node recorded. Do not\nuse this for a pool that is merely unmounted: new disks would be written to the mount point.\nIt also returns a pool that was given up to use.",
+            {"novacron pool accept fast": "after its disk was replaced"},
+            Call("POST /pools/{pool}/accept", _format_accepted),
+            argument("POOL", "storage pool name"),
+        ),
+        *give_up.COMMANDS,
+        Command(
+            "add - Add a shared directory or a pool in Ceph",
+            "Add a pool to all nodes, also to those that are down or join later. Each node checks that a shared\ndirectory is the same storage. Adding a Ceph pool again updates its monitors and key.",
+            {
+                "novacron pool add team --shared /mnt/team": "a directory that every host mounts",
+                "novacron pool add fast --rbd vms --ceph-config ceph.conf --keyring novacron.keyring": "",
+            },
+            add_pool,
+            argument("NAME", "storage pool name", dest="pool", type=parse_name),
+            one_of(
+                option("--shared MOUNTPOINT", "where every host mounts the storage"),
+                option("--rbd POOL", "the pool's name in Ceph"),
+                required=True,
+            ),
+            option("--ceph-config FILE", "with --rbd: a ceph.conf with mon_host"),
+            option("--keyring FILE", "with --rbd: the client's keyring; - for standard input"),
+            option("--ceph-user NAME", "the client (default: the keyring's only one)", default=""),
+        ),
+        Command(
+            "remove - Remove a shared directory or a pool in Ceph",
+            "Remove an empty pool, and a Ceph pool's key, from all nodes. No data is deleted.",
+            {"novacron pool remove fast": ""},
+            Call(
+                "DELETE /pools/{pool}",
+                _format_removed,
+                query=lambda args: {"force": "true" if args.force else None},
+            ),
+            argument("POOL", "storage pool name"),
+            flag("--force", "also if it is unreachable or in use; its VMs then cannot start"),
+        ),
+        default="list",
     )
-    return 0 if report["clean"] else EXIT_FAILED
-
-
-def accept_new_pool_directory(args: argparse.Namespace) -> int:
-    """Make the node accept a storage pool's new or replaced directory as that pool."""
-    pool = client_for(args).post(f"pools/{quote_segment(args.pool)}/accept", None)
-    text = f"accepted {pool['path']} for pool {pool['name']}; `novacron pool check` lists missing files"
-    return print_result(args, pool, cell(text))
+]

@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from io import BufferedReader
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from novacron.cli.client_errors import NodeRefusedError
@@ -18,9 +19,12 @@ from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.storage.disk_locks import lock_for_reading
 from novacron.cli.stored import ArgumentError
-from novacron.cli.task_progress import Task, TaskRunner, task_error
+from novacron.cli.task_progress import TaskRunner, task_error
 from novacron.errors import NovaCronError
 from novacron.system import locales, rights
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 BLOCK_BYTES = 1024 * 1024
 _MAX_NAME_LENGTH = 63
@@ -68,7 +72,7 @@ def open_file(text: str, action: str) -> tuple[BufferedReader, int]:
     raise ArgumentError(f"cannot {action} {text}", why=why, remedy=remedy)
 
 
-def upload(runner: TaskRunner, path: str, query: Mapping[str, object], text: str) -> Task:
+def upload(runner: TaskRunner, path: str, query: Mapping[str, object], text: str) -> responses.Task:
     """Upload the file *text* to the API path *path*, and return the task that processes it.
 
     Empty *query* parameters are omitted. Raises ArgumentError if the file is unreadable, ApiError
@@ -80,11 +84,11 @@ def upload(runner: TaskRunner, path: str, query: Mapping[str, object], text: str
     name = Path(text).name
     parameters = {key: value for key, value in query.items() if value} | {"size": size}
 
-    def put(data: Sequence[tuple[int, int]] | None, body_bytes: int, **more: int) -> Task:
+    def put(data: Sequence[tuple[int, int]] | None, body_bytes: int, **more: int) -> responses.Task:
         blocks = _read_blocks(file, size, data, name, runner.progress)
         target = f"{path}?{urlencode(parameters | more)}"
-        task: Task = runner.client.put(target, blocks, body_bytes)["task"]
-        return task
+        started: responses.TaskStarted = runner.client.put(target, blocks, body_bytes)
+        return started["task"]
 
     with file:
         runner.progress.show(f"reading {name}")
@@ -101,7 +105,7 @@ def upload(runner: TaskRunner, path: str, query: Mapping[str, object], text: str
         return put(None, size)
 
 
-def upload_image(runner: TaskRunner, query: Mapping[str, object], text: str) -> Task:
+def upload_image(runner: TaskRunner, query: Mapping[str, object], text: str) -> responses.Task:
     """Upload an image file, passing its name along for the node's error messages."""
     return upload(
         runner,
@@ -127,9 +131,10 @@ def resolve_image(runner: TaskRunner, text: str, kind: str, pool: str | None = N
         runner.progress.show(f"reading {path.name}")
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     shared = pool if pool and _is_shared(runner, pool) else ""
-    for image in runner.client.get(f"images?sha256={digest}")["images"]:
+    known: responses.ImageList = runner.client.get(f"images?sha256={digest}")
+    for image in known["images"]:
         if image["kind"] == kind and (not shared or image["pool"] == shared):
-            return str(image["id"])
+            return image["id"]
     # Add the digest, since file names such as vmlinuz are not unique.
     suffix = f"-{shared[:20].rstrip('-.')}-{digest[:8]}" if shared else f"-{digest[:8]}"
     name = name_from_source(text)[: _MAX_NAME_LENGTH - len(suffix)].rstrip("-.") + suffix
@@ -142,8 +147,8 @@ def resolve_image(runner: TaskRunner, text: str, kind: str, pool: str | None = N
 
 def _is_shared(runner: TaskRunner, pool: str) -> bool:
     with contextlib.suppress(NovaCronError):  # A restricted token may not list the pools.
-        pools = runner.client.get("pools")["pools"]
-        return any(one["name"] == pool and one["shared"] for one in pools)
+        listed: responses.PoolList = runner.client.get("pools")
+        return any(one["name"] == pool and one["shared"] for one in listed["pools"])
     return False
 
 
