@@ -29,10 +29,10 @@ Option: TypeAlias = "Callable[[argparse._ActionsContainer], object]"
 """Adds arguments or options to a command's parser, if that parser is needed."""
 
 
-def argument(metavar: str, help: str, **keywords: Unpack[Keywords]) -> Option:
-    """Declare a positional argument; its ``dest`` is by default *metavar* in lower case."""
-    keywords.setdefault("metavar", metavar)
-    keywords.setdefault("dest", metavar.lower())
+def argument(name: str, help: str, **keywords: Unpack[Keywords]) -> Option:
+    """Declare a positional argument; *name* is its metavar and, in lower case, its default dest."""
+    keywords.setdefault("metavar", name)
+    keywords.setdefault("dest", name.lower())
     return lambda parser: parser.add_argument(help=help, **keywords)
 
 

@@ -201,8 +201,8 @@ def format_progress(task: Task) -> str:
     # Earlier releases do not report these.
     if unit == "bytes" and progress.get("per_second"):
         parts.append(f"{format_size(progress['per_second'])}/s")
-    if progress.get("seconds_left") is not None and done < total:
-        parts.append(f"{format_seconds(progress['seconds_left'])} left")
+    if (left := progress.get("seconds_left")) is not None and done < total:
+        parts.append(f"{format_seconds(left)} left")
     return f"{task_title(task)}: {', '.join(parts)}"
 
 
@@ -225,10 +225,9 @@ def task_error(task: Task) -> TaskFailedError:
             why="\n".join(map(cell, undone)),
             remedy="fix the cause, and run the command again",
         )
-    error = task["error"] or {}
-    fallback = "was cancelled" if task["state"] == "cancelled" else "failed"
+    fallback = f"{task_title(task)} {'was cancelled' if task['state'] == 'cancelled' else 'failed'}"
+    if not (error := task["error"]):
+        return TaskFailedError(fallback)
     return TaskFailedError(
-        error.get("what") or f"{task_title(task)} {fallback}",
-        why=error.get("why") or "",
-        remedy=error.get("remedy") or "",
+        error.get("what") or fallback, why=error.get("why") or "", remedy=error.get("remedy") or ""
     ).on_node(error.get("node"))

@@ -121,9 +121,9 @@ def _fetch_tasks(client: NodeClient, state: str) -> Any:
     return client.get(f"tasks?state={state}")
 
 
-def _task_table_row(task: Mapping[str, Any]) -> list[Any]:
+def _task_table_row(task: Task) -> list[Any]:
     started, finished = task["started_at"], task["finished_at"]
-    error = task["error"] or {}
+    error: Mapping[str, Any] = task["error"] or {}
     why = ": ".join(text for text in (error.get("what"), error.get("why")) if text)
     if error.get("node"):
         why = f"on {error['node']}: {why}"

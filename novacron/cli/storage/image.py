@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from novacron.cli.calls import Call, Columns, quote_segment, try_each
 from novacron.cli.client import NodeClient, ResourceMissingError, client_for
@@ -102,14 +102,14 @@ def list_images(args: argparse.Namespace) -> int:
     return print_result(args, response, lambda: _format_images(response["images"]))
 
 
-def _format_images(images: Sequence[responses.ClusterImage | responses.Image]) -> str:
+def _format_images(images: Sequence[responses.Image]) -> str:
     if not images:
         return "no images; add one with `novacron image import FILE`"
     rows = [_image_table_row(image) for image in images]
     return table(list(rows[0]), [list(row.values()) for row in rows], optional=("file", "pool"))
 
 
-def _image_table_row(image: responses.ClusterImage | responses.Image) -> dict[str, object]:
+def _image_table_row(image: responses.Image) -> dict[str, object]:
     row: dict[str, object] = {
         "name": image["name"],
         "kind": image["kind"],
@@ -117,7 +117,7 @@ def _image_table_row(image: responses.ClusterImage | responses.Image) -> dict[st
         "file": format_size(image["file_bytes"]),
         "pool": image["pool"],
     }
-    if "copies" not in image:
+    if not _is_cluster_wide(image):
         return row | {"used by": _abbreviate_list(image["used_by"])}
     return row | {
         "name": image["reference"],
@@ -125,6 +125,10 @@ def _image_table_row(image: responses.ClusterImage | responses.Image) -> dict[st
         "nodes": _abbreviate_list(image["nodes"]),
         "used by": _abbreviate_list(image["uses"]),
     }
+
+
+def _is_cluster_wide(image: responses.Image) -> TypeGuard[responses.ClusterImage]:
+    return "copies" in image
 
 
 def _abbreviate_list(names: Sequence[str]) -> str | None:
