@@ -1,8 +1,9 @@
 """The ``novacron`` command line: parses arguments, calls the API and prints the response.
 
-To add a command, list it in ``parser.COMMANDS`` and ``manual.COMMAND_GROUPS``; see
-``storage/pool.py``. Only the requested command's module is imported, so that the others cost no
-start-up time.
+To add an action, add a ``Command`` to the table at the end of its group's module; see
+``storage/replica.py``. A new top-level command is also listed in ``parser.COMMANDS`` and
+``manual.COMMAND_GROUPS``. Only the requested command's module is imported, so that the others cost
+no start-up time.
 """
 
 from __future__ import annotations
@@ -19,16 +20,6 @@ from novacron.system.standard_streams import ignore_stderr_failures, open_missin
 
 if TYPE_CHECKING:
     import argparse
-
-DEFAULT_ACTIONS = {
-    **dict.fromkeys(("vm", "image", "network", "task", "pool", "replica", "trash"), "list"),
-    **dict.fromkeys(("context", "alerts", "transfers", "ml", "backup"), "list"),
-    "node": "capacity",
-    "cluster": "status",
-}
-
-SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect": "show"}
-"""Aliases for the actions of ``vm``, ``image``, ``network`` and ``context``."""
 
 _LEADING_OPTIONS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
 """Prefixes of the configuration options, which may also precede the command."""
@@ -67,19 +58,14 @@ def main(argv: Sequence[str] | None = None) -> int:
         # The node parses its own options.
         return exec_node([*leading, *arguments[1:]])
 
-    from novacron.cli.parser import build_parser
+    from novacron.cli.parser import build_parser, with_action
     from novacron.errors import ConfigError, InvalidError, NovaCronError
 
-    if arguments[:1] and arguments[0] in DEFAULT_ACTIONS:
-        first = arguments[1] if len(arguments) > 1 else "-"
-        if first.startswith("-") and first not in ("-h", "--help"):
-            arguments.insert(1, DEFAULT_ACTIONS[arguments[0]])
-        elif arguments[0] in ("vm", "image", "network", "context"):
-            arguments[1] = SYNONYMS.get(first, first)
     try:
         if arguments[:1] == ["boot"]:
             args, leading = _parse_boot_check_options([*leading, *arguments[1:]]), []
         else:
+            arguments = with_action(arguments)
             args = build_parser(arguments).parse_args(arguments)
     except SystemExit as exit:  # argparse has printed its message already.
         return exit.code if isinstance(exit.code, int) else exits.USAGE

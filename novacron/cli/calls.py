@@ -17,8 +17,8 @@ from novacron.errors import ApiError
 from novacron.system.exits import FAILED
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.cli.client import NodeClient
-    from novacron.responses import Task
 
 Response = TypeVar("Response")
 Item = TypeVar("Item")
@@ -96,9 +96,9 @@ class Call(Request, Generic[Response]):
         requests, several = self.prepare(args)
         client = client_for(args)
         if several:
-            responses = try_each(requests, lambda send: send(client))
-            print_result(args, {self.collect: responses}, lambda: map(text, responses))
-            return 0 if len(responses) == len(requests) else FAILED
+            results = try_each(requests, lambda send: send(client))
+            print_result(args, {self.collect: results}, lambda: map(text, results))
+            return 0 if len(results) == len(requests) else FAILED
         response = requests[0](client)
         if self.essence:
             args.essence = self.essence(response)
@@ -116,7 +116,7 @@ class Start(Request):
     def __init__(
         self,
         route: str,
-        show: str | Callable[[Namespace, Task], str],
+        show: str | Callable[[Namespace, responses.Task], str],
         body: Fields | None = None,
         *,
         query: Fields | None = None,
@@ -128,7 +128,7 @@ class Start(Request):
     def __call__(self, args: Namespace) -> int:
         from novacron.cli.task_progress import TaskRunner, with_notes
 
-        def summarize(task: Task) -> str:
+        def summarize(task: responses.Task) -> str:
             show, values = self.show, {**vars(args), "subject": task["subject"]}
             line = _fill_in(show, values) if isinstance(show, str) else show(args, task)
             return with_notes(line, task) if self.notes else line
@@ -166,13 +166,13 @@ def try_each(items: Iterable[Item], call: Callable[[Item], Response]) -> list[Re
     """Return the responses of the calls that succeed; print the errors of the others."""
     from novacron.cli.output.failure import print_error
 
-    responses = []
+    results = []
     for item in items:
         try:
-            responses.append(call(item))
+            results.append(call(item))
         except ApiError as error:
             print_error(error)
-    return responses
+    return results
 
 
 def quote_segment(text: str) -> str:

@@ -18,7 +18,6 @@ from novacron.cli.client_errors import ResourceMissingError as ResourceMissingEr
 from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, selected_context
 from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
-from novacron.cli.options import CONNECTION, JSON
 from novacron.errors import ApiError
 from novacron.parsing.address import connectable_host, is_loopback, join_address
 from novacron.system import rights
@@ -44,15 +43,6 @@ _OUTCOME_HINTS = (
     ("cluster/restore", "check with `novacron cluster status`"),
     ("tokens", "check with `novacron token list --cluster`"),
 )
-
-
-def add_node_options(parser: argparse.ArgumentParser) -> None:
-    CONNECTION(parser)
-    JSON(parser)
-
-
-def add_address_options(parser: argparse.ArgumentParser) -> None:
-    CONNECTION(parser)
 
 
 class NodeClient(ApiEndpoint):

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import argparse
 import sys
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 
 from novacron.cli.client import NodeClient, ResourceMissingError
 from novacron.cli.options import Option, flag
 from novacron.cli.output.tables import cell
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 TIMEOUT_SECONDS = 20.0  # Covers a long poll on the node plus its wait for the other nodes.
 
@@ -20,10 +22,6 @@ def all_nodes_option(rows: str) -> Option:
     # Not `cluster`: a command with that set to false runs with the rights of the node's user.
     help = f"list the {rows} of all nodes, and report unreachable nodes"
     return flag("--cluster", help, dest="all_nodes")
-
-
-def add_all_nodes_option(parser: argparse._ActionsContainer, rows: str) -> None:
-    all_nodes_option(rows)(parser)
 
 
 def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> Any:
@@ -54,10 +52,8 @@ def warn(text: str) -> None:
 
 def missing_notes(response: Mapping[str, Any], rows: str) -> list[str]:
     """Return a warning for each node whose *rows* are missing; older releases report none."""
-    return [
-        cell(f"the {rows} of {node['name']} are missing: {node['why']}")
-        for node in response.get("missing_nodes", ())
-    ]
+    missing: list[responses.MissingNode] = response.get("missing_nodes", [])
+    return [cell(f"the {rows} of {node['name']} are missing: {node['why']}") for node in missing]
 
 
 def warn_missing_nodes(response: Mapping[str, Any], rows: str) -> None:

@@ -8,8 +8,16 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from novacron.cli.manual import command_list, manual
-from novacron.cli.stored import Subparsers
+from novacron.cli.command import (
+    CONNECTED_NODE,
+    NO_NODE,
+    Command,
+)
+from novacron.cli.manual import Parser, command_list
+from novacron.cli.options import (
+    argument,
+    together,
+)
 
 if TYPE_CHECKING:
     from argcomplete.completers import BaseCompleter
@@ -49,28 +57,6 @@ _CREATE_COMMANDS = frozenset(("novacron vm create", "novacron vm import"))
 """Commands whose NAME must be new, and so is not completed."""
 
 
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron completion`` command to the parser."""
-    parser = subparsers.add_parser(
-        "completion",
-        help="Print a shell completion script",
-        description="Print a shell script that completes novacron's commands and options and, while the node is\nrunning, the names of VMs, images, networks, pools, transfers and tasks.",
-        epilog=manual(
-            examples=[
-                ('eval "$(novacron completion bash)"', "in ~/.bashrc"),
-                ('eval "$(novacron completion zsh)"', "in ~/.zshrc, below compinit"),
-                ("novacron completion fish | source", "in ~/.config/fish/config.fish"),
-                (
-                    "novacron completion bash > /etc/bash_completion.d/novacron",
-                    "for all users of a host",
-                ),
-            ]
-        ),
-    )
-    parser.add_argument("shell", choices=SHELLS, help="shell to generate the script for")
-    parser.set_defaults(run=print_completion_script)
-
-
 def print_completion_script(args: argparse.Namespace) -> int:
     from argcomplete.shell_integration import shellcode
 
@@ -106,8 +92,7 @@ def parser_for(typed: list[str]) -> argparse.ArgumentParser:
     if typed[:1] == ["help"]:
         os.environ["_ARGCOMPLETE"] = "2"
         found = build_parser(typed[1:])
-        for topic in ("all", "options"):
-            command_list(found).add_parser(topic)
+        command_list(found).choices.update(all=Parser(), options=Parser())  # The help topics.
         return found
     return build_parser(typed)
 
@@ -146,13 +131,11 @@ def _complete_argument(
 
 def fetch_names(typed: list[str], path: str, member: str) -> list[str]:
     """Fetch completion candidates from the node; return none on error."""
-    from novacron.cli.client import ResourceMissingError, add_node_options, client_for
-    from novacron.config.options import add_configuration_options
+    from novacron.cli.client import ResourceMissingError, client_for
     from novacron.errors import NovaCronError
 
     options = argparse.ArgumentParser(add_help=False, exit_on_error=False)
-    add_node_options(options)
-    add_configuration_options(options)
+    together(*CONNECTED_NODE.after)(options)
     try:
         client = client_for(options.parse_known_args(typed)[0])
         response: Any
@@ -169,3 +152,20 @@ def fetch_names(typed: list[str], path: str, member: str) -> list[str]:
         return [str(one[member]) for one in response[path]]
     except (NovaCronError, argparse.ArgumentError, OSError, ValueError, KeyError, TypeError):
         return []
+
+
+COMMANDS = [
+    Command(
+        "completion - Print a shell completion script",
+        "Print a shell script that completes novacron's commands and options and, while the node is\nrunning, the names of VMs, images, networks, pools, transfers and tasks.",
+        {
+            'eval "$(novacron completion bash)"': "in ~/.bashrc",
+            'eval "$(novacron completion zsh)"': "in ~/.zshrc, below compinit",
+            "novacron completion fish | source": "in ~/.config/fish/config.fish",
+            "novacron completion bash > /etc/bash_completion.d/novacron": "for all users of a host",
+        },
+        print_completion_script,
+        argument("shell", "shell to generate the script for", metavar=None, choices=SHELLS),
+        reach=NO_NODE,
+    )
+]

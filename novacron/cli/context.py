@@ -6,9 +6,14 @@ import argparse
 import os
 import re
 import sys
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import add_group, add_node_action
 from novacron.cli.client import context_client
+from novacron.cli.command import (
+    NO_NODE,
+    Command,
+    Group,
+)
 from novacron.cli.context_file import (
     LOCAL,
     VARIABLE,
@@ -17,94 +22,21 @@ from novacron.cli.context_file import (
     Contexts,
     default_context,
 )
-from novacron.cli.output.tables import as_json, cell, table
-from novacron.cli.stored import Subparsers
+from novacron.cli.options import (
+    argument,
+    flag,
+    option,
+)
+from novacron.cli.output.result import (
+    print_result,
+)
+from novacron.cli.output.tables import cell, table
 from novacron.egress import proxies
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 _ADD = "novacron context add prod node-a:7400 --token-file prod.token --ca-file prod.pem"
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron context`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "context",
-        "Manage named connections to clusters",
-        f"A context stores a node's address, a token file and a CA under a name. --context overrides\n{VARIABLE}, which overrides `use`. The context local is the node on this host. Contexts\nare stored in ~/.config/novacron/contexts.json. The default action is `list`.",
-        [(_ADD, "add a context"), ("novacron vm list --context prod", "use it for one command")],
-    )
-    listing = add_node_action(
-        actions,
-        "list",
-        list_cluster_contexts,
-        "List contexts",
-        "List contexts and mark the current one.",
-        [("novacron context list", "")],
-    )
-    listing.add_argument("--json", action="store_true", help="print the list as JSON")
-    adding = add_node_action(
-        actions,
-        "add",
-        add_cluster_context,
-        "Add a context",
-        "Check that the node accepts the token, and save the connection settings. The token and CA\nfiles are not copied; each command reads them.",
-        [
-            (_ADD, "TLS, unless the address is loopback or begins with http://"),
-            (
-                "novacron context add lab https://example.org/vms --token-file lab.token --proxy env",
-                "a gateway, through the proxy in https_proxy",
-            ),
-        ],
-    )
-    adding.add_argument(
-        "name", type=_parse_context_name, metavar="NAME", help="name of the new cluster connection"
-    )
-    adding.add_argument(
-        "address",
-        metavar="HOST:PORT",
-        help="REST API address of a cluster node (default port 7400), or a URL",
-    )
-    adding.add_argument(
-        "--token-file",
-        required=True,
-        type=_parse_existing_file_path,
-        metavar="FILE",
-        help="API token file",
-    )
-    adding.add_argument(
-        "--ca-file",
-        type=_parse_existing_file_path,
-        metavar="FILE",
-        help="the cluster's pki/ca.pem (default: the system's CAs)",
-    )
-    adding.add_argument(
-        "--proxy",
-        type=_parse_proxy_option,
-        metavar="URL|env",
-        help="HTTP proxy to tunnel through, or env to use https_proxy, http_proxy or all_proxy as curl does; no_proxy applies to both (default: none)",
-    )
-    adding.add_argument(
-        "--replace", action="store_true", help="replace an existing context of this name"
-    )
-    adding.add_argument("--no-check", action="store_true", help="do not test the connection")
-    using = add_node_action(
-        actions,
-        "use",
-        switch_cluster_context,
-        "Set the current context",
-        "Set the context that commands use when no option or variable selects a node.",
-        [("novacron context use local", "switch back to the local node")],
-    )
-    deleting = add_node_action(
-        actions,
-        "delete",
-        delete_cluster_context,
-        "Delete a context",
-        "Delete a context. Its files are kept, and its token stays valid.",
-        [("novacron context delete prod", "switches to local if prod was current")],
-    )
-    for parser in (using, deleting):
-        parser.add_argument("name", metavar="CONTEXT", help="name of a saved cluster connection")
 
 
 def _parse_context_name(text: str) -> str:
@@ -156,17 +88,17 @@ def list_cluster_contexts(args: argparse.Namespace) -> int:
         }
         for name, one in known.items()
     ]
-    if args.json:
-        print(as_json({"contexts": rows}))
-    else:
-        print(table(list(rows[0]), [list(row.values()) for row in rows], optional=("ca_file",)))
-    return 0
+    text = table(list(rows[0]), [list(row.values()) for row in rows], optional=("ca_file",))
+    return print_result(args, {"contexts": rows}, text)
 
 
 def add_cluster_context(args: argparse.Namespace) -> int:
     context = Context(args.address.strip(), args.token_file, args.ca_file or "", args.proxy or "")
     client = context_client(context)
-    role = "" if args.no_check else f" as {cell(client.get('whoami', 'accept the token')['role'])}"
+    role = ""
+    if not args.no_check:
+        caller: responses.CallerView = client.get("whoami", "accept the token")
+        role = f" as {cell(caller['role'])}"
     contexts = Contexts()
     if args.name in contexts.known and not args.replace:
         raise ContextError(
@@ -204,3 +136,66 @@ def delete_cluster_context(args: argparse.Namespace) -> int:
     contexts.save()
     print(f"deleted context {args.name}; the current context is {contexts.current}")
     return 0
+
+
+COMMANDS = [
+    Group(
+        "context - Manage named connections to clusters",
+        f"A context stores a node's address, a token file and a CA under a name. --context overrides\n{VARIABLE}, which overrides `use`. The context local is the node on this host. Contexts\nare stored in ~/.config/novacron/contexts.json. The default action is `list`.",
+        {_ADD: "add a context", "novacron vm list --context prod": "use it for one command"},
+        Command(
+            "list - List contexts",
+            "List contexts and mark the current one.",
+            {"novacron context list": ""},
+            list_cluster_contexts,
+            flag("--json", "print the list as JSON"),
+        ),
+        Command(
+            "add - Add a context",
+            "Check that the node accepts the token, and save the connection settings. The token and CA\nfiles are not copied; each command reads them.",
+            {
+                _ADD: "TLS, unless the address is loopback or begins with http://",
+                "novacron context add lab https://example.org/vms --token-file lab.token --proxy env": "a gateway, through the proxy in https_proxy",
+            },
+            add_cluster_context,
+            argument("NAME", "name of the new cluster connection", type=_parse_context_name),
+            argument(
+                "HOST:PORT",
+                "REST API address of a cluster node (default port 7400), or a URL",
+                dest="address",
+            ),
+            option(
+                "--token-file FILE", "API token file", required=True, type=_parse_existing_file_path
+            ),
+            option(
+                "--ca-file FILE",
+                "the cluster's pki/ca.pem (default: the system's CAs)",
+                type=_parse_existing_file_path,
+            ),
+            option(
+                "--proxy URL|env",
+                "HTTP proxy to tunnel through, or env to use https_proxy, http_proxy or all_proxy as curl does; no_proxy applies to both (default: none)",
+                type=_parse_proxy_option,
+            ),
+            flag("--replace", "replace an existing context of this name"),
+            flag("--no-check", "do not test the connection"),
+        ),
+        Command(
+            "use - Set the current context",
+            "Set the context that commands use when no option or variable selects a node.",
+            {"novacron context use local": "switch back to the local node"},
+            switch_cluster_context,
+            argument("CONTEXT", "name of a saved cluster connection", dest="name"),
+        ),
+        Command(
+            "delete - Delete a context",
+            "Delete a context. Its files are kept, and its token stays valid.",
+            {"novacron context delete prod": "switches to local if prod was current"},
+            delete_cluster_context,
+            argument("CONTEXT", "name of a saved cluster connection", dest="name"),
+        ),
+        reach=NO_NODE,
+        default="list",
+        synonyms=True,
+    )
+]

@@ -5,7 +5,10 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from novacron.cli.actions import add_node_action
+from novacron.cli.command import (
+    NO_NODE,
+    Command,
+)
 from novacron.cli.manual import (
     Rows,
     command_groups,
@@ -14,37 +17,15 @@ from novacron.cli.manual import (
     format_section,
     subcommand_parsers,
 )
+from novacron.cli.options import (
+    argument,
+)
 from novacron.cli.parser import build_parser
 from novacron.cli.reference import COMMON_OPTIONS_NOTE, common_options
-from novacron.cli.stored import Subparsers
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``help`` and ``proto`` commands; :func:`novacron.cli.main` handles ``help X``."""
-    parser = add_node_action(
-        subparsers,
-        "help",
-        print_help_topic,
-        "Show help for a command",
-        "Show help for a command, the same as its --help, or for a topic.",
-        [
-            ("novacron help vm create", ""),
-            ("novacron help all", "every command and action, with its summary"),
-            ("novacron help options", "common options, environment, files and exit codes"),
-        ],
-    )
-    parser.add_argument("words", nargs="*", metavar="COMMAND", help="command and action, or topic")
-    add_node_action(
-        subparsers,
-        "proto",
-        print_grpc_proto_file,
-        "Print the gRPC .proto file",
-        "Print the .proto file of this release's gRPC API. No running node is needed.",
-        [("novacron proto > novacron.proto", "for protoc")],
-    )
 
 
 def print_help_topic(args: argparse.Namespace) -> int:
+    """Print a topic; :func:`novacron.cli.main` turns ``help COMMAND`` into ``--help``."""
     root = build_parser()
     if args.words == ["all"]:
         groups = command_groups(root).items()
@@ -71,3 +52,26 @@ def _with_actions(parser: argparse.ArgumentParser, commands: Rows) -> Rows:
 def print_grpc_proto_file(args: argparse.Namespace) -> int:
     print((Path(__file__).parents[1] / "api/grpc/novacron.proto").read_text("utf-8"), end="")
     return 0
+
+
+COMMANDS = [
+    Command(
+        "help - Show help for a command",
+        "Show help for a command, the same as its --help, or for a topic.",
+        {
+            "novacron help vm create": "",
+            "novacron help all": "every command and action, with its summary",
+            "novacron help options": "common options, environment, files and exit codes",
+        },
+        print_help_topic,
+        argument("COMMAND", "command and action, or topic", dest="words", nargs="*"),
+        reach=NO_NODE,
+    ),
+    Command(
+        "proto - Print the gRPC .proto file",
+        "Print the .proto file of this release's gRPC API. No running node is needed.",
+        {"novacron proto > novacron.proto": "for protoc"},
+        print_grpc_proto_file,
+        reach=NO_NODE,
+    ),
+]

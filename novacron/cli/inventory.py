@@ -7,15 +7,28 @@ import re
 import shlex
 from collections import Counter
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import client_for
 from novacron.cli.cluster_wide import warn
+from novacron.cli.command import (
+    CONNECTED_NODE,
+    Command,
+)
+from novacron.cli.options import (
+    flag,
+    one_of,
+    option,
+)
+from novacron.cli.output.result import (
+    prints_json,
+)
 from novacron.cli.output.tables import as_json
-from novacron.cli.stored import Subparsers
 from novacron.cli.vm.access import ssh_options
-from novacron.cli.vm.show import Vm, add_tag_filter, with_tags
+from novacron.cli.vm.show import TAG_FILTER, with_tags
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 _FIELDS = (
     "id",
@@ -35,26 +48,8 @@ class _Unsafe(str):
     """Ansible's word for text that it must not evaluate as a template."""
 
 
-def register(subparsers: Subparsers) -> None:
-    parser = add_node_action(
-        subparsers,
-        "inventory",
-        print_inventory,
-        "Print the VMs as an Ansible inventory",
-        'Print the VMs of all nodes as a YAML inventory, in the groups novacron, tag_TAG, node_NODE,\nnetwork_NETWORK and state_STATE; - and dots become _. Ansible connects as `novacron vm ssh` does.\nFor a dynamic inventory, give Ansible a script that runs: novacron inventory "$@"',
-        [("novacron inventory > hosts.yaml", "then: ansible -i hosts.yaml tag_prod -m ping")],
-    )
-    add_tag_filter(parser)
-    script = parser.add_mutually_exclusive_group()
-    script.add_argument(
-        "--list", action="store_true", help="print an inventory script's JSON, as --json does"
-    )
-    script.add_argument("--host", metavar="VM", help="print one VM's variables as JSON")
-    add_client_options(parser, forwardable=False)
-
-
 def print_inventory(args: argparse.Namespace) -> int:
-    listing = client_for(args).get("cluster/vms")
+    listing: responses.ClusterVms = client_for(args).get("cluster/vms")
     for node in listing["nodes"]:
         if node["status"] != "up":
             warn(f"novacron: warning: the VMs of {node['name']} may be missing: {node['why']}")
@@ -75,7 +70,7 @@ def print_inventory(args: argparse.Namespace) -> int:
         hosts[name] = _variables(args, vm)
         for group in _groups(vm):
             groups.setdefault(group, []).append(name)
-    if not (args.list or args.json or args.host):
+    if not (args.list or prints_json(args) or args.host):
         print(_as_yaml(hosts, groups), end="")
         return 0
     hosts = _marked(hosts, lambda text: {"__ansible_unsafe": text})
@@ -86,20 +81,22 @@ def print_inventory(args: argparse.Namespace) -> int:
     return 0
 
 
-def _groups(vm: Vm) -> list[str]:
+def _groups(vm: responses.VmSummary) -> list[str]:
     names = ["novacron", f"state_{vm['state']}", f"node_{vm['node']}"]
-    names += [f"{kind}_{name}" for kind in ("tag", "network") for name in vm.get(f"{kind}s", ())]
+    names += [f"tag_{name}" for name in vm.get("tags", ())]
+    names += [f"network_{name}" for name in vm.get("networks", ())]
     return [*dict.fromkeys(re.sub("[^a-z0-9]", "_", name.lower()) for name in names)]
 
 
-def _variables(args: argparse.Namespace, vm: Vm) -> dict[str, Any]:
+def _variables(args: argparse.Namespace, vm: responses.VmSummary) -> dict[str, Any]:
     options = [word for pair in ssh_options(args, vm).items() for word in ("-o", "=".join(pair))]
+    fields: Mapping[str, object] = vm
     return {
         # Ansible shares connections by this value, and two clusters may both have a VM web.
         "ansible_host": vm["id"],
         # Has the guessed user too: as ansible_user, it would override a playbook's choice.
         "ansible_ssh_common_args": shlex.join(options),
-        **{f"novacron_{name}": vm[name] for name in _FIELDS if name in vm},
+        **{f"novacron_{name}": fields[name] for name in _FIELDS if name in fields},
     }
 
 
@@ -128,3 +125,19 @@ def _as_yaml(hosts: Mapping[str, Any], groups: Mapping[str, list[str]]) -> str:
     document = {group: {"hosts": dict.fromkeys(names)} for group, names in groups.items()}
     document["novacron"]["hosts"] = _marked(hosts, _Unsafe)
     return yaml.dump(document, Dumper=Dumper, sort_keys=False, width=4096)
+
+
+COMMANDS = [
+    Command(
+        "inventory - Print the VMs as an Ansible inventory",
+        'Print the VMs of all nodes as a YAML inventory, in the groups novacron, tag_TAG, node_NODE,\nnetwork_NETWORK and state_STATE; - and dots become _. Ansible connects as `novacron vm ssh` does.\nFor a dynamic inventory, give Ansible a script that runs: novacron inventory "$@"',
+        {"novacron inventory > hosts.yaml": "then: ansible -i hosts.yaml tag_prod -m ping"},
+        print_inventory,
+        TAG_FILTER,
+        one_of(
+            flag("--list", "print an inventory script's JSON, as --json does"),
+            option("--host VM", "print one VM's variables as JSON"),
+        ),
+        reach=CONNECTED_NODE,
+    )
+]

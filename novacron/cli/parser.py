@@ -8,8 +8,9 @@ from importlib import import_module
 from typing import Any
 
 from novacron import __version__
-from novacron.cli.command import ANY_NODE
-from novacron.cli.manual import GENERAL_SECTIONS, Parser, manual, subcommand_parsers
+from novacron.cli.command import Command, Group, add_commands
+from novacron.cli.manual import GENERAL_SECTIONS, Parser, manual
+from novacron.cli.options import option, together
 from novacron.config.options import add_configuration_options
 
 COMMANDS = {
@@ -64,21 +65,40 @@ COMMANDS = {
     "proto": "help",
     "completion": "completion",
 }
-"""Maps each command to the module whose ``register(subparsers)`` adds it."""
+"""Maps each command to the module whose ``COMMANDS`` declares it."""
 
-WATCHED = {
-    **dict.fromkeys(("status", "components", "health", "environment", "peers", "dwcp", "mode"), ""),
-    **dict.fromkeys(("transfers list", "transfers show", "cluster status", "audit anchors"), ""),
-    **dict.fromkeys(("links", "ml list", "ml show", "alerts list"), ""),
-    **dict.fromkeys(("vm list", "vm show", "vm snapshots", "replica list", "node capacity"), "vm"),
-    **dict.fromkeys(("image list", "image show", "pool list"), "image"),
-    **dict.fromkeys(("task list", "trash list"), "task"),
-    "nodes": "node",
-}
-"""Maps each command with ``--watch`` to the event kind that triggers an immediate refresh."""
+SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect": "show"}
+"""Aliases for the actions of a group with ``synonyms``."""
+
+_LEADING = together(option("--context CONTEXT", "cluster to connect to"), add_configuration_options)
+"""The options that may precede the command's name."""
 
 
-def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentParser:
+def declarations(command: str = "") -> list[Command | Group]:
+    """Import and return the declaration of *command*, or all if there is no such command."""
+    if command in COMMANDS:
+        return [one for one in _declared_in(COMMANDS[command]) if one.name == command]
+    return [one for module in dict.fromkeys(COMMANDS.values()) for one in _declared_in(module)]
+
+
+def _declared_in(module: str) -> Sequence[Command | Group]:
+    found: Sequence[Command | Group] = import_module(f"novacron.cli.{module}").COMMANDS
+    return found
+
+
+def with_action(arguments: list[str]) -> list[str]:
+    """Return *arguments* with the group's default action if they name none, or a synonym's."""
+    if not arguments or arguments[0] not in COMMANDS:
+        return arguments
+    [group], (command, *rest) = declarations(arguments[0]), arguments
+    if not isinstance(group, Group) or not group.default:
+        return arguments
+    if not rest or (rest[0].startswith("-") and rest[0] not in ("-h", "--help")):
+        return [command, group.default, *rest]
+    return [command, SYNONYMS.get(rest[0], rest[0]), *rest[1:]] if group.synonyms else arguments
+
+
+def build_parser(arguments: Sequence[str] = ()) -> argparse.ArgumentParser:
     """Build the parser for the command in *arguments*, or for all commands if there is none."""
     parser = Parser(
         prog="novacron",
@@ -102,53 +122,15 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
     if command not in COMMANDS:
         # For completion and the reference; split_leading has consumed them. With a command, argparse
         # would match its options against these and find `vm console --log` ambiguous.
-        _add_options_before_command(parser)
-    subparsers = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
-    modules = [COMMANDS[command]] if command in COMMANDS else list(dict.fromkeys(COMMANDS.values()))
-    for module in modules:
-        loaded = import_module(f"novacron.cli.{module}")
-        if hasattr(loaded, "register"):
-            loaded.register(subparsers)
-        for one in getattr(loaded, "COMMANDS", ()):
-            one.add_to(subparsers, ANY_NODE, (arguments or ())[1:] if one.name == command else ())
-    _add_watch_option(parser)
+        _LEADING(parser)
+    add_commands(parser, declarations(command), arguments, "command", "COMMAND")
     return parser
-
-
-def _add_watch_option(parser: argparse.ArgumentParser) -> None:
-    for child in subcommand_parsers(parser).values():
-        _add_watch_option(child)
-    kind = WATCHED.get(parser.prog.removeprefix("novacron "))
-    if kind is not None and "--watch" not in parser._option_string_actions:
-        parser.add_argument(
-            "-w",
-            "--watch",
-            action="store_true",
-            help="refresh on every change; with --json, one object per line",
-        )
-        parser.set_defaults(
-            woken_by=kind, show=parser.get_default("run"), run=_run_command_once_or_watch
-        )
-
-
-def _run_command_once_or_watch(args: argparse.Namespace) -> int:
-    if not args.watch:
-        return int(args.show(args))
-    from novacron.cli.watch import watch
-
-    return watch(args, args.show)
-
-
-def _add_options_before_command(parser: argparse.ArgumentParser) -> None:
-    """Add the global options (``--context``, configuration) that may precede the command name."""
-    parser.add_argument("--context", metavar="CONTEXT", help="cluster to connect to")
-    add_configuration_options(parser)
 
 
 def split_leading(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """Split *arguments* into leading options and the command; raise SystemExit if invalid."""
     parser = Parser(prog="novacron", add_help=False, allow_abbrev=False)
-    _add_options_before_command(parser)
+    _LEADING(parser)
     parser.add_argument("command", nargs=argparse.REMAINDER)
     rest: list[str] = parser.parse_args(arguments).command
     return list(arguments[: len(arguments) - len(rest)]), rest
@@ -159,7 +141,7 @@ def add_leading(args: argparse.Namespace, leading: Sequence[str]) -> None:
     if not leading or not hasattr(args, "settings"):
         return
     parser = argparse.ArgumentParser()
-    _add_options_before_command(parser)
+    _LEADING(parser)
     for name, value in vars(parser.parse_args(leading)).items():
         behind: Any = getattr(args, name, None)
         setattr(args, name, value + behind if isinstance(value, list) else behind or value)

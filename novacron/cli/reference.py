@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from novacron.cli.client import add_address_options
 from novacron.cli.manual import (
     COMMON_GROUPS,
     Rows,
@@ -18,6 +17,7 @@ from novacron.cli.manual import (
     subcommand_parsers,
     synopsis,
 )
+from novacron.cli.options import CONNECTION
 from novacron.cli.parser import build_parser
 from novacron.config.options import PRECEDENCE, add_configuration_options
 
@@ -36,7 +36,7 @@ def walk_parsers(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentP
 def common_options() -> dict[str, Rows]:
     """Return the connection and configuration options, by title."""
     parser = argparse.ArgumentParser()
-    add_address_options(parser)
+    CONNECTION(parser)
     add_configuration_options(parser)
     groups = parser._action_groups[2:]
     return {f"{one.title} options": option_help_rows(parser, one._group_actions) for one in groups}

@@ -5,12 +5,9 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, BinaryIO, TypeAlias
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, BinaryIO
 
-from novacron.cli.manual import manual
-from novacron.cli.output.tables import as_json
-from novacron.config.options import add_configuration_options
 from novacron.errors import DeniedError, InvalidError, NotFoundError, SecurityError
 from novacron.system import rights
 
@@ -21,8 +18,6 @@ if TYPE_CHECKING:
     from novacron.security.keys.keyring import Keyring
     from novacron.security.pki.issuer import CertificateIssuer
     from novacron.security.pki.join_tokens import JoinTokens
-
-Subparsers: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 
 
 class NoNodeError(SecurityError, NotFoundError):
@@ -41,26 +36,6 @@ class ArgumentError(SecurityError, InvalidError):
     """An argument is invalid in a way that the parser cannot detect."""
 
     code = "cli.argument"
-
-
-def add_action(
-    actions: Subparsers,
-    name: str,
-    help: str,
-    description: str,
-    examples: Sequence[tuple[str, str]],
-    exit_codes: dict[str, str] | None = None,
-) -> argparse.ArgumentParser:
-    """Add a subcommand with ``--json`` and the configuration options."""
-    parser = actions.add_parser(
-        name,
-        help=help,
-        description=description,
-        epilog=manual(examples=examples, exit_codes=exit_codes),
-    )
-    parser.add_argument("--json", action="store_true", help="print the result as JSON")
-    add_configuration_options(parser)
-    return parser
 
 
 class StoredNode:
@@ -176,12 +151,6 @@ def parse_duration(text: str) -> float:
     if not 1 <= seconds <= 3650 * 86400:
         raise argparse.ArgumentTypeError("expected 90s, 30m, 12h or 30d, from 1s to 3650d")
     return seconds
-
-
-def report(args: argparse.Namespace, document: Any, text: str) -> int:
-    """Print a command's result, *document* with --json or else *text*, and return 0."""
-    print(as_json(document) if args.json else text)
-    return 0
 
 
 @contextlib.contextmanager

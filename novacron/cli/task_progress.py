@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Self
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Self
 
 from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.client import NodeClient
@@ -19,16 +19,15 @@ from novacron.cli.follower import RetryingClient
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
-from novacron.cli.output.tables import as_json, cell
+from novacron.cli.output.result import is_silent, print_note, print_result, prints_json
+from novacron.cli.output.tables import cell
 from novacron.cli.times import format_time
 from novacron.errors import ApiError, UnavailableError
 
 if TYPE_CHECKING:
-    from novacron.responses import Task as Task
-else:
-    Task = Mapping
+    from novacron import responses
 
-StartTask = Callable[[NodeClient], Any]  # Sends a request whose response contains a `task`.
+StartTask = Callable[[NodeClient], "responses.TaskStarted"]
 
 EXIT_FAILED = 1
 ENDED = frozenset({"done", "failed", "cancelled"})
@@ -54,16 +53,16 @@ class TaskRunner:
 
     def __init__(self, args: argparse.Namespace) -> None:
         self._args = args
-        self.progress = ProgressDisplay(silent=args.json or args.quiet, lines=False)
+        self.progress = ProgressDisplay(silent=is_silent(args), lines=False)
         self.follower = RetryingClient(args, self.progress.notify)
-        self.ended: list[Task] = []
+        self.ended: list[responses.Task] = []
 
     @property
     def client(self) -> NodeClient:
         """The current client: the node may have restarted on another port."""
         return self.follower.client
 
-    def wait_for(self, task: Task) -> Task:
+    def wait_for(self, task: responses.Task) -> responses.Task:
         """Wait until *task* ends, even across a node restart, and return its final state."""
         began = time.monotonic()
         while task["state"] not in ENDED:
@@ -89,7 +88,7 @@ class TaskRunner:
     def run(
         self,
         starts: Sequence[StartTask],
-        summarize: Callable[[Task], str],
+        summarize: Callable[[responses.Task], str],
         *,
         several: bool = False,
     ) -> int:
@@ -98,7 +97,7 @@ class TaskRunner:
         *summarize* formats a finished task's result line. With *several* (the command takes several
         names), a rejected request does not stop the others, and ``--json`` prints a list.
         """
-        tasks: list[Task] = []
+        tasks: list[responses.Task] = []
         refused = False
         for start in starts:
             try:
@@ -119,24 +118,23 @@ class TaskRunner:
                 if task["state"] not in ENDED:
                     print(task_still_running_hint(task), file=sys.stderr)
             return EXIT_INTERRUPTED
-        if self._args.json:
-            print(as_json({"tasks": tasks} if several else tasks[0]))
+        print_result(self._args, {"tasks": tasks} if several else tasks[0], ())
         failed = any(task["state"] in ENDED and not succeeded(task) for task in tasks)
         return EXIT_FAILED if failed or refused else 0
 
-    def _print_task_result(self, task: Task, summarize: Callable[[Task], str]) -> None:
-        if self._args.json:
+    def _print_task_result(
+        self, task: responses.Task, summarize: Callable[[responses.Task], str]
+    ) -> None:
+        if prints_json(self._args):
             return
         if self._args.no_wait:
-            if not self._args.quiet:
-                print(task["id"])
+            print_note(self._args, task["id"])
         elif task["state"] != "done":
             print_error(task_error(task))
             if notes := with_notes("", task).strip():
                 print(notes, file=sys.stderr)
         else:
-            if not self._args.quiet:
-                print(summarize(task))
+            print_note(self._args, lambda: summarize(task))
             if not succeeded(task):
                 print_error(task_error(task))
 
@@ -147,18 +145,18 @@ class TaskRunner:
         self.progress.close()
 
 
-def succeeded(task: Task) -> bool:
+def succeeded(task: responses.Task) -> bool:
     """Return whether *task* finished with no failed parts."""
     return task["state"] == "done" and not _failed_migrations(task)
 
 
-def _failed_migrations(task: Task) -> list[str]:
+def _failed_migrations(task: responses.Task) -> list[str]:
     """Return the failed parts of an undrain, rebalance or cluster shutdown, which still counts as done."""
     member = _FAILURE_FIELDS.get(task["kind"])
     return list((task.get("result") or {}).get(member, ())) if member else []
 
 
-def with_notes(line: str, task: Task) -> str:
+def with_notes(line: str, task: responses.Task) -> str:
     """Append a task result's warnings and notes on trashed disks to *line*."""
     result = task.get("result") or {}
     lines = [line]
@@ -175,21 +173,21 @@ def with_notes(line: str, task: Task) -> str:
     return "\n".join(lines)
 
 
-def _describe_trashed(entry: Mapping[str, Any]) -> str:
+def _describe_trashed(entry: responses.TrashEntry) -> str:
     if entry.get("kind") == "firmware":
         return "the earlier firmware"
     content = cell(", ".join(entry["disks"]) or "UEFI variables or TPM state")
     return f"{content} from before the {entry['reason']}"
 
 
-def start_hint(name: str, task: Task) -> str:
+def start_hint(name: str, task: responses.Task) -> str:
     """Say how to start the VM that *task* has restored or imported, or what it needs first."""
     if needs := (task.get("result") or {}).get("before_start"):
         return "\n".join([f"{name} cannot start here yet:", *(f"  {cell(one)}" for one in needs)])
     return f"start it with `novacron vm start {name}`"
 
 
-def format_progress(task: Task) -> str:
+def format_progress(task: responses.Task) -> str:
     """Format a task's progress: ``vm.create web: copying, 120 MiB of 2.0 GiB, 22 s left``."""
     progress = task["progress"]
     done, total, unit = progress["done"], progress["total"], progress["unit"]
@@ -206,18 +204,18 @@ def format_progress(task: Task) -> str:
     return f"{task_title(task)}: {', '.join(parts)}"
 
 
-def task_title(task: Task) -> str:
+def task_title(task: responses.Task) -> str:
     """Return a task's kind and subject, such as ``vm.create web``."""
     return cell(f"{task['kind']} {task['subject']}".strip())
 
 
-def task_still_running_hint(task: Task) -> str:
+def task_still_running_hint(task: responses.Task) -> str:
     """Return the message, shown after Ctrl-C, on how to watch or cancel a running task."""
     id = task["id"][:SHORT_ID_LENGTH]
     return f"novacron: still running as task {id}; follow it with `novacron task watch {id}`, or cancel it with `novacron task cancel {id}`"
 
 
-def task_error(task: Task) -> TaskFailedError:
+def task_error(task: responses.Task) -> TaskFailedError:
     """Return the error that explains why *task* did not succeed."""
     if undone := _failed_migrations(task):
         return TaskFailedError(

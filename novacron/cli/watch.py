@@ -10,6 +10,7 @@ import shutil
 import sys
 import time
 from contextlib import redirect_stdout, suppress
+from typing import TYPE_CHECKING
 
 from novacron.cli.client import client_for
 from novacron.cli.command import Run
@@ -17,6 +18,9 @@ from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
 from novacron.cli.output.result import prints_json
 from novacron.cli.output.tables import cell
 from novacron.errors import ApiError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 REFRESH_INTERVAL_SECONDS = 1.0  # For commands that no event wakes up.
 LONG_POLL_SECONDS = 2.0  # Short, because changes on other nodes produce no local event.
@@ -97,6 +101,7 @@ def _wait_for_change(args: argparse.Namespace, seen: int | None) -> int | None:
         )
         # The node may have VMs disabled; if it is unreachable, the next refresh reports that.
         with suppress(ApiError):
-            return int(client_for(args).get(f"events?{query}")["next"])
+            events: responses.EventList = client_for(args).get(f"events?{query}")
+            return events["next"]
     time.sleep(REFRESH_INTERVAL_SECONDS)
     return None

@@ -20,7 +20,7 @@ from novacron.cli.client import NodeClient
 from novacron.cli.client_errors import NodeUnreachableError, OutcomeUnknownError
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.output.raw import write_fully
-from novacron.cli.parser import WATCHED, build_parser
+from novacron.cli.parser import build_parser
 from novacron.cli.storage import upload
 from novacron.cli.stored import ArgumentError
 from novacron.data_directory import DataDirectory
@@ -89,8 +89,20 @@ CHANGES = {
 }
 """The commands that start something and wait for its end, with arguments."""
 
+
+def commands_with(options: set[str], parser: argparse.ArgumentParser) -> Iterator[str]:
+    if options & parser._option_string_actions.keys():
+        yield parser.prog.removeprefix("novacron ")
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for below in action.choices.values():
+                yield from commands_with(options, below)
+
+
 WATCHES = {
-    **{name: "--watch" for name in WATCHED if name != "audit anchors"},
+    **dict.fromkeys(
+        sorted({*commands_with({"--watch"}, build_parser())} - {"audit anchors"}), "--watch"
+    ),
     **dict.fromkeys(("vm show", "vm snapshots", "image show"), "web --watch"),
     "ml show": "lifetimes --watch",
     "transfers show": "1234 --watch",
@@ -138,15 +150,6 @@ def command(run: Run, node: DataDirectory, rest: Answers) -> Run:
     """Runs a line against the stand-in, which has the VM web."""
     rest.by_path[f"{API}/vms/web"] = (200, vm_view(node="a"))
     return lambda line: run("--data-dir", str(node.root), *line.split())
-
-
-def commands_with(options: set[str], parser: argparse.ArgumentParser) -> Iterator[str]:
-    if options & parser._option_string_actions.keys():
-        yield parser.prog.removeprefix("novacron ")
-    for action in parser._actions:
-        if isinstance(action, argparse._SubParsersAction):
-            for below in action.choices.values():
-                yield from commands_with(options, below)
 
 
 def test_no_command_that_streams_or_waits_is_left_out() -> None:

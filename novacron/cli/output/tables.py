@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import json
 import shutil
 import sys
@@ -174,12 +173,3 @@ def as_json(value: Any) -> str:
     text = json.dumps(value, indent=2, ensure_ascii=False, default=str)
     # JSON is UTF-8, so undecodable bytes of a file name are written as escaped surrogates.
     return text.encode(errors="backslashreplace").decode()
-
-
-def print_result(args: argparse.Namespace, response: Any, text: str) -> int:
-    """Print *response* with ``--json``, nothing with ``--quiet``, else *text*; return 0."""
-    if args.json:
-        print(as_json(response))
-    elif not getattr(args, "quiet", False):
-        print(text)
-    return 0
