@@ -61,7 +61,8 @@ class Command:
         self.name, self.help = title.split(" - ", 1)
         self.description, self.examples = description, examples
         self.run, self.reach, self.watch, self.listed_only = run, reach, watch, listed_only
-        self.options = (*options, TASK) if isinstance(run, Start) else options
+        lacks_task = isinstance(run, Start) and TASK not in options
+        self.options = (*options, TASK) if lacks_task else options
         self.sections = {"exit_codes": exit_codes, "files": files, "environment": environment}
 
     def add_to(self, subparsers: Subparsers, reach: Reach, words: Sequence[str]) -> None:

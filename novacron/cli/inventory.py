@@ -15,7 +15,7 @@ from novacron.cli.cluster_wide import warn
 from novacron.cli.output.tables import as_json
 from novacron.cli.stored import Subparsers
 from novacron.cli.vm.access import ssh_options
-from novacron.cli.vm.show import Vm, add_tag_filter, with_tags
+from novacron.cli.vm.show import TAG_FILTER, with_tags
 
 _FIELDS = (
     "id",
@@ -44,7 +44,7 @@ def register(subparsers: Subparsers) -> None:
         'Print the VMs of all nodes as a YAML inventory, in the groups novacron, tag_TAG, node_NODE,\nnetwork_NETWORK and state_STATE; - and dots become _. Ansible connects as `novacron vm ssh` does.\nFor a dynamic inventory, give Ansible a script that runs: novacron inventory "$@"',
         [("novacron inventory > hosts.yaml", "then: ansible -i hosts.yaml tag_prod -m ping")],
     )
-    add_tag_filter(parser)
+    TAG_FILTER(parser)
     script = parser.add_mutually_exclusive_group()
     script.add_argument(
         "--list", action="store_true", help="print an inventory script's JSON, as --json does"
@@ -86,13 +86,13 @@ def print_inventory(args: argparse.Namespace) -> int:
     return 0
 
 
-def _groups(vm: Vm) -> list[str]:
+def _groups(vm: Any) -> list[str]:
     names = ["novacron", f"state_{vm['state']}", f"node_{vm['node']}"]
     names += [f"{kind}_{name}" for kind in ("tag", "network") for name in vm.get(f"{kind}s", ())]
     return [*dict.fromkeys(re.sub("[^a-z0-9]", "_", name.lower()) for name in names)]
 
 
-def _variables(args: argparse.Namespace, vm: Vm) -> dict[str, Any]:
+def _variables(args: argparse.Namespace, vm: Any) -> dict[str, Any]:
     options = [word for pair in ssh_options(args, vm).items() for word in ("-o", "=".join(pair))]
     return {
         # Ansible shares connections by this value, and two clusters may both have a VM web.

@@ -4,203 +4,33 @@ from __future__ import annotations
 
 import argparse
 import re
-import sys
-from collections.abc import Mapping
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from novacron.cli.actions import (
-    add_group,
-    add_node_action,
-    add_quiet_option,
-    add_shared_options,
-    quote_segment,
-)
+from novacron.cli.calls import Call, quote_segment
 from novacron.cli.client import client_for
-from novacron.cli.output.tables import cell, pairs, print_result, table
-from novacron.cli.stored import ArgumentError, Subparsers
+from novacron.cli.command import CONNECTED_NODE, Command, Group
+from novacron.cli.options import QUIET, Option, argument, option, section, together
+from novacron.cli.output.result import print_result, print_warning
+from novacron.cli.output.tables import cell, pairs, table
+from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import (
     parse_addresses,
     parse_integer,
     parse_network_name,
     parse_trunk,
 )
-from novacron.cli.vm.create import format_port
-from novacron.cli.vm.network_summary import on_gateway
+from novacron.cli.vm.network_summary import format_gateway_port
 
-Network = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
 
 _EDITABLE_FIELDS = ("dns", "nat", "outside_addresses", "default")
 _CREATE_FIELDS = ("name", "bridge", "vlan", "subnets", "gateways", "mtu", "encryption")
 
 
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron network`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "network",
-        "Create and manage the networks that VMs share",
-        "Manage guest networks, which span all nodes. A private network has its own subnet, DHCP, DNS\nand NAT; a lan is an existing bridge of the hosts. The default action is `list`.",
-        [
-            ("novacron network create backend --subnet 10.20.0.0/24", "a private network"),
-            ("novacron vm create db --image debian-13 --network backend", ""),
-        ],
-    )
-    add_node_action(
-        actions,
-        "list",
-        list_networks,
-        "List guest networks",
-        "List the guest networks, and the nodes that lack one.",
-        [("novacron network list", "")],
-    )
-    show = add_node_action(
-        actions,
-        "show",
-        show_network,
-        "Show the details of a guest network",
-        "Show a network's settings, its gateway node, whether it is encrypted, and its nodes and VMs.",
-        [("novacron network show backend", "")],
-    )
-    _register_create(actions)
-    edit = add_node_action(
-        actions,
-        "edit",
-        edit_network,
-        "Change a guest network's settings",
-        "Change a network's settings, or hand its gateway over. Lists are replaced; none empties one.\nSubnets, bridge, VLAN, MTU and encryption cannot change.",
-        [
-            ("novacron network edit backend --default", "for VMs created without --network"),
-            ("novacron network edit backend --gateway-node node-b", "move the gateway"),
-            ("novacron network edit backend --outside-address none", ""),
-            ("novacron network edit uplink --trunk 10,20-29", "let trunks use these VLANs"),
-        ],
-    )
-    _add_editable_options(edit, edit)
-    _add_trunk_option(edit)
-    edit.add_argument("--gateway-node", metavar="NODE", help="hand the gateway over to this node")
-    delete = add_node_action(
-        actions,
-        "delete",
-        delete_network,
-        "Delete a guest network",
-        "Delete a network from all nodes. No VM may have a NIC on it. A lan's bridge is left as it is.",
-        [("novacron network delete backend", "")],
-    )
-    for parser in (show, edit, delete):
-        parser.add_argument("name", type=parse_network_name, metavar="NETWORK", help="network name")
-    add_quiet_option(edit)
-    add_quiet_option(delete)
-    add_shared_options(actions, forwardable=False)
-
-
-def _register_create(actions: Subparsers) -> None:
-    create = add_node_action(
-        actions,
-        "create",
-        create_network,
-        "Create a guest network",
-        "Create a network on all nodes: a lan with --bridge, otherwise a private network with --subnet.",
-        [
-            ("novacron network create backend --subnet 10.20.0.0/24", "with DHCP, DNS and NAT"),
-            (
-                "novacron network create dmz --subnet 10.30.0.0/24 --subnet fd00:30::/64 --outside-address 192.0.2.50",
-                "IPv4 and IPv6; published ports stay at 192.0.2.50",
-            ),
-            ("novacron network create lan --bridge br0 --vlan 20", "a VLAN of the hosts' bridge"),
-        ],
-    )
-    create.add_argument("name", type=parse_network_name, metavar="NAME", help="network name")
-    _add_list_option(
-        create,
-        "--subnet",
-        "subnets",
-        "subnet in CIDR notation, one per IP version; optional for a lan",
-        "SUBNET",
-    )
-    _add_list_option(
-        create,
-        "--gateway",
-        "gateways",
-        "the router's address (default for a private network: the subnet's first)",
-    )
-    create.add_argument(
-        "--mtu",
-        type=partial(parse_integer, 576, 65000),
-        metavar="BYTES",
-        help="MTU (default: the largest that all nodes can carry)",
-    )
-    lan = create.add_argument_group("lan")
-    lan.add_argument(
-        "--bridge", type=_parse_bridge, metavar="BRIDGE", help="the hosts' existing bridge"
-    )
-    lan.add_argument(
-        "--vlan",
-        type=partial(parse_integer, 1, 4094),
-        metavar="ID",
-        help="VLAN id (default: untagged)",
-    )
-    _add_trunk_option(lan)
-    private = create.add_argument_group("private network")
-    _add_editable_options(create, private)
-    private.add_argument(
-        "--encryption",
-        type=str.lower,
-        choices=("auto", "on", "off"),
-        help="use WireGuard between nodes (default: auto, if all nodes have it)",
-    )
-    add_quiet_option(create)
-
-
-def _add_editable_options(
-    general: argparse._ActionsContainer, private: argparse._ActionsContainer
-) -> None:
-    _add_list_option(
-        general, "--dns", "dns", "DNS server (default for a private network: the gateway host's)"
-    )
-    general.add_argument(
-        "--default",
-        action=argparse.BooleanOptionalAction,
-        help="attach VMs that are created without --network",
-    )
-    private.add_argument(
-        "--nat",
-        action=argparse.BooleanOptionalAction,
-        help="let guests reach the outside, as a new network does",
-    )
-    _add_list_option(
-        private,
-        "--outside-address",
-        "outside_addresses",
-        "free address on the hosts' LAN that follows the gateway, for NAT and published ports",
-    )
-
-
-def _add_trunk_option(container: argparse._ActionsContainer) -> None:
-    container.add_argument(
-        "--trunk",
-        action="append",
-        type=parse_trunk,
-        metavar="VLANS",
-        help="VLANs that the NICs of a lan without --vlan may use as trunks, for example 10,20-29 or all; a new lan has none",
-    )
-
-
-def _add_list_option(
-    container: argparse._ActionsContainer,
-    flag: str,
-    field: str,
-    help: str,
-    metavar: str = "ADDRESS",
-) -> None:
-    container.add_argument(
-        flag,
-        dest=field,
-        action="extend",
-        type=parse_addresses,
-        metavar=metavar,
-        help=f"{help} (repeatable)",
-    )
+def _list_option(syntax: str, field: str, help: str) -> Option:
+    return option(syntax, f"{help} (repeatable)", dest=field, action="extend", type=parse_addresses)
 
 
 def _parse_bridge(text: str) -> str:
@@ -216,13 +46,9 @@ def _given_fields(args: argparse.Namespace, *fields: str) -> dict[str, Any]:
     return given if args.trunk is None else given | {"trunk": ",".join(args.trunk)}
 
 
-def list_networks(args: argparse.Namespace) -> int:
-    response = client_for(args).get("networks")
-    networks = response["networks"]
-    if not networks:
-        return print_result(
-            args, response, "no networks; create one with `novacron network create`"
-        )
+def _format_networks(args: argparse.Namespace, response: responses.NetworkList) -> str:
+    if not (networks := response["networks"]):
+        return "no networks; create one with `novacron network create`"
     rows = [
         [
             one["name"],
@@ -239,17 +65,17 @@ def list_networks(args: argparse.Namespace) -> int:
     heads = ("name", "kind", "subnets", "gateway_node", "nodes", "nics", "encrypted", "default")
     lines = [table(heads, rows, optional=("encrypted", "default"))]
     notes = [note for one in networks for note in _problems(one)]
-    return print_result(args, response, "\n".join([*lines, "", *notes] if notes else lines))
+    return "\n".join([*lines, "", *notes] if notes else lines)
 
 
-def _format_kind(network: Network) -> str:
+def _format_kind(network: responses.GuestNetwork) -> str:
     if network["kind"] != "lan":
-        return str(network["kind"])
+        return network["kind"]
     vlan = f", VLAN {network['vlan']}" if network["vlan"] else ""
     return f"lan ({network['bridge']}{vlan})"
 
 
-def _problems(network: Network) -> list[str]:
+def _problems(network: responses.GuestNetwork) -> list[str]:
     """Return a line for each node with a problem, and one if *network* lacks a gateway."""
     name = cell(network["name"])
     lines = [
@@ -262,9 +88,8 @@ def _problems(network: Network) -> list[str]:
     return lines
 
 
-def show_network(args: argparse.Namespace) -> int:
-    network = client_for(args).get(f"networks/{quote_segment(args.name)}", "")
-    fields = {"name": network["name"], "kind": _format_kind(network)}
+def _format_network(args: argparse.Namespace, network: responses.GuestNetwork) -> str:
+    fields: dict[str, object] = {"name": network["name"], "kind": _format_kind(network)}
     fields |= {one: network[one] for one in ("subnets", "gateways", "dns") if network[one]}
     if network["kind"] == "private":
         fields |= {
@@ -283,7 +108,7 @@ def show_network(args: argparse.Namespace) -> int:
             one["vm"],
             one["mac"],
             one["addresses"],
-            [format_port(on_gateway(network, port)) for port in one["publish"]],
+            [format_gateway_port(network, port) for port in one["publish"]],
         ]
         for one in network["nics"]
     ]
@@ -294,10 +119,10 @@ def show_network(args: argparse.Namespace) -> int:
     ]
     if blocked := _blocked_trunks(network):
         blocks.append("\n".join(blocked))
-    return print_result(args, network, "\n\n".join(blocks))
+    return "\n\n".join(blocks)
 
 
-def _blocked_trunks(network: Network) -> list[str]:
+def _blocked_trunks(network: responses.GuestNetwork) -> list[str]:
     return [
         f"the trunk of {cell(nic['vm'])} lists VLAN {cell(nic['blocked_vlans'])}, which {cell(network['name'])} blocks"
         for nic in network["nics"]
@@ -307,7 +132,7 @@ def _blocked_trunks(network: Network) -> list[str]:
 
 def create_network(args: argparse.Namespace) -> int:
     body = _given_fields(args, *_CREATE_FIELDS, *_EDITABLE_FIELDS)
-    network = client_for(args).post("networks", body)
+    network: responses.GuestNetwork = client_for(args).post("networks", body)
     name = cell(network["name"])
     facts = [_format_kind(network), *network["subnets"], f"MTU {network['mtu']}"]
     if network["kind"] == "private":
@@ -317,10 +142,9 @@ def create_network(args: argparse.Namespace) -> int:
     return _warn_of_problems(args, network)
 
 
-def _warn_of_problems(args: argparse.Namespace, network: Network) -> int:
-    if not args.json:
-        for line in (*_problems(network), *_blocked_trunks(network)):
-            print(f"novacron: warning: {line}", file=sys.stderr)
+def _warn_of_problems(args: argparse.Namespace, network: responses.GuestNetwork) -> int:
+    problems = _problems(network) + _blocked_trunks(network)
+    print_warning(args, (f"novacron: warning: {line}" for line in problems))
     return 0
 
 
@@ -332,12 +156,142 @@ def edit_network(args: argparse.Namespace) -> int:
             why="no changes were given",
             remedy="see `novacron network edit --help`; for example --default",
         )
-    network = client_for(args).patch(f"networks/{quote_segment(args.name)}", body)
+    network: responses.GuestNetwork = client_for(args).patch(
+        f"networks/{quote_segment(args.name)}", body
+    )
     gateway = f"; its gateway is on {cell(network['gateway_node'])}" if args.gateway_node else ""
     print_result(args, network, f"updated network {cell(network['name'])}{gateway}")
     return _warn_of_problems(args, network)
 
 
-def delete_network(args: argparse.Namespace) -> int:
-    deleted = client_for(args).delete(f"networks/{quote_segment(args.name)}")
-    return print_result(args, deleted, f"deleted network {cell(deleted['name'])}")
+def _format_deleted(args: argparse.Namespace, deleted: responses.DeletedNetwork) -> str:
+    return f"deleted network {cell(deleted['name'])}"
+
+
+_NETWORK = argument("NETWORK", "network name", dest="name", type=parse_network_name)
+_DNS_AND_DEFAULT = together(
+    _list_option(
+        "--dns ADDRESS", "dns", "DNS server (default for a private network: the gateway host's)"
+    ),
+    option(
+        "--default",
+        "attach VMs that are created without --network",
+        action=argparse.BooleanOptionalAction,
+    ),
+)
+_OUTSIDE = together(
+    option(
+        "--nat",
+        "let guests reach the outside, as a new network does",
+        action=argparse.BooleanOptionalAction,
+    ),
+    _list_option(
+        "--outside-address ADDRESS",
+        "outside_addresses",
+        "free address on the hosts' LAN that follows the gateway, for NAT and published ports",
+    ),
+)
+_TRUNK = option(
+    "--trunk VLANS",
+    "VLANs that the NICs of a lan without --vlan may use as trunks, for example 10,20-29 or all; a new lan has none",
+    action="append",
+    type=parse_trunk,
+)
+
+COMMANDS = [
+    Group(
+        "network - Create and manage the networks that VMs share",
+        "Manage guest networks, which span all nodes. A private network has its own subnet, DHCP, DNS\nand NAT; a lan is an existing bridge of the hosts. The default action is `list`.",
+        {
+            "novacron network create backend --subnet 10.20.0.0/24": "a private network",
+            "novacron vm create db --image debian-13 --network backend": "",
+        },
+        Command(
+            "list - List guest networks",
+            "List the guest networks, and the nodes that lack one.",
+            {"novacron network list": ""},
+            Call("GET /networks", _format_networks),
+        ),
+        Command(
+            "show - Show the details of a guest network",
+            "Show a network's settings, its gateway node, whether it is encrypted, and its nodes and VMs.",
+            {"novacron network show backend": ""},
+            Call("GET /networks/{name}", _format_network, action=""),
+            _NETWORK,
+        ),
+        Command(
+            "create - Create a guest network",
+            "Create a network on all nodes: a lan with --bridge, otherwise a private network with --subnet.",
+            {
+                "novacron network create backend --subnet 10.20.0.0/24": "with DHCP, DNS and NAT",
+                "novacron network create dmz --subnet 10.30.0.0/24 --subnet fd00:30::/64 --outside-address 192.0.2.50": "IPv4 and IPv6; published ports stay at 192.0.2.50",
+                "novacron network create lan --bridge br0 --vlan 20": "a VLAN of the hosts' bridge",
+            },
+            create_network,
+            argument("NAME", "network name", type=parse_network_name),
+            _list_option(
+                "--subnet SUBNET",
+                "subnets",
+                "subnet in CIDR notation, one per IP version; optional for a lan",
+            ),
+            _list_option(
+                "--gateway ADDRESS",
+                "gateways",
+                "the router's address (default for a private network: the subnet's first)",
+            ),
+            option(
+                "--mtu BYTES",
+                "MTU (default: the largest that all nodes can carry)",
+                type=partial(parse_integer, 576, 65000),
+            ),
+            section(
+                "lan",
+                option("--bridge BRIDGE", "the hosts' existing bridge", type=_parse_bridge),
+                option(
+                    "--vlan ID", "VLAN id (default: untagged)", type=partial(parse_integer, 1, 4094)
+                ),
+                _TRUNK,
+            ),
+            _DNS_AND_DEFAULT,
+            section(
+                "private network",
+                _OUTSIDE,
+                option(
+                    "--encryption",
+                    "use WireGuard between nodes (default: auto, if all nodes have it)",
+                    type=str.lower,
+                    choices=("auto", "on", "off"),
+                ),
+            ),
+            QUIET,
+        ),
+        Command(
+            "edit - Change a guest network's settings",
+            "Change a network's settings, or hand its gateway over. Lists are replaced; none empties one.\nSubnets, bridge, VLAN, MTU and encryption cannot change.",
+            {
+                "novacron network edit backend --default": "for VMs created without --network",
+                "novacron network edit backend --gateway-node node-b": "move the gateway",
+                "novacron network edit backend --outside-address none": "",
+                "novacron network edit uplink --trunk 10,20-29": "let trunks use these VLANs",
+            },
+            edit_network,
+            _DNS_AND_DEFAULT,
+            _OUTSIDE,
+            _TRUNK,
+            option("--gateway-node NODE", "hand the gateway over to this node"),
+            _NETWORK,
+            QUIET,
+        ),
+        Command(
+            "delete - Delete a guest network",
+            "Delete a network from all nodes. No VM may have a NIC on it. A lan's bridge is left as it is.",
+            {"novacron network delete backend": ""},
+            Call("DELETE /networks/{name}", _format_deleted),
+            _NETWORK,
+            QUIET,
+        ),
+        reach=CONNECTED_NODE,
+        default="list",
+        synonyms=True,
+    )
+]

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
-from novacron.cli.actions import add_group
 from novacron.cli.backups import commands, restores, schedules, status, targets
-from novacron.cli.stored import Subparsers
+from novacron.cli.command import Group
 
-
-def register(subparsers: Subparsers) -> None:
-    actions = add_group(
-        subparsers,
-        "backup",
-        "Back up and restore VMs",
+COMMANDS = [
+    Group(
+        "backup - Back up and restore VMs",
         "Back up VMs to encrypted restic repositories, and restore them. After a VM's first backup, only\nchanged blocks are read.",
-        [
-            ("novacron backup target add vault /mnt/backup --password-file vault.password", ""),
-            ("novacron backup create web --to vault", ""),
-            ("novacron backup status", "is everything backed up?"),
-            ("novacron backup restore web --from vault --name web-2", ""),
-        ],
+        {
+            "novacron backup target add vault /mnt/backup --password-file vault.password": "",
+            "novacron backup create web --to vault": "",
+            "novacron backup status": "is everything backed up?",
+            "novacron backup restore web --from vault --name web-2": "",
+        },
+        *status.COMMANDS,
+        *commands.COMMANDS,
+        *restores.COMMANDS,
+        *schedules.COMMANDS,
+        *targets.COMMANDS,
+        default="list",
     )
-    for module in (status, commands, restores, schedules, targets):
-        module.register(actions)
+]

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from novacron.cli.output.tables import cell, table
 from novacron.cli.task_progress import SHORT_ID_LENGTH
 from novacron.cli.times import format_time
 
+if TYPE_CHECKING:
+    from novacron import responses
 
-def format_cluster_restore(result: Mapping[str, Any]) -> str:
+
+def format_cluster_restore(result: responses.RestoreAllResult) -> str:
     """Nodes of earlier releases report only ``restored`` and ``existing``."""
-    vms, is_plan = result.get("vms", ()), result.get("dry_run", False)
+    vms, is_plan = result.get("vms", []), result.get("dry_run", False)
     names = sorted(vm["name"] for vm in vms) or result["restored"]
     deleted = [vm["name"] for vm in vms if vm["deleted"]]
     lists = {
@@ -36,7 +38,7 @@ def format_cluster_restore(result: Mapping[str, Any]) -> str:
     return "\n".join([*lines, "dry run: nothing was changed"] if is_plan else lines)
 
 
-def _vm_table(vms: list[Mapping[str, Any]]) -> str:
+def _vm_table(vms: list[responses.RestoredVm]) -> str:
     has_several = len({vm["cluster"] for vm in vms} - {None}) > 1
     rows = [
         [

@@ -3,77 +3,38 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Mapping
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
-from novacron.cli.actions import (
-    add_client_options,
-    add_node_action,
-    add_task_options,
-    quote_segment,
-)
-from novacron.cli.backups.targets import add_target_option, chosen_target, target_names, target_path
+from novacron.cli.backups.targets import chosen_target, target_names, target_option, target_path
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient, client_for
 from novacron.cli.cluster_wide import warn
+from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.options import TASK, argument, flag, option
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.tables import cell, print_result, table
-from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import EXIT_FAILED, SHORT_ID_LENGTH, Task, TaskRunner
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell, table
+from novacron.cli.task_progress import EXIT_FAILED, SHORT_ID_LENGTH, TaskRunner
 from novacron.cli.times import format_time
 from novacron.errors import ApiError
 
-
-def register(actions: Subparsers) -> None:
-    create = add_node_action(
-        actions,
-        "create",
-        create_backups,
-        "Back up VMs now",
-        "Back up running or stopped VMs. With a guest agent, file systems are frozen for an instant.",
-        [("novacron backup create web db --to vault", "")],
-    )
-    create.add_argument("vms", nargs="+", metavar="VM", help="VM name or id")
-    add_target_option(create, "--to")
-    create.add_argument("--full", action="store_true", help="read all data, not only the changes")
-    listing = add_node_action(
-        actions,
-        "list",
-        list_backups,
-        "List backups",
-        "List backups, oldest first, including those of deleted VMs.",
-        [("novacron backup list web", "the backups of one VM")],
-    )
-    listing.add_argument("source", nargs="?", metavar="VM", help="VM name or id")
-    listing.add_argument("--from", dest="target", metavar="TARGET", help="only this backup target")
-    delete = add_node_action(
-        actions,
-        "delete",
-        delete_backups,
-        "Delete backups",
-        "Delete backups permanently. Data that other backups need stays.",
-        [("novacron backup delete 3f2a9c1e --from vault", "")],
-    )
-    delete.add_argument("backups", nargs="+", metavar="ID", help="backup id")
-    add_target_option(delete, "--from")
-    for parser in (create, delete):
-        add_task_options(parser)
-    for parser in (create, listing, delete):
-        add_client_options(parser, forwardable=parser is not delete)
+if TYPE_CHECKING:
+    from novacron import responses
 
 
-def describe_backup(task: Task) -> str:
+def describe_backup(task: responses.Task) -> str:
     """Name the backup in a task's result."""
-    backup = task["result"]["backup"]
+    backup = cast("responses.BackupResult", task["result"])["backup"]
     at = format_time(backup["created_at"], precise=True)
     whose = f"another VM named {backup['vm']}" if backup.get("namesake") else backup["vm"]
     return cell(f"backup {backup['id'][:SHORT_ID_LENGTH]} of {whose} ({at})")
 
 
 def create_backups(args: argparse.Namespace) -> int:
-    def describe(task: Task) -> str:
-        result = task["result"]
+    def describe(task: responses.Task) -> str:
+        result = cast("responses.BackupCreationResult", task["result"])
         read, new = format_size(result["read_bytes"]), format_size(result["backup"]["stored_bytes"])
         notes = [
             cell(f"{disk} was read in full: {why}") for disk, why in result["full_reads"].items()
@@ -95,7 +56,9 @@ def list_backups(args: argparse.Namespace) -> int:
     for name in names:
         try:
             path = f"{target_path(name)}/backups{query}"
-            listing = client.get(path, timeout_seconds=WRITE_TIMEOUT_SECONDS)
+            listing: responses.VmBackupList = client.get(
+                path, timeout_seconds=WRITE_TIMEOUT_SECONDS
+            )
             backups += listing["backups"]
             namesakes += listing.get("namesakes", 0)
             for warning in listing.get("warnings", ()):
@@ -113,7 +76,7 @@ def list_backups(args: argparse.Namespace) -> int:
     return print_result(args, {"backups": backups, "namesakes": namesakes}, text) or status
 
 
-def _row(backup: Mapping[str, Any]) -> list[object]:
+def _row(backup: responses.VmBackup) -> list[object]:
     kind = "incremental" if backup["incremental"] else "full"
     return [
         backup["id"][:SHORT_ID_LENGTH],
@@ -121,7 +84,7 @@ def _row(backup: Mapping[str, Any]) -> list[object]:
         format_time(backup["created_at"], precise=True),
         backup["target"],
         kind if backup["complete"] else "damaged",
-        "yes" if backup["frozen"] else "no",
+        backup["frozen"],
         format_size(backup["stored_bytes"]),
         backup["schedule"],
     ]
@@ -135,3 +98,35 @@ def delete_backups(args: argparse.Namespace) -> int:
         target = target_path(chosen_target(runner.client, args))
         starts = [partial(start, id) for id in args.backups]
         return runner.run(starts, lambda task: f"deleted {describe_backup(task)}", several=True)
+
+
+COMMANDS = [
+    Command(
+        "create - Back up VMs now",
+        "Back up running or stopped VMs. With a guest agent, file systems are frozen for an instant.",
+        {"novacron backup create web db --to vault": ""},
+        create_backups,
+        argument("VM", "VM name or id", dest="vms", nargs="+"),
+        target_option("--to"),
+        flag("--full", "read all data, not only the changes"),
+        TASK,
+    ),
+    Command(
+        "list - List backups",
+        "List backups, oldest first, including those of deleted VMs.",
+        {"novacron backup list web": "the backups of one VM"},
+        list_backups,
+        argument("VM", "VM name or id", dest="source", nargs="?"),
+        option("--from TARGET", "only this backup target", dest="target"),
+    ),
+    Command(
+        "delete - Delete backups",
+        "Delete backups permanently. Data that other backups need stays.",
+        {"novacron backup delete 3f2a9c1e --from vault": ""},
+        delete_backups,
+        argument("ID", "backup id", dest="backups", nargs="+"),
+        target_option("--from"),
+        TASK,
+        reach=CONNECTED_NODE,
+    ),
+]

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import argparse
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import add_client_options, add_node_action, quote_segment
-from novacron.cli.backups.targets import add_target_option, chosen_target
+from novacron.cli.backups.targets import chosen_target, target_option
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
-from novacron.cli.manual import yield_abbreviations
-from novacron.cli.output.tables import cell, print_result, table
-from novacron.cli.stored import ArgumentError, Subparsers
+from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.options import Option, argument, flag, option
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell, table
+from novacron.cli.stored import ArgumentError
 from novacron.cli.times import format_time
 from novacron.cli.vm.arguments import parse_integer, parse_name, parse_tags
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 _PERIODS = {"last": "", "daily": "days", "weekly": "weeks", "monthly": "months"}
 _SETTINGS = (
@@ -31,72 +36,6 @@ _SETTINGS = (
 )
 _VERBS = ("pause", "resume")
 _WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
-
-
-def register(actions: Subparsers) -> None:
-    parser = add_node_action(
-        actions,
-        "schedule",
-        run,
-        "List, save, pause and delete backup schedules",
-        "Without options, list the schedules. Otherwise create the schedule NAME, or replace all its\nsettings. A backup stays if any --keep option selects it; without one, all stay.\n`pause NAME` stops its backups, deletions and alerts until `resume NAME`.",
-        [
-            (
-                "novacron backup schedule nightly --all --at 02:00 --keep-daily 7 --keep-weekly 4",
-                "",
-            ),
-            ("novacron backup schedule weekend --vm db --at 23:00 --days sat,sun --to vault", ""),
-            ("novacron backup schedule nightly --all --at 02:00 --verify weekly", ""),
-            ("novacron backup schedule pause nightly", ""),
-            ("novacron backup schedule resume nightly", "makes up for missed runs"),
-            ("novacron backup schedule nightly --delete", "its backups stay"),
-        ],
-    )
-    parser.add_argument(
-        "name",
-        nargs="?",
-        type=parse_name,
-        metavar="NAME",
-        help="the schedule's name, or the word pause or resume",
-    )
-    parser.add_argument(
-        "subject", nargs="?", type=parse_name, metavar="SCHEDULE", help="what to pause or resume"
-    )
-    parser.add_argument("--all", action="store_true", help="all VMs, also those created later")
-    parser.add_argument(
-        "--vm", dest="vms", action="extend", type=_split, metavar="VM", help="this VM; repeatable"
-    )
-    tag = parser.add_argument(
-        "--tag",
-        dest="tags",
-        action="extend",
-        type=parse_tags,
-        metavar="TAG",
-        help="the VMs that have this tag at the time; repeatable",
-    )
-    yield_abbreviations(tag)
-    parser.add_argument("--at", type=parse_time_of_day, metavar="TIME", help="time of day: 02:00")
-    parser.add_argument(
-        "--days", type=parse_weekdays, metavar="DAYS", help="mon-fri or sat,sun (default: all)"
-    )
-    parser.add_argument(
-        "--time-zone", metavar="ZONE", help="such as Europe/Berlin (default: the host's)"
-    )
-    add_target_option(parser, "--to")
-    for rule, periods in _PERIODS.items():
-        text = f"keep the last backup of N {periods}" if periods else "keep the latest N backups"
-        parser.add_argument(
-            f"--keep-{rule}", type=partial(parse_integer, 0, 10_000), metavar="N", help=text
-        )
-    verify = parser.add_argument(
-        "--verify",
-        type=str.lower,
-        choices=("never", "daily", "weekly", "monthly"),
-        help="how often to read back each VM's new backup (default: never)",
-    )
-    yield_abbreviations(verify)
-    parser.add_argument("--delete", action="store_true", help="delete the schedule")
-    add_client_options(parser, forwardable=False)
 
 
 def _split(text: str) -> list[str]:
@@ -140,15 +79,14 @@ def run(args: argparse.Namespace) -> int:
         )
     client = client_for(args)
     if args.delete:
-        response = client.delete(f"backup-schedules/{quote_segment(args.name)}")
-        return print_result(
-            args, response, f"deleted {cell(response['deleted'])}; its backups stay"
-        )
+        gone: responses.Deleted = client.delete(f"backup-schedules/{quote_segment(args.name)}")
+        return print_result(args, gone, f"deleted {cell(gone['deleted'])}; its backups stay")
     if settings:
         request = settings | {"name": args.name, "target": chosen_target(client, args)}
-        response = client.post("backup-schedules", request)
+        response: responses.BackupSchedule = client.post("backup-schedules", request)
         return print_result(args, response, _as_text([response]))
-    schedules = client.get("backup-schedules")["schedules"]
+    listing: responses.BackupScheduleList = client.get("backup-schedules")
+    schedules = listing["schedules"]
     if args.name not in (None, "list"):
         schedules = [one for one in schedules if one["name"] == args.name.lower()]
         if not schedules and args.name in _VERBS:
@@ -171,18 +109,18 @@ def _pause_or_resume(args: argparse.Namespace, *, has_options: bool) -> int:
             remedy="for example: novacron backup schedule pause nightly",
         )
     path = f"backup-schedules/{quote_segment(args.subject)}/{args.name}"
-    response = client_for(args).post(path, {})
+    response: responses.BackupSchedule = client_for(args).post(path, {})
     return print_result(args, response, _as_text([response]))
 
 
-def _as_text(schedules: Sequence[Mapping[str, Any]]) -> str:
+def _as_text(schedules: Sequence[responses.BackupSchedule]) -> str:
     rows = [
         [
             one["name"],
             "all" if one["all"] else [*one["vms"], *(f"tag {tag}" for tag in one.get("tags", ()))],
             one["target"],
             f"{','.join(one['days']) or 'daily'} {one['at']} {one['time_zone']}",
-            ", ".join(f"{n} {rule}" for rule in _PERIODS if (n := one[f"keep_{rule}"])) or "all",
+            _format_retention(one),
             one.get("verify", "never"),
             "paused" if one.get("paused") else format_time(one["next_run_at"]),
         ]
@@ -191,3 +129,59 @@ def _as_text(schedules: Sequence[Mapping[str, Any]]) -> str:
     problems = [cell(f"{one['name']}: {text}") for one in schedules for text in one["problems"]]
     heads = ("name", "vms", "target", "when", "keeps", "verifies", "next run")
     return "\n".join([table(heads, rows), *problems]) if rows else "no backup schedules"
+
+
+def _format_retention(one: responses.BackupSchedule) -> str:
+    counts = one["keep_last"], one["keep_daily"], one["keep_weekly"], one["keep_monthly"]
+    return ", ".join(f"{n} {rule}" for rule, n in zip(_PERIODS, counts, strict=True) if n) or "all"
+
+
+def _keep_option(rule: str) -> Option:
+    periods = _PERIODS[rule]
+    text = f"keep the last backup of N {periods}" if periods else "keep the latest N backups"
+    return option(f"--keep-{rule} N", text, type=partial(parse_integer, 0, 10_000))
+
+
+COMMANDS = [
+    Command(
+        "schedule - List, save, pause and delete backup schedules",
+        "Without options, list the schedules. Otherwise create the schedule NAME, or replace all its\nsettings. A backup stays if any --keep option selects it; without one, all stay.\n`pause NAME` stops its backups, deletions and alerts until `resume NAME`.",
+        {
+            "novacron backup schedule nightly --all --at 02:00 --keep-daily 7 --keep-weekly 4": "",
+            "novacron backup schedule weekend --vm db --at 23:00 --days sat,sun --to vault": "",
+            "novacron backup schedule nightly --all --at 02:00 --verify weekly": "",
+            "novacron backup schedule pause nightly": "",
+            "novacron backup schedule resume nightly": "makes up for missed runs",
+            "novacron backup schedule nightly --delete": "its backups stay",
+        },
+        run,
+        argument(
+            "NAME", "the schedule's name, or the word pause or resume", nargs="?", type=parse_name
+        ),
+        argument("SCHEDULE", "what to pause or resume", dest="subject", nargs="?", type=parse_name),
+        flag("--all", "all VMs, also those created later"),
+        option("--vm VM", "this VM; repeatable", dest="vms", action="extend", type=_split),
+        option(
+            "--tag TAG",
+            "the VMs that have this tag at the time; repeatable",
+            dest="tags",
+            action="extend",
+            type=parse_tags,
+            newer=True,
+        ),
+        option("--at TIME", "time of day: 02:00", type=parse_time_of_day),
+        option("--days DAYS", "mon-fri or sat,sun (default: all)", type=parse_weekdays),
+        option("--time-zone ZONE", "such as Europe/Berlin (default: the host's)"),
+        target_option("--to"),
+        *map(_keep_option, _PERIODS),
+        option(
+            "--verify",
+            "how often to read back each VM's new backup (default: never)",
+            type=str.lower,
+            choices=("never", "daily", "weekly", "monthly"),
+            newer=True,
+        ),
+        flag("--delete", "delete the schedule"),
+        reach=CONNECTED_NODE,
+    )
+]

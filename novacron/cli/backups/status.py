@@ -3,54 +3,37 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import (
-    add_client_options,
-    add_node_action,
-    add_quiet_option,
-    quote_segment,
-)
 from novacron.cli.backups.targets import ADD_HINT
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, client_for
+from novacron.cli.command import Command
+from novacron.cli.options import QUIET, argument, flag
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.tables import cell, print_result, table
-from novacron.cli.stored import Subparsers
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell, table
 from novacron.cli.task_progress import EXIT_FAILED, SHORT_ID_LENGTH
 from novacron.cli.times import format_time
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 _VM_HEADS = ("vm", "state", "target", "last good backup", "last verification", "schedules")
 
 
-def register(actions: Subparsers) -> None:
-    parser = add_node_action(
-        actions,
-        "status",
-        run,
-        "Show whether everything is backed up",
-        "Show each VM's last good backup and last verification, the VMs that no schedule covers, and each\ntarget's free space. The backups are listed from the targets at this moment.",
-        [
-            ("novacron backup status", ""),
-            ("novacron backup status db --check --quiet", "for a script"),
-        ],
-        exit_codes={"1": "failure, a target is unreachable, or with --check something is not ok"},
-    )
-    parser.add_argument("source", nargs="?", metavar="VM", help="only this VM, by name or id")
-    parser.add_argument("--check", action="store_true", help="exit with 1 unless all is ok")
-    add_quiet_option(parser)
-    add_client_options(parser)
-
-
 def run(args: argparse.Namespace) -> int:
     query = f"?source={quote_segment(args.source)}" if args.source else ""
-    status = client_for(args).get(f"backup-status{query}", timeout_seconds=WRITE_TIMEOUT_SECONDS)
+    status: responses.BackupOverview = client_for(args).get(
+        f"backup-status{query}", timeout_seconds=WRITE_TIMEOUT_SECONDS
+    )
     print_result(args, status, as_text(status))
     passed = status["ok"] if args.check else all(one["reachable"] for one in status["targets"])
     return 0 if passed else EXIT_FAILED
 
 
-def as_text(status: Mapping[str, Any]) -> str:
+def as_text(status: responses.BackupOverview) -> str:
     vms, targets = status["vms"], status["targets"]
     rows = [row for vm in vms for row in _vm_rows(vm)]
     notes = [f"{vm['name']}: {text}" for vm in vms for text in vm["problems"]] + status["problems"]
@@ -75,7 +58,7 @@ def as_text(status: Mapping[str, Any]) -> str:
     return "\n\n".join(filter(None, parts))
 
 
-def _vm_rows(vm: Mapping[str, Any]) -> Iterator[list[object]]:
+def _vm_rows(vm: responses.VmBackupState) -> Iterator[list[object]]:
     schedules = [*vm["schedules"], *(f"{name} (paused)" for name in vm["paused_schedules"])]
     for one in vm["targets"]:
         yield [vm["name"], vm["state"], one["target"], *_last(one), schedules]
@@ -83,7 +66,7 @@ def _vm_rows(vm: Mapping[str, Any]) -> Iterator[list[object]]:
         yield [vm["name"], vm["state"], None, "none", "never", schedules]
 
 
-def _last(held: Mapping[str, Any]) -> tuple[str, str]:
+def _last(held: responses.VmInBackupTarget) -> tuple[str, str]:
     if not held["reachable"]:
         return "unknown", "unknown"
     backup, read = held["last_good_backup"], held["last_verification"]
@@ -96,7 +79,21 @@ def _last(held: Mapping[str, Any]) -> tuple[str, str]:
     )
 
 
-def _target_row(target: Mapping[str, Any]) -> list[object]:
+def _target_row(target: responses.CheckedBackupTarget) -> list[object]:
     free = "unknown" if target["free_bytes"] is None else format_size(target["free_bytes"])
     shown = free if target["reachable"] else "unreachable"
     return [target["name"], shown, target["backups"], target["location"]]
+
+
+COMMANDS = [
+    Command(
+        "status - Show whether everything is backed up",
+        "Show each VM's last good backup and last verification, the VMs that no schedule covers, and each\ntarget's free space. The backups are listed from the targets at this moment.",
+        {"novacron backup status": "", "novacron backup status db --check --quiet": "for a script"},
+        run,
+        argument("VM", "only this VM, by name or id", dest="source", nargs="?"),
+        flag("--check", "exit with 1 unless all is ok"),
+        QUIET,
+        exit_codes={"1": "failure, a target is unreachable, or with --check something is not ok"},
+    )
+]

@@ -100,7 +100,7 @@ class Addresses:
         """Those who keep an address; :meth:`check` adds those who get one."""
         held = set(self._held)
         for name in self._cluster.networks:
-            for nic in self._cluster.get(f"networks/{name}")["nics"]:
+            for nic in self._cluster.nics_on(name):
                 holder = _Holder(nic["vm"].lower(), name)
                 held |= {(one, holder) for one in _of(nic) if (one, name) not in self._released}
         # Only the VMs themselves tell the MACs outside guest networks.

@@ -5,14 +5,18 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from functools import cached_property, partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron.cli.client_errors import NodeBusyError, NodeRefusedError, ResourceMissingError
 from novacron.cli.declarative.changes import Call
 from novacron.cli.task_progress import TaskRunner, task_error
 from novacron.vm.storage.images.names import stored_name
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 View = Mapping[str, Any]
+"""Fields as a file declares them, or an existing thing's in the same terms; never a response."""
 
 RETRY_INTERVAL_SECONDS = 0.25
 MAX_RETRIES = 40
@@ -21,7 +25,7 @@ MAX_RETRIES = 40
 class Cluster:
     def __init__(self, runner: TaskRunner) -> None:
         self.runner = runner
-        self._views: dict[str, View] = {}
+        self._views: dict[str, responses.Vm] = {}
         self.has_released = False
         """Whether this run has freed ports or addresses, which not every node may know yet."""
 
@@ -46,8 +50,9 @@ class Cluster:
         return task["result"]
 
     @cached_property
-    def _listing(self) -> Any:
-        return self.get("cluster/vms")
+    def _listing(self) -> responses.ClusterVms:
+        listing: responses.ClusterVms = self.get("cluster/vms")
+        return listing
 
     @property
     def has_several_nodes(self) -> bool:
@@ -60,26 +65,32 @@ class Cluster:
         return next((vm["node"] for vm in vms), None)
 
     @cached_property
-    def vms(self) -> dict[str, list[View]]:
+    def vms(self) -> dict[str, list[responses.VmSummary]]:
         """By name in lower case, which two VMs may share after a partition."""
-        found: dict[str, list[View]] = {}
+        found: dict[str, list[responses.VmSummary]] = {}
         for vm in (*self._listing["vms"], *self._listing["elsewhere"]):
             found.setdefault(vm["name"].lower(), []).append(vm)
         return found
 
-    def planned_view(self, vm_id: str) -> View:
+    def planned_view(self, vm_id: str) -> responses.Vm:
         """Return a VM as it was before the first change."""
         if vm_id not in self._views:
             self._views[vm_id] = self.get(f"vms/{vm_id}")
         return self._views[vm_id]
 
     @cached_property
-    def networks(self) -> dict[str, View]:
-        return {one["name"]: one for one in self.get("networks")["networks"]}
+    def networks(self) -> dict[str, responses.GuestNetwork]:
+        listing: responses.NetworkList = self.get("networks")
+        return {one["name"]: one for one in listing["networks"]}
+
+    def nics_on(self, network: str) -> list[responses.NetworkNic]:
+        found: responses.GuestNetwork = self.get(f"networks/{network}")
+        return found["nics"]
 
     @cached_property
-    def schedules(self) -> dict[str, View]:
-        return {one["name"]: one for one in self.get("backup-schedules")["schedules"]}
+    def schedules(self) -> dict[str, responses.BackupSchedule]:
+        listing: responses.BackupScheduleList = self.get("backup-schedules")
+        return {one["name"]: one for one in listing["schedules"]}
 
     @cached_property
     def pools(self) -> set[str]:
@@ -87,13 +98,13 @@ class Cluster:
         others = [
             f"nodes/{one['node_id']}/" for one in self._listing["nodes"] if one["status"] == "up"
         ]
-        return {
-            pool["name"] for node in ("", *others) for pool in self.get(f"{node}pools")["pools"]
-        }
+        listings: list[responses.PoolList] = [self.get(f"{node}pools") for node in ("", *others)]
+        return {pool["name"] for listing in listings for pool in listing["pools"]}
 
     @cached_property
-    def images(self) -> list[View]:
-        return list(self.get("cluster/images")["images"])
+    def images(self) -> list[responses.ClusterImage]:
+        listing: responses.ClusterImageList = self.get("cluster/images")
+        return listing["images"]
 
     def forget_images(self) -> None:
         vars(self).pop("images", None)
@@ -103,7 +114,7 @@ class Cluster:
         image = self.find_image(reference) if reference else None
         return image["reference"] if image else reference and stored_name(reference)
 
-    def find_image(self, reference: str) -> View | None:
+    def find_image(self, reference: str) -> responses.ClusterImage | None:
         """Return the image with this name, catalog name, NAME@NODE, id or SHA-256."""
         for image in self.images:
             names = [image["reference"], image["sha256"], *(one["id"] for one in image["copies"])]
@@ -113,7 +124,7 @@ class Cluster:
         return None
 
 
-def is_reachable(vm: View) -> bool:
+def is_reachable(vm: responses.VmSummary) -> bool:
     return vm["state"] != "unknown" and not vm.get("stranded")
 
 

@@ -15,7 +15,8 @@ from novacron.cli.declarative.rollout import Rollout
 from novacron.cli.declarative.schedules import plan_schedules
 from novacron.cli.declarative.site import Site, read_site
 from novacron.cli.declarative.vm_plan import plan_vms
-from novacron.cli.output.tables import as_json, cell
+from novacron.cli.output.result import can_ask, confirmed, print_note, print_result
+from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import TaskRunner
 from novacron.errors import NovaCronError
@@ -24,8 +25,9 @@ from novacron.vm.errors import VmConflictError
 
 def apply_file(args: argparse.Namespace) -> int:
     def say(text: str) -> None:
-        if text and not (args.json or args.quiet):
-            print(text, flush=True)
+        if text:
+            print_note(args, text)
+            sys.stdout.flush()
 
     site = read_site(args.file)
     site.prunes = args.prune
@@ -58,8 +60,8 @@ def apply_file(args: argparse.Namespace) -> int:
             )
             raise
         finally:
-            if args.json:
-                print(as_json({"changed": bool(due), "items": [one.as_json() for one in changes]}))
+            items = [one.as_json() for one in changes]
+            print_result(args, {"changed": bool(due), "items": items}, ())
     _raise_refusals(site.name, changes)
     if not due:
         say("nothing to change")
@@ -86,13 +88,12 @@ def _confirm(args: argparse.Namespace, site: Site, deletions: list[str]) -> None
     if not deletions:
         return
     what = f"{site.name} was not applied; nothing was changed"
-    if args.json or not sys.stdin.isatty():
+    if not can_ask(args):
         why = (
             f"it would delete {cell(', '.join(deletions))}, and no confirmation prompt is possible"
         )
         raise VmConflictError(what, why=why, remedy="add --yes")
-    print(f"Delete {cell(', '.join(deletions))}? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not confirmed(f"Delete {cell(', '.join(deletions))}?"):
         raise VmConflictError(what, why="cancelled at the prompt")
 
 

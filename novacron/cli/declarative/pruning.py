@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from novacron.cli.declarative.changes import Call, Change, Step
 from novacron.cli.declarative.cluster import Cluster, View, is_reachable
@@ -14,6 +14,13 @@ from novacron.cli.declarative.values import peer_name
 from novacron.cli.declarative.vm_creation import referenced_vms
 from novacron.cli.declarative.vm_state import attachment, read_firewall, read_state
 
+if TYPE_CHECKING:
+    from novacron import responses
+
+_Named = TypeVar(
+    "_Named", bound="responses.BackupSchedule | responses.VmSummary | responses.GuestNetwork"
+)
+
 
 class Pruning:
     def __init__(self, site: Site, cluster: Cluster) -> None:
@@ -21,7 +28,7 @@ class Pruning:
         self._cluster = cluster
         self._rules: dict[str, list[dict[str, Any]]] = {}
         self.networks: set[str] = set()
-        self.nics: list[View] = []
+        self.nics: list[responses.NicView] = []
         """Those of the deleted VMs."""
 
     def plan(self) -> list[Change]:
@@ -32,25 +39,28 @@ class Pruning:
         schedules = [one for name, one in cluster.schedules.items() if name not in site.schedules]
         vms = [vm for name, found in cluster.vms.items() if name not in site.vms for vm in found]
         networks = [one for name, one in cluster.networks.items() if name not in site.networks]
-        changes = []
-        for kind, views, plan in (
-            ("backup schedule", schedules, self._plan_schedule),
-            ("VM", vms, self._plan_vm),
-            ("network", networks, self._plan_network),
-        ):
-            for view in filter(site.has_created, views):
-                changes.append(change := Change(kind, view["name"]))
-                if site.prunes:
-                    plan(change, view)
-                else:
-                    change.notes.append("no longer in the file; --prune deletes it")
-        return changes
+        return [
+            *self._plan_each("backup schedule", schedules, self._plan_schedule),
+            *self._plan_each("VM", vms, self._plan_vm),
+            *self._plan_each("network", networks, self._plan_network),
+        ]
 
-    def _plan_schedule(self, change: Change, schedule: View) -> None:
+    def _plan_each(
+        self, kind: str, views: list[_Named], plan: Callable[[Change, _Named], None]
+    ) -> Iterator[Change]:
+        for view in filter(self._site.has_created, views):
+            change = Change(kind, view["name"])
+            if self._site.prunes:
+                plan(change, view)
+            else:
+                change.notes.append("no longer in the file; --prune deletes it")
+            yield change
+
+    def _plan_schedule(self, change: Change, schedule: responses.BackupSchedule) -> None:
         change.notes.append("its backups stay, and no longer expire")
         _delete(change, f"backup-schedules/{schedule['name']}")
 
-    def _plan_vm(self, change: Change, vm: View) -> None:
+    def _plan_vm(self, change: Change, vm: responses.VmSummary) -> None:
         name = vm["name"].lower()
         if vm.get("protect"):
             change.notes.append(
@@ -86,7 +96,7 @@ class Pruning:
             if vm in map(str.lower, schedule.get("vms", ())):
                 yield schedule.line_of("vms")
 
-    def _plan_network(self, change: Change, network: View) -> None:
+    def _plan_network(self, change: Change, network: responses.GuestNetwork) -> None:
         name = network["name"]
         if users := sorted(set(self._users_of(name))):
             change.notes.append(f"no longer in the file, but in use by {', '.join(users)}")
@@ -118,7 +128,7 @@ class Pruning:
             ):
                 yield vm["name"]
 
-    def _rules_of(self, vm: View) -> list[dict[str, Any]]:
+    def _rules_of(self, vm: responses.VmSummary) -> list[dict[str, Any]]:
         if vm["id"] not in self._rules:
             firewall = read_firewall(self._cluster, vm["id"]) if is_reachable(vm) else {}
             self._rules[vm["id"]] = firewall.get("rules", [])
@@ -148,8 +158,8 @@ class Pruning:
 
     @cached_property
     def _addressed_vms(self) -> set[str]:
-        networks = (self._cluster.get(f"networks/{name}") for name in self._cluster.networks)
-        return {nic["vm"].lower() for one in networks for nic in one["nics"] if nic["addresses"]}
+        networks = map(self._cluster.nics_on, self._cluster.networks)
+        return {nic["vm"].lower() for nics in networks for nic in nics if nic["addresses"]}
 
 
 def _delete(change: Change, path: str) -> None:

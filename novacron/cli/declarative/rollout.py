@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
 
-from novacron.cli.actions import quote_segment
+from novacron.cli.calls import quote_segment
 from novacron.cli.declarative.changes import Call, Change, Plan, Step
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.site import Site
@@ -17,6 +18,9 @@ from novacron.cli.declarative.vm_creation import (
 )
 from novacron.cli.task_progress import SHORT_ID_LENGTH
 from novacron.vm.errors import VmCapacityError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class Rollout:
@@ -59,7 +63,9 @@ class Rollout:
             return True
         if not any(call.path.endswith("/nics") for call in change.calls):
             return False
-        vm = self._cluster.get(f"vms/{self._cluster.vms[change.name.lower()][0]['id']}")
+        vm: responses.Vm = self._cluster.get(
+            f"vms/{self._cluster.vms[change.name.lower()][0]['id']}"
+        )
         return not any(nic.get("addresses") for nic in vm["nics"])
 
     def _carry_out(self, change: Change) -> list[str]:
@@ -89,30 +95,24 @@ class Rollout:
 
     def _compare(self, name: str) -> Change:
         wanted = without_vms(self._site.vms[name], self._absent)
-        vm = self._cluster.get(f"vms/{self._handled[name]}")
+        vm: responses.Vm = self._cluster.get(f"vms/{self._handled[name]}")
         return compare_vm(self._site, self._cluster, vm, wanted)[0]
 
     def _send(self, calls: Sequence[Call]) -> list[str]:
-        notes = []
+        notes: list[str] = []
         for call in calls:
-            result = self._cluster.send(call, names_new=call.path.endswith("/firewall")) or {}
-            notes += [result.get("warning"), *result.get("problems", ())]
-            notes += [
-                f"{one['name']}: {one['why']}" for one in result.get("nodes", ()) if one["why"]
-            ]
-            notes += [
-                f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}`"
-                for entry in result.get("trash", ())
-            ]
-            if result.get("restart_needed"):
-                notes.append(restart_hint(result["name"]))
+            notes += _remarks(
+                self._cluster.send(call, names_new=call.path.endswith("/firewall")) or {}
+            )
         return [*dict.fromkeys(filter(None, notes))]
 
-    def _create(self, name: str, wanted: View) -> View:
+    def _create(self, name: str, wanted: View) -> responses.NewVmResult:
         request, node = create_request(name, wanted) | self._site.mark, wanted.get("node")
         if not node and wanted["state"] == "running" and self._cluster.has_several_nodes:
             # A stopped VM would be placed as if it needed no memory.
-            placement = self._cluster.send(Call("POST", "vms/plan", request | {"start": True}))
+            placement: responses.Placement = self._cluster.send(
+                Call("POST", "vms/plan", request | {"start": True})
+            )
             if not placement["candidates"]:
                 raise VmCapacityError(
                     f"no node can run {name}",
@@ -121,6 +121,21 @@ class Rollout:
                 )
             node = placement["candidates"][0]["node_id"]
         path = f"nodes/{quote_segment(node)}/vms" if node else "vms"
-        created: View = self._cluster.send(Call("POST", path, request))
+        created: responses.NewVmResult = self._cluster.send(Call("POST", path, request))
         self._cluster.forget_images()  # The VM's node may have made its own copies.
         return created
+
+
+def _remarks(response: Any) -> Iterator[str]:
+    """Yield what the response to any call remarks. It has the keys of at most one of these types."""
+    result: responses.TaskNotes = response
+    schedule: responses.BackupSchedule = response
+    network: responses.GuestNetwork = response
+    vm: responses.Vm = response
+    yield result.get("warning", "")
+    yield from schedule.get("problems", ())
+    yield from (f"{one['name']}: {one['why']}" for one in network.get("nodes", ()) if one["why"])
+    for entry in result.get("trash", ()):
+        yield f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}`"
+    if vm.get("restart_needed"):
+        yield restart_hint(vm["name"])

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import zoneinfo
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from novacron.cli.declarative.changes import Call, Change, Comparison, kept_values
-from novacron.cli.declarative.cluster import Cluster
+from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.keys import SCHEDULE
 from novacron.cli.declarative.site import Entry, Site
 from novacron.orchestration.backups.requests import SetBackupSchedule
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 _INITIAL = {
     name: field.default
@@ -20,8 +25,9 @@ _INITIAL = {
 def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
     if not site.schedules:
         return []
-    existing = cluster.schedules
-    targets = [one["name"] for one in cluster.get("backup-targets")["targets"]]
+    existing: Mapping[str, View] = cluster.schedules
+    listing: responses.BackupTargetList = cluster.get("backup-targets")
+    targets = [one["name"] for one in listing["targets"]]
     changes = []
     for name, wanted in site.schedules.items():
         _check(site, cluster, wanted)
@@ -39,7 +45,7 @@ def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
             )
             site.report(wanted.line_of("target"), f"{name} needs an existing target; {hint}")
         changes.append(change := Change("backup schedule", name, is_new=not current))
-        if existing.get(name, {}).get("paused"):
+        if name in cluster.schedules and cluster.schedules[name].get("paused"):
             change.notes.append(f"stays paused until `novacron backup schedule resume {name}`")
         if Comparison(change, SCHEDULE, fields, current).take(*fields):
             mark = site.mark if change.is_new else {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 from itertools import zip_longest
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron.cli.declarative import keys
 from novacron.cli.declarative.changes import Call, Change, Comparison, inline
@@ -26,12 +26,15 @@ from novacron.orchestration.storage.requests import AddDisk
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 IMAGE_KINDS = {"image": "disk", "kernel": "boot", "initrd": "boot"}
 DEAD_RULES = "- firewall rules for deleted VMs"
 _LIMITS = ("limit_iops", "limit_bytes_per_second")
 
 
-def compare_vm(site: Site, cluster: Cluster, vm: View, wanted: View) -> tuple[Change, View]:
+def compare_vm(site: Site, cluster: Cluster, vm: responses.Vm, wanted: View) -> tuple[Change, View]:
     """Return what would make *vm* match *wanted*, and its state without the pruned devices."""
     current = read_state(cluster, vm, wanted)
     resolved = {name: cluster.image_name(wanted[name]) for name in IMAGE_KINDS if name in wanted}

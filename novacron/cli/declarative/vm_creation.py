@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from itertools import takewhile
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron.cli.declarative.cluster import View
 from novacron.cli.declarative.keys import RELATIONS
@@ -18,6 +18,9 @@ from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import validate_devices
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Disk, Vm
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 def create_request(name: str, wanted: View) -> dict[str, Any]:
@@ -83,5 +86,5 @@ def in_creation_order(vms: Mapping[str, View]) -> list[str]:
     return order
 
 
-def why_unplaced(placement: View) -> str:
+def why_unplaced(placement: responses.Placement) -> str:
     return "; ".join(f"{one['node']}: {one['why']}" for one in placement["excluded"])

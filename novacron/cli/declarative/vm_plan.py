@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping, Sequence
 from itertools import compress
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import quote_segment
+from novacron.cli.calls import quote_segment
 from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.declarative import keys
 from novacron.cli.declarative.addresses import Addresses
@@ -30,6 +31,9 @@ from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.storage.disks import check_disk_name
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.storage.images.names import is_catalog_name
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 def plan_vms(
@@ -153,7 +157,7 @@ class _Planner:
                     f"size: the image needs at least {write_size(image['size_bytes'])}",
                 )
 
-    def _checked_image(self, line: int, reference: str, kind: str) -> View | None:
+    def _checked_image(self, line: int, reference: str, kind: str) -> responses.ClusterImage | None:
         image = self._cluster.find_image(reference)
         if image is None and kind == "disk" and is_catalog_name(reference):
             return None  # The scheduler checks the name, and downloads the image.
@@ -176,6 +180,6 @@ class _Planner:
         if self._site.networks or self._site.prunes or self._site.vms.keys() & cluster.vms:
             request |= {"nics": [], "publish": [], "host_loopback": False}
         node = f"nodes/{quote_segment(wanted['node'])}/" if "node" in wanted else ""
-        placement = cluster.send(Call("POST", f"{node}vms/plan", request))
+        placement: responses.Placement = cluster.send(Call("POST", f"{node}vms/plan", request))
         if not placement["candidates"]:
             raise ValueError(f"no node can host it: {why_unplaced(placement)}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import yaml
 
@@ -14,14 +14,18 @@ from novacron.cli.declarative.values import read_peer
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 ROOT_DISK = "root"
 NEEDS_STOP = "needs the VM stopped; stop it and apply again"
 
 
-def read_state(cluster: Cluster, vm: View, fields: Collection[str]) -> dict[str, Any]:
+def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> dict[str, Any]:
     """Return the fields of the view *vm*; those that take another call only if in *fields*."""
-    state = {
-        name: one.default if vm.get(name) is None else vm[name] for name, one in SETTINGS.items()
+    state: dict[str, Any] = {
+        name: one.default if vm.get(name) is None else vm.get(name)
+        for name, one in SETTINGS.items()
     }
     state = {name: [*one] if isinstance(one, tuple) else one for name, one in state.items()}
     disks = [disk for disk in vm["disks"] if disk["kind"] == "disk"]
@@ -59,7 +63,7 @@ def read_state(cluster: Cluster, vm: View, fields: Collection[str]) -> dict[str,
     return state
 
 
-def _root_image(cluster: Cluster, vm: View, disks: list[View]) -> str | None:
+def _root_image(cluster: Cluster, vm: responses.Vm, disks: list[responses.DiskView]) -> str | None:
     if disks and disks[0]["image"]:
         return cluster.image_name(disks[0]["image"])
     # A disk that was moved or restored no longer needs its image. The name may also be an ISO's.
@@ -67,12 +71,12 @@ def _root_image(cluster: Cluster, vm: View, disks: list[View]) -> str | None:
     return image["reference"] if image and image["kind"] == "disk" else None
 
 
-def _disk(disk: View) -> dict[str, Any]:
+def _disk(disk: responses.DiskView) -> dict[str, Any]:
     limits = {name: disk.get(name) or 0 for name in ("limit_iops", "limit_bytes_per_second")}
     return {"bus": "virtio", **disk, **limits}
 
 
-def _nic(nic: View) -> dict[str, Any]:
+def _nic(nic: responses.NicView) -> dict[str, Any]:
     common = {field: nic.get(field) for field in ("name", "kind", "mac", "publishes", "managed_by")}
     common["model"] = nic.get("model", "virtio")
     if nic.get("network"):
@@ -81,10 +85,12 @@ def _nic(nic: View) -> dict[str, Any]:
 
 
 def read_firewall(cluster: Cluster, vm_id: str) -> dict[str, Any]:
-    firewall = cluster.get(f"vms/{vm_id}/firewall")
+    firewall: responses.VmFirewall = cluster.get(f"vms/{vm_id}/firewall")
     rules = [
-        {name: rule[name] for name in ("action", "direction", "traffic")}
-        | {"peer": rule["peer"] and read_peer(rule["peer"])}
+        {
+            **{name: rule[name] for name in ("action", "direction", "traffic")},
+            "peer": rule["peer"] and read_peer(rule["peer"]),
+        }
         for rule in firewall["rules"]
         # A rule for a deleted VM matches nothing, also not a new VM of that name.
         if not (rule["peer"] or "").endswith(" (gone)")
@@ -138,7 +144,7 @@ class _Dumper(yaml.SafeDumper):
 _Dumper.add_representer(str, _Dumper.represent_text)
 
 
-def format_yaml(cluster: Cluster, vm: View) -> str:
+def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
     """Return a file that changes nothing of *vm*, and creates it again if it is deleted."""
     fields, remark = ["firewall"] if vm.get("networks") else [], ""
     try:

@@ -10,141 +10,35 @@ import shutil
 import sys
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from novacron.cli.actions import add_node_action, quote_segment
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient, ResourceMissingError, client_for
+from novacron.cli.command import Command
 from novacron.cli.context_file import LOCAL
 from novacron.cli.follower import RetryingClient
+from novacron.cli.options import argument, flag, option
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.raw import check_output_is_open, write_fully
-from novacron.cli.output.tables import as_json, cell
-from novacron.cli.stored import ArgumentError, Subparsers, parse_duration
+from novacron.cli.output.result import print_result, prints_json
+from novacron.cli.output.tables import cell
+from novacron.cli.stored import ArgumentError, parse_duration
 from novacron.cli.streams import StreamBrokenError, run
+from novacron.cli.vm.arguments import VM, fetch_vm
 from novacron.errors import ApiError, NovaCronError
 from novacron.system import locales, rights
 from novacron.system.standard_streams import discard_stdout
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 _KNOWN_HOSTS = "~/.ssh/known_hosts_novacron"
 _LOG_BYTES = 1024 * 1024
 _SETTLE_SECONDS = 0.5
 _EXIT_NOT_RUN = 125  # The status of `exec` when the command's own is unknown, as in Docker.
-
-
-def register(actions: Subparsers) -> None:
-    """Add the guest access actions (``vm console``, ``ssh``, ``exec`` and others) to the parser."""
-    console = add_node_action(
-        actions,
-        "console",
-        attach_serial_console,
-        "Attach to a VM's serial console",
-        "Attach this terminal to a VM's serial console. Ctrl-] detaches; the VM keeps running. Several\nusers can share the console. Press Enter for a prompt. The console reconnects after a node restart.",
-        [
-            ("novacron vm console web", "log in without a network"),
-            ("novacron vm console web --log", "print the console log"),
-        ],
-    )
-    console.add_argument("name", metavar="NAME", help="VM name")
-    console.add_argument("--log", action="store_true", help="print the console log and exit")
-
-    screen = add_node_action(
-        actions,
-        "screen",
-        forward_screen_to_vnc_port,
-        "Forward a VM's screen to a local VNC port",
-        "Serve a VM's screen to VNC viewers on a local port until Ctrl-C. Any user of this host can\nconnect to that port.",
-        [("novacron vm screen box", "then: vncviewer 127.0.0.1:5900")],
-    )
-    screen.add_argument("name", metavar="NAME", help="VM name")
-    screen.add_argument(
-        "--port",
-        type=_parse_port_number,
-        metavar="PORT",
-        help="local port (default: the first free port from 5900)",
-    )
-
-    ssh = add_node_action(
-        actions,
-        "ssh",
-        ssh_into_vm,
-        "Log in to a VM with SSH",
-        f"Run the local ssh through the node, so the guest needs no published port or reachable address.\nArguments after NAME are passed to ssh. Host keys are stored by VM id in\n{_KNOWN_HOSTS}, so a new VM can reuse an old name.",
-        [
-            ("novacron vm ssh web", "a shell"),
-            ("novacron vm ssh web --user root uname -a", "one command"),
-            ("novacron vm ssh web -L 5432:localhost:5432 -N", "a tunnel"),
-        ],
-        {"0": "success; otherwise the command's status, or 255 if ssh fails"},
-    )
-    ssh.add_argument(
-        "-l", "--user", metavar="USER", help="login name (default: the image's default user)"
-    )
-    ssh.add_argument("name", metavar="[USER@]NAME", help="VM name")
-    ssh.add_argument(
-        "arguments", nargs=argparse.REMAINDER, metavar="ARGUMENT", help="ssh options and command"
-    )
-    ssh.set_defaults(parser=ssh)
-
-    port = add_node_action(
-        actions,
-        "port",
-        connect_stdio_to_guest_port,
-        "Connect stdin and stdout to a guest's TCP port",
-        "Connect standard input and output to a guest's TCP port, for use as a proxy command. Succeeds\nonly if the guest closes the connection with no input left unsent.",
-        [
-            (
-                "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | novacron vm port web 80",
-                "query its web server",
-            ),
-            ("rsync -e 'novacron vm ssh' FILE web:", "copy files with rsync"),
-        ],
-    )
-    port.add_argument("name", metavar="NAME", help="VM name")
-    port.add_argument("port", type=_parse_port_number, metavar="PORT", help="the guest's TCP port")
-
-    execute = add_node_action(
-        actions,
-        "exec",
-        run_command_in_guest,
-        "Run a command in a VM",
-        "Run a command in a VM as root through the guest agent; no network is needed. Standard input is\nforwarded unless it is a terminal. For a shell, use `novacron vm ssh`.",
-        [
-            (
-                "novacron vm exec web -- systemctl status nginx",
-                "returns its output and exit status",
-            ),
-            ("novacron vm exec web -- sh -c 'df -h | tail -n +2'", "with a shell"),
-        ],
-        {
-            "0": "success; any other status but 125 is the command's own",
-            "1": "",
-            str(
-                _EXIT_NOT_RUN
-            ): "the command did not run, or its result is unknown; see standard error",
-        },
-    )
-    execute.add_argument(
-        "-t",
-        "--timeout",
-        type=parse_duration,
-        default=60.0,
-        metavar="TIME",
-        help="command timeout: 90s, 10m (default: 60s)",
-    )
-    execute.add_argument(
-        "-n", "--no-input", action="store_true", help="do not forward standard input, e.g. in loops"
-    )
-    execute.add_argument("name", metavar="NAME", help="VM name")
-    execute.add_argument(
-        "arguments",
-        nargs=argparse.REMAINDER,
-        metavar="COMMAND",
-        help="the program to run in the guest, and its arguments",
-    )
-    execute.set_defaults(parser=execute)
 
 
 def _parse_port_number(text: str) -> int:
@@ -160,13 +54,11 @@ def _print_notice_to_stderr(text: str) -> None:
 def attach_serial_console(args: argparse.Namespace) -> int:
     follower = RetryingClient(args, _print_notice_to_stderr)
     if args.log:
-        response = follower.client.get(f"vms/{quote_segment(args.name)}/log?bytes={_LOG_BYTES}", "")
-        if args.json:
-            print(as_json(response))
-        else:
-            _print_log(response["text"])
-        return 0
-    vm = follower.first_call(lambda: follower.client.get(f"vms/{quote_segment(args.name)}", ""))
+        log: responses.ConsoleLog = follower.client.get(
+            f"vms/{quote_segment(args.name)}/log?bytes={_LOG_BYTES}", ""
+        )
+        return print_result(args, log, lambda: _format_log(log["text"]))
+    vm = follower.first_call(lambda: fetch_vm(follower.client, args.name))
     from novacron.cli.vm.console import ConsoleTranscript, show_console
 
     name, path, interactive = cell(vm["name"]), f"vms/{quote_segment(vm['id'])}", sys.stdin.isatty()
@@ -175,19 +67,16 @@ def attach_serial_console(args: argparse.Namespace) -> int:
     def run_console_session() -> int | None:
         return run(show_console, follower.client, f"{path}/console", name, seen)
 
-    def fetch_vm_state() -> Any:
-        try:
-            return follower.get(path)
-        except ResourceMissingError:
-            return {"state": "deleted"}
-
     # A script cannot know what input or output a disconnect lost, so it does not reconnect.
     while (
         status := follower.retry_stream(run_console_session, math.inf if interactive else 0)
     ) is None:
         # QEMU has exited; give the node a moment to learn why.
         time.sleep(_SETTLE_SECONDS)
-        current = fetch_vm_state()
+        try:
+            current: responses.Vm = follower.get(path)
+        except ResourceMissingError:
+            break
         runs = current["state"] in ("running", "paused", "unresponsive")
         migrated = runs and current.get("node") != vm.get("node")
         if runs and interactive:
@@ -200,15 +89,14 @@ def attach_serial_console(args: argparse.Namespace) -> int:
                 why="the VM has migrated" if runs else "the VM's node is not responding",
                 remedy=f"`novacron vm console {name} --log` shows its last output",
             )
-        print(
-            f"novacron: the console of {name} was closed; the VM may have stopped", file=sys.stderr
-        )
-        return 0
-    return status
+        break
+    if status is None:
+        _print_notice_to_stderr(f"the console of {name} was closed; the VM may have stopped")
+    return status or 0
 
 
-def _print_log(text: str) -> None:
-    """Print a console log: unchanged to a pipe, without escape sequences to a terminal."""
+def _format_log(text: str) -> str:
+    """Format a console log: unchanged to a pipe, without escape sequences to a terminal."""
     if sys.stdout.isatty():
         import re
 
@@ -216,12 +104,12 @@ def _print_log(text: str) -> None:
         text = "".join(
             one for one in text.replace("\r\n", "\n") if one.isprintable() or one in "\n\t"
         )
-    print(text, end="" if text.endswith("\n") else "\n")
+    return text.removesuffix("\n")
 
 
 def forward_screen_to_vnc_port(args: argparse.Namespace) -> int:
     client = client_for(args)
-    vm = client.get(f"vms/{quote_segment(args.name)}", "")
+    vm = fetch_vm(client, args.name)
     name = cell(vm["name"])
     if vm["display"] == "none":
         raise ArgumentError(
@@ -242,13 +130,9 @@ def forward_screen_to_vnc_port(args: argparse.Namespace) -> int:
                 remedy="choose a free port with --port",
             ) from exc
         port = listeners[0].socket.getsockname()[1]
-        if args.json:
-            print(as_json({"host": "127.0.0.1", "port": port}), flush=True)
-        else:
-            print(
-                f"the screen of {name} is at 127.0.0.1:{port}, for example: vncviewer 127.0.0.1:{port}\npress Ctrl-C to stop",
-                flush=True,
-            )
+        text = f"the screen of {name} is at 127.0.0.1:{port}, for example: vncviewer 127.0.0.1:{port}\npress Ctrl-C to stop"
+        print_result(args, {"host": "127.0.0.1", "port": port}, text)
+        sys.stdout.flush()
         await serve_screen(
             client, f"vms/{quote_segment(vm['id'])}/screen", f"the screen of {name}", listeners
         )
@@ -269,16 +153,19 @@ def connect_stdio_to_guest_port(args: argparse.Namespace) -> int:
     return 0
 
 
-def _resolve_ssh_target(client: NodeClient, text: str) -> tuple[str, Any]:
+def _resolve_ssh_target(client: NodeClient, text: str) -> tuple[str, responses.Vm]:
     """Resolve [USER@]NAME[@NODE] to a user and a VM; A@B is NAME@NODE if B is only a node."""
     first, at, rest = text.partition("@")
     user, name = (first, rest) if at else ("", first)
     try:
-        return user, client.get(f"vms/{quote_segment(name)}", "")
+        return user, fetch_vm(client, name)
     except ApiError:
-        if not user or not any(node["name"] == name for node in client.get("nodes")["nodes"]):
+        if not user:
             raise
-    return "", client.get(f"vms/{quote_segment(text)}", "")
+        cluster: responses.ClusterNodes = client.get("nodes")
+        if not any(node["name"] == name for node in cluster["nodes"]):
+            raise
+    return "", fetch_vm(client, text)
 
 
 def ssh_into_vm(args: argparse.Namespace) -> int:
@@ -297,7 +184,7 @@ def ssh_into_vm(args: argparse.Namespace) -> int:
 
 
 def ssh_options(
-    args: argparse.Namespace, vm: Mapping[str, Any], user: str | None = None
+    args: argparse.Namespace, vm: responses.VmSummary, user: str | None = None
 ) -> dict[str, str]:
     """Return the options with which ssh reaches *vm* through the node."""
     proxy = [sys.executable, "-m", "novacron", "vm", "port", vm["id"], "22", *node_arguments(args)]
@@ -339,9 +226,9 @@ _OTHER_LOGINS = {
 }
 
 
-def default_user(vm: Mapping[str, Any]) -> str:
+def default_user(vm: responses.VmSummary) -> str:
     """Guess the user that cloud-init gives the SSH keys to, from the VM's image name."""
-    image = str(vm.get("image") or "").lower()
+    image = (vm.get("image") or "").lower()
     for name, user in (*_OTHER_LOGINS.items(), *((one, one) for one in _LOGINS)):
         if name in image:
             return user
@@ -358,8 +245,8 @@ def _parse_trailing_options(args: argparse.Namespace, *, short: bool) -> list[st
     rest: list[str] = args.arguments
     ours: list[str] = []
     while rest and rest[0] != "--" and rest[0].startswith("-" if short else "--"):
-        flag = known.get(rest[0].partition("=")[0])
-        length = 1 if flag is None or flag.nargs == 0 or "=" in rest[0] else 2
+        given = known.get(rest[0].partition("=")[0])
+        length = 1 if given is None or given.nargs == 0 or "=" in rest[0] else 2
         ours, rest = ours + rest[:length], rest[length:]
     if "--help" in ours:
         args.parser.print_help()
@@ -371,11 +258,11 @@ def _parse_trailing_options(args: argparse.Namespace, *, short: bool) -> list[st
 def node_arguments(args: argparse.Namespace) -> list[str]:
     """Return the options that make a child command connect to the same node as the same user."""
     found: list[str] = []
-    for option in ("address", "token_file", "ca_file", "data_dir"):
-        if value := getattr(args, option):
-            path = option != "address"
+    for name in ("address", "token_file", "ca_file", "data_dir"):
+        if value := getattr(args, name):
+            path = name != "address"
             shown = str(Path(value).expanduser().absolute()) if path else value
-            found += [f"--{option.replace('_', '-')}", shown]
+            found += [f"--{name.replace('_', '-')}", shown]
     if args.context and (args.context != LOCAL or not (args.address or args.data_dir)):
         found += ["--context", args.context]
     for file in args.config:
@@ -388,7 +275,8 @@ def node_arguments(args: argparse.Namespace) -> list[str]:
 def run_command_in_guest(args: argparse.Namespace) -> int:
     command: Sequence[str] = _parse_trailing_options(args, short=True)
     body: dict[str, Any] = {"timeout": args.timeout}
-    if not args.json:
+    is_raw = not prints_json(args)
+    if is_raw:
         body["encoding"] = "base64"
     try:
         if not command:
@@ -407,9 +295,9 @@ def run_command_in_guest(args: argparse.Namespace) -> int:
             ) from None
         if not args.no_input and not sys.stdin.isatty():
             body["input"] = (
-                _read_stdin_text() if args.json else b64encode(sys.stdin.buffer.read()).decode()
+                b64encode(sys.stdin.buffer.read()).decode() if is_raw else _read_stdin_text()
             )
-        response = client_for(args).post(
+        response: responses.Executed = client_for(args).post(
             f"vms/{quote_segment(args.name)}/exec",
             body,
             timeout_seconds=args.timeout + WRITE_TIMEOUT_SECONDS,
@@ -420,14 +308,13 @@ def run_command_in_guest(args: argparse.Namespace) -> int:
         return _EXIT_NOT_RUN
     # A reader that exits early (`| head`) must not hide the command's errors and status.
     try:
-        if args.json:
-            print(as_json(response))
-        else:
+        print_result(args, response, ())
+        if is_raw:
             write_fully(sys.stdout.buffer, b64decode(response["stdout"]))
         sys.stdout.flush()
     except BrokenPipeError:
         discard_stdout()
-    if not args.json:
+    if is_raw:
         with suppress(BrokenPipeError):
             write_fully(sys.stderr.buffer, b64decode(response["stderr"]))
             sys.stderr.flush()
@@ -435,8 +322,7 @@ def run_command_in_guest(args: argparse.Namespace) -> int:
         # Only a node of an earlier release returns part of an output.
         print("novacron: the output is incomplete: the node truncated it", file=sys.stderr)
         return _EXIT_NOT_RUN
-    status: int = response["exit_code"]
-    return status
+    return _EXIT_NOT_RUN if response["exit_code"] is None else response["exit_code"]
 
 
 def _stdin_too_large_error(name: str, refusal: NovaCronError) -> ArgumentError:
@@ -457,3 +343,85 @@ def _read_stdin_text() -> str:
             why="the input is not valid UTF-8",
             remedy="omit --json",
         ) from exc
+
+
+COMMANDS = [
+    Command(
+        "console - Attach to a VM's serial console",
+        "Attach this terminal to a VM's serial console. Ctrl-] detaches; the VM keeps running. Several\nusers can share the console. Press Enter for a prompt. The console reconnects after a node restart.",
+        {
+            "novacron vm console web": "log in without a network",
+            "novacron vm console web --log": "print the console log",
+        },
+        attach_serial_console,
+        VM,
+        flag("--log", "print the console log and exit"),
+    ),
+    Command(
+        "screen - Forward a VM's screen to a local VNC port",
+        "Serve a VM's screen to VNC viewers on a local port until Ctrl-C. Any user of this host can\nconnect to that port.",
+        {"novacron vm screen box": "then: vncviewer 127.0.0.1:5900"},
+        forward_screen_to_vnc_port,
+        VM,
+        option(
+            "--port PORT",
+            "local port (default: the first free port from 5900)",
+            type=_parse_port_number,
+        ),
+    ),
+    Command(
+        "ssh - Log in to a VM with SSH",
+        f"Run the local ssh through the node, so the guest needs no published port or reachable address.\nArguments after NAME are passed to ssh. Host keys are stored by VM id in\n{_KNOWN_HOSTS}, so a new VM can reuse an old name.",
+        {
+            "novacron vm ssh web": "a shell",
+            "novacron vm ssh web --user root uname -a": "one command",
+            "novacron vm ssh web -L 5432:localhost:5432 -N": "a tunnel",
+        },
+        ssh_into_vm,
+        option("-l --user USER", "login name (default: the image's default user)"),
+        argument("[USER@]NAME", "VM name", dest="name"),
+        argument("ARGUMENT", "ssh options and command", dest="arguments", nargs=argparse.REMAINDER),
+        exit_codes={"0": "success; otherwise the command's status, or 255 if ssh fails"},
+    ),
+    Command(
+        "port - Connect stdin and stdout to a guest's TCP port",
+        "Connect standard input and output to a guest's TCP port, for use as a proxy command. Succeeds\nonly if the guest closes the connection with no input left unsent.",
+        {
+            "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | novacron vm port web 80": "query its web server",
+            "rsync -e 'novacron vm ssh' FILE web:": "copy files with rsync",
+        },
+        connect_stdio_to_guest_port,
+        VM,
+        argument("PORT", "the guest's TCP port", type=_parse_port_number),
+    ),
+    Command(
+        "exec - Run a command in a VM",
+        "Run a command in a VM as root through the guest agent; no network is needed. Standard input is\nforwarded unless it is a terminal. For a shell, use `novacron vm ssh`.",
+        {
+            "novacron vm exec web -- systemctl status nginx": "returns its output and exit status",
+            "novacron vm exec web -- sh -c 'df -h | tail -n +2'": "with a shell",
+        },
+        run_command_in_guest,
+        option(
+            "-t --timeout TIME",
+            "command timeout: 90s, 10m (default: 60s)",
+            type=parse_duration,
+            default=60.0,
+        ),
+        flag("-n --no-input", "do not forward standard input, e.g. in loops"),
+        VM,
+        argument(
+            "COMMAND",
+            "the program to run in the guest, and its arguments",
+            dest="arguments",
+            nargs=argparse.REMAINDER,
+        ),
+        exit_codes={
+            "0": "success; any other status but 125 is the command's own",
+            "1": "",
+            str(
+                _EXIT_NOT_RUN
+            ): "the command did not run, or its result is unknown; see standard error",
+        },
+    ),
+]

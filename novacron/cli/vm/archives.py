@@ -7,108 +7,36 @@ import hashlib
 import os
 import sys
 import tempfile
-from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO, cast
 
 from novacron.cli import sizes
-from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, quote_segment
-from novacron.cli.manual import yield_abbreviations
+from novacron.cli.calls import quote_segment
+from novacron.cli.command import Command
+from novacron.cli.options import QUIET, TASK, argument, flag, option, section
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.raw import check_output_is_open, write_fully
-from novacron.cli.output.tables import as_json, cell, print_result
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell
 from novacron.cli.storage.upload import upload
-from novacron.cli.stored import ArgumentError, Subparsers
+from novacron.cli.stored import ArgumentError
 from novacron.cli.streams import StreamBrokenError, open_stream, run
-from novacron.cli.task_progress import Task, TaskRunner, start_hint, with_notes
-from novacron.cli.vm.arguments import parse_integer, parse_name, parse_network_name
+from novacron.cli.task_progress import TaskRunner, start_hint, with_notes
+from novacron.cli.vm.arguments import VM, fetch_vm, parse_integer, parse_name, parse_network_name
 from novacron.system import rights
 from novacron.system.standard_streams import discard_stdout
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 _MAX_RESTARTS = 3  # How often an export to a file restarts after a disconnect.
-
-
-def register(actions: Subparsers) -> None:
-    """Add the ``vm export`` and ``vm import`` actions to the parser."""
-    export = add_node_action(
-        actions,
-        "export",
-        export_vm,
-        "Export a VM to a file",
-        "Export a VM and its disks to a file, as a backup or to copy it to another node. The file gets\nits final name only when it is complete.",
-        [("novacron vm export web web.tar", "restore it with `novacron vm import web.tar`")],
-    )
-    export.add_argument("name", metavar="NAME", help="VM name")
-    export.add_argument("file", metavar="FILE", help="archive to write; - for standard output")
-    export.add_argument("--overwrite", action="store_true", help="replace an existing file")
-    add_quiet_option(export)
-
-    importing = add_node_action(
-        actions,
-        "import",
-        import_vm,
-        "Import a VM from an export, OVA, VMware, libvirt or Proxmox",
-        "Create a stopped VM from a file written by `novacron vm export`, an OVA (also compressed or zipped),\nan OVF, a .vmx file, a libvirt domain's XML or a Proxmox VM's configuration. Lists what is not\ncarried over.",
-        [
-            ("novacron vm import web.tar --name web-2", "under another name"),
-            ("novacron vm import shop.ova --network lan --dry-run", "show what it would become"),
-            ("novacron vm import 100.conf --disk scsi0=/dev/pve/vm-100-disk-0", "from Proxmox"),
-        ],
-    )
-    importing.add_argument("file", metavar="FILE", help="local file")
-    importing.add_argument(
-        "--name", type=parse_name, metavar="NAME", help="VM name (default: the original name)"
-    )
-    importing.add_argument(
-        "--pool",
-        metavar="POOL",
-        help="storage pool for its disks (default: for an export their former pools, else local)",
-    )
-    add_task_options(importing)
-    add = importing.add_argument_group("from other hypervisors").add_argument
-    for option in (
-        add(
-            "--network",
-            action="append",
-            default=[],
-            type=parse_network_name,
-            metavar="NETWORK",
-            help="network for the next NIC; repeatable (default: the default network, for the first NIC)",
-        ),
-        add(
-            "--disk",
-            action="append",
-            default=[],
-            type=_parse_disk_file,
-            metavar="DISK=FILE",
-            help="file or block device of a disk that is not beside the descriptor; repeatable",
-        ),
-        add(
-            "--cpus",
-            type=partial(parse_integer, 1, 255),
-            metavar="N",
-            help="override the number of vCPUs",
-        ),
-        add(
-            "--memory",
-            type=sizes.parse_memory,
-            metavar="SIZE",
-            help=f"override the RAM size; {sizes.HELP}",
-        ),
-        importing.add_argument(
-            "--dry-run", action="store_true", help="only show the VM; uploads no disk"
-        ),
-    ):
-        yield_abbreviations(option)
 
 
 def export_vm(args: argparse.Namespace) -> int:
     args.no_wait = False
     with TaskRunner(args) as runner:
-        vm = runner.follower.first_call(
-            lambda: runner.client.get(f"vms/{quote_segment(args.name)}", "")
-        )
+        vm = runner.follower.first_call(lambda: fetch_vm(runner.client, args.name))
         if args.file == "-":
             _export_vm_to_stdout(runner, vm)
             return 0
@@ -121,14 +49,11 @@ def export_vm(args: argparse.Namespace) -> int:
                 why=exc.strerror or str(exc),
                 remedy="free up space, or choose another file",
             ) from exc
-    if args.json:
-        print(as_json({"file": str(path), "size_bytes": length, "sha256": digest}))
-    elif not args.quiet:
-        print(f"exported {cell(vm['name'])} to {path} ({format_size(length)})")
-    return 0
+    text = f"exported {cell(vm['name'])} to {path} ({format_size(length)})"
+    return print_result(args, {"file": str(path), "size_bytes": length, "sha256": digest}, text)
 
 
-def _export_vm_to_stdout(runner: TaskRunner, vm: Mapping[str, Any]) -> None:
+def _export_vm_to_stdout(runner: TaskRunner, vm: responses.Vm) -> None:
     check_output_is_open()
     try:
         # Output cannot be rewound, so a disconnect is fatal.
@@ -144,7 +69,7 @@ def _export_vm_to_stdout(runner: TaskRunner, vm: Mapping[str, Any]) -> None:
         ) from exc
 
 
-def _export_vm_to_file(runner: TaskRunner, vm: Mapping[str, Any], path: Path) -> tuple[int, str]:
+def _export_vm_to_file(runner: TaskRunner, vm: responses.Vm, path: Path) -> tuple[int, str]:
     # Write beside the target for an atomic rename; remove the file on failure.
     with (
         rights.as_writer(path),
@@ -173,7 +98,7 @@ def _export_vm_to_file(runner: TaskRunner, vm: Mapping[str, Any], path: Path) ->
     return written
 
 
-def _choose_export_file_path(args: argparse.Namespace, vm: Mapping[str, Any]) -> Path:
+def _choose_export_file_path(args: argparse.Namespace, vm: responses.Vm) -> Path:
     path = Path(args.file).expanduser()
     if path.is_dir():
         path /= f"{vm['name']}.tar"
@@ -191,7 +116,7 @@ def _choose_export_file_path(args: argparse.Namespace, vm: Mapping[str, Any]) ->
     return path
 
 
-async def _export(runner: TaskRunner, vm: Mapping[str, Any], file: BinaryIO) -> tuple[int, str]:
+async def _export(runner: TaskRunner, vm: responses.Vm, file: BinaryIO) -> tuple[int, str]:
     """Stream a VM's export into *file*; return its length and SHA-256."""
     import trio
 
@@ -227,10 +152,12 @@ def _parse_disk_file(text: str) -> tuple[str, str]:
 def import_vm(args: argparse.Namespace) -> int:
     from novacron.cli.vm import foreign
 
-    def summarize(task: Task) -> str:
+    def summarize(task: responses.Task) -> str:
         name = cell(task["subject"])
         line = with_notes(f"imported {name}; {start_hint(name, task)}", task)
-        return line + foreign.format_omissions(task.get("result") or {})
+        return line + foreign.format_omissions(
+            cast("responses.TaskNotes", task.get("result") or {})
+        )
 
     with TaskRunner(args) as runner:
         if foreign.is_foreign(args.file):
@@ -248,3 +175,66 @@ def import_vm(args: argparse.Namespace) -> int:
         if task is not None:
             return runner.run([lambda client: {"task": task}], summarize)
     return print_result(args, plan, foreign.format_plan(plan))
+
+
+COMMANDS = [
+    Command(
+        "export - Export a VM to a file",
+        "Export a VM and its disks to a file, as a backup or to copy it to another node. The file gets\nits final name only when it is complete.",
+        {"novacron vm export web web.tar": "restore it with `novacron vm import web.tar`"},
+        export_vm,
+        VM,
+        argument("FILE", "archive to write; - for standard output"),
+        flag("--overwrite", "replace an existing file"),
+        QUIET,
+    ),
+    Command(
+        "import - Import a VM from an export, OVA, VMware, libvirt or Proxmox",
+        "Create a stopped VM from a file written by `novacron vm export`, an OVA (also compressed or zipped),\nan OVF, a .vmx file, a libvirt domain's XML or a Proxmox VM's configuration. Lists what is not\ncarried over.",
+        {
+            "novacron vm import web.tar --name web-2": "under another name",
+            "novacron vm import shop.ova --network lan --dry-run": "show what it would become",
+            "novacron vm import 100.conf --disk scsi0=/dev/pve/vm-100-disk-0": "from Proxmox",
+        },
+        import_vm,
+        argument("FILE", "local file"),
+        option("--name NAME", "VM name (default: the original name)", type=parse_name),
+        option(
+            "--pool POOL",
+            "storage pool for its disks (default: for an export their former pools, else local)",
+        ),
+        TASK,
+        section(
+            "from other hypervisors",
+            option(
+                "--network NETWORK",
+                "network for the next NIC; repeatable (default: the default network, for the first NIC)",
+                action="append",
+                default=[],
+                type=parse_network_name,
+                newer=True,
+            ),
+            option(
+                "--disk DISK=FILE",
+                "file or block device of a disk that is not beside the descriptor; repeatable",
+                action="append",
+                default=[],
+                type=_parse_disk_file,
+                newer=True,
+            ),
+            option(
+                "--cpus N",
+                "override the number of vCPUs",
+                type=partial(parse_integer, 1, 255),
+                newer=True,
+            ),
+            option(
+                "--memory SIZE",
+                f"override the RAM size; {sizes.HELP}",
+                type=sizes.parse_memory,
+                newer=True,
+            ),
+        ),
+        flag("--dry-run", "only show the VM; uploads no disk", newer=True),
+    ),
+]

@@ -1,4 +1,4 @@
-"""Parsers for the arguments of ``novacron vm``: ports, keys, files, names."""
+"""The arguments of ``novacron vm``: the VM itself, ports, keys, files, names."""
 
 from __future__ import annotations
 
@@ -6,11 +6,14 @@ import argparse
 import ipaddress
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
+from novacron.cli.calls import quote_segment
+from novacron.cli.client import NodeClient
 from novacron.cli.dwcp.transfer_arguments import parse_rate
+from novacron.cli.options import argument
 from novacron.cli.storage.upload import REFERENCE, looks_like_file
 from novacron.cli.stored import ArgumentError
 from novacron.parsing.text import parse_duration
@@ -20,6 +23,9 @@ from novacron.vm.cloud_init.text_files import read_text
 from novacron.vm.networks.trunks import normalize_trunk
 from novacron.vm.settings import MAX_REPLICATION_INTERVAL_SECONDS, NAME_PATTERN, TAG_PATTERN
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 T = TypeVar("T")
 
 _PUBLISH = re.compile(
@@ -28,6 +34,19 @@ _PUBLISH = re.compile(
 _PUBLISH_EXAMPLES = "use HOST:GUEST, for example 8080:80, 0.0.0.0:8080:80 or 5353:53/udp"
 _KEY = re.compile(r"(?:ssh|ecdsa|sk)-\S+\s")
 MAX_FILE_BYTES = 4 * MIB
+
+VM = argument("NAME", "VM name")
+VMS = argument("NAME", "VM names", dest="names", nargs="+")
+
+
+def fetch_vm(client: NodeClient, name: str) -> responses.Vm:
+    vm: responses.Vm = client.get(f"vms/{quote_segment(name)}", "")
+    return vm
+
+
+def drop_unset(body: Mapping[str, T | None]) -> dict[str, T]:
+    """Drop the request fields that are None, so that the node uses its defaults."""
+    return {name: value for name, value in body.items() if value is not None}
 
 
 def parse_ports(text: str) -> list[dict[str, Any]]:

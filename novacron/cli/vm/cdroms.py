@@ -5,53 +5,13 @@ from __future__ import annotations
 import argparse
 import os
 
-from novacron.cli.actions import (
-    add_group,
-    add_node_action,
-    add_shared_options,
-    add_task_options,
-    quote_segment,
-)
+from novacron.cli.calls import quote_segment
+from novacron.cli.command import Command, Group
+from novacron.cli.options import TASK, argument, defaults, option
 from novacron.cli.output.tables import cell
 from novacron.cli.storage.upload import resolve_image
-from novacron.cli.stored import Subparsers
 from novacron.cli.task_progress import TaskRunner
-
-
-def register(actions: Subparsers) -> None:
-    """Add the ``vm cdrom`` actions to the parser."""
-    cdrom = add_group(
-        actions,
-        "cdrom",
-        "Insert and eject a VM's ISOs",
-        "Change the ISOs of a running or stopped VM. `novacron vm show` lists its drives.",
-        [("novacron vm cdrom insert desk tools.iso", "")],
-    )
-    insert = add_node_action(
-        cdrom,
-        "insert",
-        change_iso,
-        "Insert an ISO",
-        "Insert an ISO in place of the current one. A stopped VM that lacks the drive gets it.",
-        [("novacron vm cdrom insert desk virtio-win.iso --drive cdrom2", "")],
-    )
-    eject = add_node_action(
-        cdrom,
-        "eject",
-        change_iso,
-        "Eject an ISO",
-        "Eject an ISO, even if the guest has locked the tray. The empty drive stays.",
-        [("novacron vm cdrom eject desk", "")],
-    )
-    for parser in (insert, eject):
-        parser.add_argument("name", metavar="NAME", help="VM name")
-        parser.add_argument(
-            "--drive", default="cdrom", metavar="DRIVE", help="cdrom (default), or cdrom2 to cdrom4"
-        )
-        add_task_options(parser)
-    insert.add_argument("iso", metavar="FILE|IMAGE", help="a local file or an imported image")
-    eject.set_defaults(iso=None)
-    add_shared_options(cdrom)
+from novacron.cli.vm.arguments import VM
 
 
 def change_iso(args: argparse.Namespace) -> int:
@@ -66,3 +26,34 @@ def change_iso(args: argparse.Namespace) -> int:
             [lambda client: client.post(path, body)],
             lambda task: cell(f"drive {args.drive} of {task['subject']} {state}"),
         )
+
+
+_DRIVE = option("--drive DRIVE", "cdrom (default), or cdrom2 to cdrom4", default="cdrom")
+
+COMMANDS = [
+    Group(
+        "cdrom - Insert and eject a VM's ISOs",
+        "Change the ISOs of a running or stopped VM. `novacron vm show` lists its drives.",
+        {"novacron vm cdrom insert desk tools.iso": ""},
+        Command(
+            "insert - Insert an ISO",
+            "Insert an ISO in place of the current one. A stopped VM that lacks the drive gets it.",
+            {"novacron vm cdrom insert desk virtio-win.iso --drive cdrom2": ""},
+            change_iso,
+            VM,
+            _DRIVE,
+            TASK,
+            argument("FILE|IMAGE", "a local file or an imported image", dest="iso"),
+        ),
+        Command(
+            "eject - Eject an ISO",
+            "Eject an ISO, even if the guest has locked the tray. The empty drive stays.",
+            {"novacron vm cdrom eject desk": ""},
+            change_iso,
+            VM,
+            _DRIVE,
+            TASK,
+            defaults(iso=None),
+        ),
+    )
+]

@@ -7,32 +7,20 @@ from collections.abc import Sequence
 from functools import partial
 from typing import get_args
 
-from novacron.cli.manual import yield_abbreviations
+from novacron.cli.options import Option, option
 from novacron.vm.settings import DiskBus, NicModel
 
 BUSES, MODELS = get_args(DiskBus), get_args(NicModel)
 
 
-def add_choice(
-    parser: argparse._ActionsContainer, flag: str, choices: Sequence[str], help: str
-) -> None:
-    yield_abbreviations(parser.add_argument(flag, choices=choices, type=str.lower, help=help))
+def choice_option(syntax: str, choices: Sequence[str], help: str) -> Option:
+    return option(syntax, help, choices=choices, type=str.lower, newer=True)
 
 
-def add_device_changes(parser: argparse.ArgumentParser) -> None:
-    """Add ``vm edit --disk-bus`` and ``--nic-model``, which collect (device, choice) pairs."""
-    for flag, metavar, choices, what in (
-        ("--disk-bus", "[DISK=]BUS", BUSES, "disks, or one"),
-        ("--nic-model", "[NIC=]MODEL", MODELS, "NICs, or one such as net0"),
-    ):
-        option = parser.add_argument(
-            flag,
-            action="append",
-            type=partial(_parse_change, choices),
-            metavar=metavar,
-            help=f"for a stopped VM's {what}: {', '.join(choices)} (repeatable)",
-        )
-        yield_abbreviations(option)
+def change_option(syntax: str, choices: Sequence[str], what: str) -> Option:
+    """Declare an option of ``vm edit`` that collects (device, choice) pairs."""
+    help = f"for a stopped VM's {what}: {', '.join(choices)} (repeatable)"
+    return option(syntax, help, action="append", type=partial(_parse_change, choices), newer=True)
 
 
 def _parse_change(choices: Sequence[str], text: str) -> tuple[str, str]:

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Literal
 
-from novacron.cli.actions import add_node_action, add_quiet_option, quote_segment
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
-from novacron.cli.output.tables import cell, print_result, table
-from novacron.cli.stored import Subparsers
-from novacron.cli.vm.arguments import parse_integer
+from novacron.cli.command import Command
+from novacron.cli.options import QUIET, argument, one_of, option
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell, table
+from novacron.cli.vm.arguments import VM, drop_unset, parse_integer
 
-Firewall = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
 
 _POLICIES = ("allow", "deny")
-_DIRECTIONS = {"in": "inbound", "out": "outbound"}
+_DIRECTIONS: dict[str, Literal["inbound", "outbound"]] = {"in": "inbound", "out": "outbound"}
 _RULE_OPTIONS = ("--from", "--to", "--out", "--position")
 _OPTIONS_BY_VERB = {
     "show": (),
@@ -32,76 +35,8 @@ _OPERANDS = {
 _OLDER_RELEASE = "the VM's node runs an older release, which also allows published ports, the gateway, replies and DHCP without listing them"
 
 
-def register(actions: Subparsers) -> None:
-    """Add ``vm firewall`` to the parser."""
-    parser = add_node_action(
-        actions,
-        "firewall",
-        run_firewall_command,
-        "Show or change a VM's firewall",
-        "Show or change the firewall on a VM's NICs in guest networks. The first matching rule decides,\notherwise the direction's policy. A direction's first rule, if it allows, makes deny its policy.\nThe list includes the implied rules. A published port has a rule that opens it to everyone,\nuntil you remove that rule or allow the port yourself.",
-        [
-            ("novacron vm firewall db", "show every rule that is enforced"),
-            (
-                "novacron vm firewall db allow tcp:5432 --from web",
-                "and deny other connections to db",
-            ),
-            ("novacron vm firewall web deny tcp:25 --out", "no outgoing mail"),
-            ("novacron vm firewall db remove 2", "remove the second rule"),
-            ("novacron vm firewall db policy --in deny --out allow", ""),
-            ("novacron vm firewall db reset", "remove all rules and allow everything"),
-        ],
-    )
-    parser.add_argument("name", metavar="NAME", help="VM name")
-    parser.add_argument(
-        "verb",
-        nargs="?",
-        default="show",
-        type=str.lower,
-        choices=tuple(_OPTIONS_BY_VERB),
-        metavar="ACTION",
-        help="show (default), allow, deny, remove, policy or reset",
-    )
-    parser.add_argument(
-        "operand",
-        nargs="?",
-        metavar="TRAFFIC|NUMBER",
-        help="tcp:PORT, udp:FIRST-LAST, tcp, udp, icmp or any; for remove, the rule's number",
-    )
-    peers = parser.add_mutually_exclusive_group()
-    peers.add_argument(
-        "--from",
-        metavar="PEER",
-        help="match connections from a VM, network:NAME, address or subnet (default: any)",
-    )
-    peers.add_argument("--to", metavar="PEER", help="match the VM's own connections to this peer")
-    parser.add_argument(
-        "--position",
-        type=_parse_position,
-        metavar="NUMBER",
-        help="the new rule's number (default: last)",
-    )
-    parser.add_argument(
-        "--in", type=str.lower, choices=_POLICIES, help="with policy: for connections to the VM"
-    )
-    parser.add_argument(
-        "--out",
-        nargs="?",
-        const=True,
-        type=str.lower,
-        metavar="allow|deny",
-        help="alone: the rule matches the VM's own connections; with policy: for these",
-    )
-    add_quiet_option(parser)
-    parser.set_defaults(parser=parser)
-
-
 def _parse_position(text: str) -> int:
     return parse_integer(1, 1000, text)
-
-
-def _parse_rule_number(text: str) -> int:
-    return parse_integer(1, 2000, text)
 
 
 def _check_usage(args: argparse.Namespace) -> None:
@@ -109,9 +44,9 @@ def _check_usage(args: argparse.Namespace) -> None:
     error, verb, given = args.parser.error, args.verb, vars(args)
     if verb in _POLICIES and args.operand is None and isinstance(args.out, str):
         args.operand, args.out = args.out, True  # As in `deny --out tcp:25`.
-    for option in (*_RULE_OPTIONS, "--in"):
-        if given[option[2:]] is not None and option not in _OPTIONS_BY_VERB[verb]:
-            error(f"{option} does not apply to `{verb}`")
+    for name in (*_RULE_OPTIONS, "--in"):
+        if given[name[2:]] is not None and name not in _OPTIONS_BY_VERB[verb]:
+            error(f"{name} does not apply to `{verb}`")
     if verb in _OPERANDS and args.operand is None:
         error(f"`{verb}` needs {_OPERANDS[verb]}")
     if verb not in _OPERANDS and args.operand is not None:
@@ -124,7 +59,7 @@ def _check_usage(args: argparse.Namespace) -> None:
         error("--out matches the VM's own connections: name their peer with --to, not --from")
     if verb == "remove":
         try:
-            _parse_rule_number(args.operand)
+            parse_integer(1, 2000, args.operand)
         except argparse.ArgumentTypeError as exc:
             error(f"invalid rule number {exc}")
 
@@ -136,6 +71,7 @@ def run_firewall_command(args: argparse.Namespace) -> int:
         return int(exit.code or 0)
     client, path = client_for(args), f"vms/{quote_segment(args.name)}/firewall"
     notes: list[str] = []
+    firewall: responses.VmFirewall
     if args.verb == "show":
         firewall = client.get(path, "")
     elif args.verb == "remove":
@@ -143,8 +79,8 @@ def run_firewall_command(args: argparse.Namespace) -> int:
     elif args.verb == "reset":
         firewall = client.patch(path, {"reset": True})
     elif args.verb == "policy":
-        policies = {field: vars(args)[option] for option, field in _DIRECTIONS.items()}
-        firewall = client.patch(path, {field: one for field, one in policies.items() if one})
+        policies = {"inbound": vars(args)["in"], "outbound": args.out}
+        firewall = client.patch(path, drop_unset(policies))
     else:
         rule = _rule_fields(args)
         before = client.get(path, "")
@@ -153,7 +89,9 @@ def run_firewall_command(args: argparse.Namespace) -> int:
     return print_result(args, firewall, "\n".join([format_firewall(firewall), *notes]))
 
 
-def _consequences(before: Firewall, after: Firewall, direction: str) -> Iterator[str]:
+def _consequences(
+    before: responses.VmFirewall, after: responses.VmFirewall, direction: str
+) -> Iterator[str]:
     """Yield what a new rule has changed besides the list of rules."""
     policy, command = _DIRECTIONS[direction], f"novacron vm firewall {cell(after['vm'])}"
     still_open = _open_ports(after)
@@ -169,7 +107,7 @@ def _consequences(before: Firewall, after: Firewall, direction: str) -> Iterator
             yield f"the published port {traffic} now admits only what your rules allow"
 
 
-def _open_ports(firewall: Firewall) -> dict[str, int]:
+def _open_ports(firewall: responses.VmFirewall) -> dict[str, int | None]:
     """Return the numbers of the rules that open published ports, by their traffic."""
     return {
         cell(rule["traffic"]): rule["number"]
@@ -187,20 +125,12 @@ def _rule_fields(args: argparse.Namespace) -> dict[str, Any]:
         "peer": args.to if outbound else vars(args)["from"],
         "position": args.position,
     }
-    return {name: value for name, value in fields.items() if value is not None}
+    return drop_unset(fields)
 
 
-def format_firewall(firewall: Firewall) -> str:
+def format_firewall(firewall: responses.VmFirewall) -> str:
     """Return every rule in the order in which they decide, then the policies and the notes."""
-    rows = [
-        [
-            *(rule[name] for name in ("number", "action", "direction", "traffic")),
-            rule["peer"] or "any",
-            ",".join(rule.get("nics", ())) or "all",
-            _details(rule),
-        ]
-        for rule in firewall.get("effective", firewall["rules"])
-    ]
+    rows = [*map(_rule_row, firewall.get("effective", map(_as_effective, firewall["rules"])))]
     columns = ("rule", "action", "direction", "traffic", "peer", "nic", "details")
     notes = firewall.get("notes", [_OLDER_RELEASE])
     return "\n".join(
@@ -212,15 +142,21 @@ def format_firewall(firewall: Firewall) -> str:
     )
 
 
-def _details(rule: Mapping[str, Any]) -> str:
-    addresses = rule.get("addresses")
+def _as_effective(rule: responses.FirewallRuleView) -> responses.EffectiveFirewallRule:
+    """Complete a rule of an older release, which reports no details."""
+    return {**rule, "origin": "rule", "addresses": [rule["peer"] or ""], "nics": [], "reason": ""}
+
+
+def _rule_row(rule: responses.EffectiveFirewallRule) -> list[object]:
     parts = [rule.get("reason")]
-    if rule["peer"] and addresses not in (None, [rule["peer"]]):
-        parts.insert(0, f"at {', '.join(addresses or ()) or 'no address'}")
-    return "; ".join(filter(None, parts))
+    if rule["peer"] and rule.get("addresses") not in (None, [rule["peer"]]):
+        parts.insert(0, f"at {', '.join(rule['addresses']) or 'no address'}")
+    nics = ",".join(rule.get("nics", ())) or "all"
+    match = rule["direction"], rule["traffic"], rule["peer"] or "any", nics
+    return [rule["number"], rule["action"], *match, "; ".join(filter(None, parts))]
 
 
-def _format_policies(firewall: Firewall) -> str:
+def _format_policies(firewall: responses.VmFirewall) -> str:
     line = f"policy: {cell(firewall['inbound'])} inbound, {cell(firewall['outbound'])} outbound"
     filters = firewall["rules"] or "deny" in (firewall["inbound"], firewall["outbound"])
     if filters and (unfiltered := firewall.get("unfiltered")):
@@ -228,7 +164,7 @@ def _format_policies(firewall: Firewall) -> str:
     return line
 
 
-def summarize_firewall(firewall: Firewall) -> list[str]:
+def summarize_firewall(firewall: responses.VmFirewall) -> list[str]:
     """Return each rule as a phrase, such as ``allow tcp:5432 from web``, and then the policies."""
     rules = [
         f"{rule['action']} {rule['traffic']} {'to' if rule['direction'] == 'out' else 'from'} {rule['peer'] or 'any'}"
@@ -236,3 +172,53 @@ def summarize_firewall(firewall: Firewall) -> list[str]:
     ]
     rules += [f"allow {traffic} from any (published)" for traffic in _open_ports(firewall)]
     return [*rules, _format_policies(firewall)]
+
+
+COMMANDS = [
+    Command(
+        "firewall - Show or change a VM's firewall",
+        "Show or change the firewall on a VM's NICs in guest networks. The first matching rule decides,\notherwise the direction's policy. A direction's first rule, if it allows, makes deny its policy.\nThe list includes the implied rules. A published port has a rule that opens it to everyone,\nuntil you remove that rule or allow the port yourself.",
+        {
+            "novacron vm firewall db": "show every rule that is enforced",
+            "novacron vm firewall db allow tcp:5432 --from web": "and deny other connections to db",
+            "novacron vm firewall web deny tcp:25 --out": "no outgoing mail",
+            "novacron vm firewall db remove 2": "remove the second rule",
+            "novacron vm firewall db policy --in deny --out allow": "",
+            "novacron vm firewall db reset": "remove all rules and allow everything",
+        },
+        run_firewall_command,
+        VM,
+        argument(
+            "ACTION",
+            "show (default), allow, deny, remove, policy or reset",
+            dest="verb",
+            nargs="?",
+            default="show",
+            type=str.lower,
+            choices=tuple(_OPTIONS_BY_VERB),
+        ),
+        argument(
+            "TRAFFIC|NUMBER",
+            "tcp:PORT, udp:FIRST-LAST, tcp, udp, icmp or any; for remove, the rule's number",
+            dest="operand",
+            nargs="?",
+        ),
+        one_of(
+            option(
+                "--from PEER",
+                "match connections from a VM, network:NAME, address or subnet (default: any)",
+            ),
+            option("--to PEER", "match the VM's own connections to this peer"),
+        ),
+        option("--position NUMBER", "the new rule's number (default: last)", type=_parse_position),
+        option("--in", "with policy: for connections to the VM", type=str.lower, choices=_POLICIES),
+        option(
+            "--out allow|deny",
+            "alone: the rule matches the VM's own connections; with policy: for these",
+            nargs="?",
+            const=True,
+            type=str.lower,
+        ),
+        QUIET,
+    )
+]

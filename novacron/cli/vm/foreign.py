@@ -9,15 +9,15 @@ import os
 import re
 import shlex
 import tarfile
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, pairs
 from novacron.cli.storage.upload import open_file, upload
 from novacron.cli.stored import ArgumentError
-from novacron.cli.task_progress import Task, TaskRunner
+from novacron.cli.task_progress import TaskRunner
 from novacron.cli.vm.foreign_files import open_files
 from novacron.cli.vm.tar_upload import upload_as_tar
 from novacron.errors import VmInvalidError
@@ -25,7 +25,9 @@ from novacron.parsing.text import as_utf8
 from novacron.vm.foreign import package
 from novacron.vm.storage.images.formats import COMPRESSION_FORMATS, import_error
 
-Plan = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
+
 _SNIFFED_BYTES = 16384
 _DESCRIPTOR = rb"(?m)\A\s*<|^memory: |^(?i:memsize)\s*="
 
@@ -54,7 +56,9 @@ def is_foreign(text: str) -> bool:
     return not text.lower().endswith(".tar")
 
 
-def send(runner: TaskRunner, args: argparse.Namespace) -> tuple[Plan, Task | None]:
+def send(
+    runner: TaskRunner, args: argparse.Namespace
+) -> tuple[responses.ImportPlan, responses.Task | None]:
     """Have the node check the import; then, unless it is a dry run, upload the files."""
     options = _options(args)
     query = options | {"foreign": "true"}
@@ -82,7 +86,7 @@ def send(runner: TaskRunner, args: argparse.Namespace) -> tuple[Plan, Task | Non
         return plan, None if args.dry_run else upload_as_tar(runner, "vms/import", query, files)
 
 
-def plan_export(runner: TaskRunner, args: argparse.Namespace) -> Plan:
+def plan_export(runner: TaskRunner, args: argparse.Namespace) -> responses.ImportPlan:
     """Have the node say what an export would become, from its spec alone."""
     file, _ = open_file(args.file, "import")
     with file:
@@ -100,8 +104,12 @@ def _options(args: argparse.Namespace) -> dict[str, object]:
     return {key: value for key, value in given.items() if value}
 
 
-def _request_plan(runner: TaskRunner, options: dict[str, object], descriptor: str) -> Plan:
-    plan: Plan = runner.client.post("vms/import/plan", options | {"descriptor": descriptor})
+def _request_plan(
+    runner: TaskRunner, options: dict[str, object], descriptor: str
+) -> responses.ImportPlan:
+    plan: responses.ImportPlan = runner.client.post(
+        "vms/import/plan", options | {"descriptor": descriptor}
+    )
     return plan
 
 
@@ -144,9 +152,9 @@ def _read_packed(
     return listing.read_descriptor(args.file), listing.names if listing.is_complete else ()
 
 
-def format_plan(plan: Plan) -> str:
-    extras = [title for key, title in (("secure_boot", "Secure Boot"), ("tpm", "TPM")) if plan[key]]
-    facts = {
+def format_plan(plan: responses.ImportPlan) -> str:
+    extras = ["Secure Boot"] * plan["secure_boot"] + ["TPM"] * plan["tpm"]
+    facts: dict[str, object] = {
         "vCPUs": plan["cpus"],
         "memory": format_size(plan["memory_bytes"]),
         "hardware": ", ".join([plan["os"], plan["chipset"], plan["firmware"], *extras]),
@@ -163,6 +171,6 @@ def format_plan(plan: Plan) -> str:
     return f"would import {cell(plan['name'])}\n{pairs(facts, 2)}{format_omissions(plan)}"
 
 
-def format_omissions(result: Mapping[str, Any]) -> str:
+def format_omissions(result: responses.ImportPlan | responses.TaskNotes) -> str:
     lines = "".join(f"\n  {cell(one)}" for one in result.get("not_carried_over", ()))
     return lines and f"\nnot carried over:{lines}"

@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import quote
 
 from novacron.cli.output.tables import cell
@@ -18,11 +18,15 @@ from novacron.vm.foreign import package
 from novacron.vm.foreign.model import import_error
 from novacron.vm.storage.images import vmdk
 
-PlannedDisk = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 def open_files(
-    descriptor: Path, disks: Sequence[PlannedDisk], given: Mapping[str, str], opened: ExitStack
+    descriptor: Path,
+    disks: Sequence[responses.ImportedDisk],
+    given: Mapping[str, str],
+    opened: ExitStack,
 ) -> dict[str, BinaryIO]:
     """Return the files to send, by name: those beside the descriptor, and those of ``--disk``.
 
@@ -56,7 +60,7 @@ def _locate_manifest(descriptor: Path) -> Iterator[tuple[str, Path, bool]]:
 
 
 def _locate_disk(
-    descriptor: Path, disk: PlannedDisk, given: Mapping[str, str]
+    descriptor: Path, disk: responses.ImportedDisk, given: Mapping[str, str]
 ) -> Iterator[tuple[str, Path, bool]]:
     """Yield the name for the node and the path of each file, and whether it is read as a VMDK."""
     declared = disk.get("format")  # Earlier releases only guess it.

@@ -4,70 +4,25 @@ from __future__ import annotations
 
 import argparse
 import time
-from collections.abc import Mapping
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
-from novacron.cli.actions import add_node_action, add_task_options, quote_segment
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient, client_for
+from novacron.cli.command import Command
 from novacron.cli.dwcp.transfer_arguments import parse_rate
+from novacron.cli.options import TASK, flag, option
 from novacron.cli.output.progress import format_estimate, format_seconds, format_size
-from novacron.cli.output.tables import as_json, cell
-from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import ENDED, EXIT_FAILED, Task, TaskRunner
+from novacron.cli.output.result import print_note, print_result, prints_json
+from novacron.cli.output.tables import cell
+from novacron.cli.stored import ArgumentError
+from novacron.cli.task_progress import ENDED, EXIT_FAILED, TaskRunner
 from novacron.cli.times import parse_future_time
+from novacron.cli.vm.arguments import VMS, drop_unset, fetch_vm
 from novacron.parsing.text import parse_duration as seconds_of
 
-
-def register(actions: Subparsers) -> None:
-    """Add the ``vm migrate`` action to the parser."""
-    migrate = add_node_action(
-        actions,
-        "migrate",
-        migrate_vms,
-        "Migrate VMs to another node",
-        "Migrate VMs and their disks to another node. Running VMs are migrated live, with a brief\ndowntime at the switch-over. If a migration fails, the VM stays on its source node.",
-        [
-            ("novacron vm migrate web --to node-b", ""),
-            ("novacron vm migrate web --to node-b --dry-run", "check and estimate the duration"),
-            ("novacron vm migrate web --to node-b --by 18:00", "throttle others to finish by then"),
-            ("novacron vm migrate web --cancel", ""),
-        ],
-    )
-    migrate.add_argument("names", nargs="+", metavar="NAME", help="VM names")
-    migrate.add_argument("--to", metavar="NODE", help="destination node: name, id or address")
-    migrate.add_argument(
-        "--offline", action="store_true", help="shut the VM down, migrate it, and start it again"
-    )
-    migrate.add_argument(
-        "--max-downtime",
-        type=parse_downtime,
-        default=None,
-        metavar="TIME",
-        help="maximum downtime: 100ms, 1s (default: 300ms)",
-    )
-    migrate.add_argument(
-        "--limit",
-        type=parse_rate,
-        default=None,
-        metavar="RATE",
-        help="rate limit for copying memory: 1G, 800Mbit",
-    )
-    migrate.add_argument(
-        "--by",
-        type=parse_future_time,
-        metavar="TIME",
-        help="deadline: 18:00, 10m; other traffic on the link is throttled to meet it",
-    )
-    migrate.add_argument(
-        "--floor",
-        type=parse_rate,
-        metavar="RATE",
-        help="minimum bandwidth to reserve for each migration: 20M, 200Mbit",
-    )
-    migrate.add_argument("--dry-run", action="store_true", help="show the plan without migrating")
-    migrate.add_argument("--cancel", action="store_true", help="cancel a running migration")
-    add_task_options(migrate)
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 def parse_downtime(text: str) -> float:
@@ -88,8 +43,7 @@ def migrate_vms(args: argparse.Namespace) -> int:
     if args.limit and args.floor and args.floor > args.limit:
         raise ArgumentError("--floor exceeds --limit", remedy="lower --floor or raise --limit")
     options = {"max_downtime": args.max_downtime, "limit_bps": args.limit, "floor_bps": args.floor}
-    body = {"to": args.to, "offline": args.offline}
-    body |= {name: value for name, value in options.items() if value is not None}
+    body = drop_unset({"to": args.to, "offline": args.offline, **options})
     if args.dry_run:
         return _plan_migrations_dry_run(args, body)
 
@@ -97,11 +51,8 @@ def migrate_vms(args: argparse.Namespace) -> int:
         return client.post(f"vms/{quote_segment(name)}/migrate", body | _deadline_field(args))
 
     with TaskRunner(args) as runner:
-        return runner.run(
-            [partial(request_migration, name) for name in args.names],
-            format_migration,
-            several=True,
-        )
+        starts = [partial(request_migration, name) for name in args.names]
+        return runner.run(starts, format_migration, several=True)
 
 
 def _deadline_field(args: argparse.Namespace) -> dict[str, float]:
@@ -109,9 +60,9 @@ def _deadline_field(args: argparse.Namespace) -> dict[str, float]:
     return {} if args.by is None else {"deadline_seconds": max(0.001, args.by - time.time())}
 
 
-def format_migration(task: Task) -> str:
+def format_migration(task: responses.Task) -> str:
     """Format a finished migration: destination, duration and downtime."""
-    result = task["result"]
+    result = cast("responses.MigrationResult", task["result"])
     text = f"migrated {cell(task['subject'])} to {cell(result['node'])} in {format_seconds(result['seconds'])}"
     if "downtime_seconds" in result:
         text += f"; downtime {result['downtime_seconds'] * 1000:.0f} ms"
@@ -120,7 +71,7 @@ def format_migration(task: Task) -> str:
     return text
 
 
-def _format_migration_deadline_result(promise: Mapping[str, Any]) -> str:
+def _format_migration_deadline_result(promise: responses.MigrationPromise) -> str:
     """Format how a finished migration compared with its deadline and minimum rate."""
     parts = []
     if promise["seconds_low"] is not None:
@@ -141,30 +92,25 @@ def _format_migration_deadline_result(promise: Mapping[str, Any]) -> str:
 
 def _plan_migrations_dry_run(args: argparse.Namespace, body: dict[str, Any]) -> int:
     client = client_for(args)
-    plans = [
+    plans: list[responses.MovePlan] = [
         client.post(f"vms/{quote_segment(name)}/migrate/plan", body | _deadline_field(args))
         for name in args.names
     ]
-    if args.json:
-        print(as_json({"plans": plans}))
-        return 0
-    for plan in plans:
-        _print_migration_plan(plan)
-    return 0 if all(plan["fits"] for plan in plans) else EXIT_FAILED
+    print_result(args, {"plans": plans}, map(_format_migration_plan, plans), despite_quiet=True)
+    return 0 if prints_json(args) or all(plan["fits"] for plan in plans) else EXIT_FAILED
 
 
-def _print_migration_plan(plan: Mapping[str, Any]) -> None:
+def _format_migration_plan(plan: responses.MovePlan) -> str:
     how = "live" if plan["live"] else "offline"
     verb = "can" if plan["fits"] else "cannot"
     text = f"{cell(plan['vm'])} {verb} migrate {how} to {cell(plan['node'])}"
     if plan["seconds"] is not None:
-        if plan.get("seconds_low") is None:  # a node of an older release
+        if (low := plan.get("seconds_low")) is None:  # a node of an older release
             text += f", in about {format_seconds(plan['seconds'])}"
         else:
-            text += f", in {format_estimate(plan['seconds_low'], plan['seconds_high'])}"
+            text += f", in {format_estimate(low, plan['seconds_high'])}"
         if plan["live"]:
-            text += f", with a downtime of about {format_seconds(plan['downtime_seconds'])}"
-    print(text)
+            text += f", with a downtime of about {format_seconds(plan['downtime_seconds'] or 0)}"
     parts = {"disks": plan["disk_bytes"], "memory": plan["memory_bytes"]}
     parts |= {"snapshots": plan["snapshot_bytes"], "images": plan["image_bytes"]}
     sent = ", ".join(f"{format_size(count)} of {name}" for name, count in parts.items() if count)
@@ -175,7 +121,7 @@ def _print_migration_plan(plan: Mapping[str, Any]) -> None:
         if "link_predicted" in plan:
             link += ", predicted" if plan["link_predicted"] else ", briefly measured"
         if plan["live"]:
-            link += f"; the guest writes {format_size(plan['written_bytes_per_second'])}/s to its memory"
+            link += f"; the guest writes {format_size(plan['written_bytes_per_second'] or 0)}/s to its memory"
             if plan["seconds"] is None:
                 link += ": the guest will be throttled until the migration converges, or stay here"
         rows.append(("link", link))
@@ -184,38 +130,71 @@ def _print_migration_plan(plan: Mapping[str, Any]) -> None:
             "yes, even if the link is slow" if plan["promised"] else "NO, link may be too slow"
         )
         rows.append(("guaranteed", verdict))
-    for name, detail in rows:
-        print(f"  {cell(name):<10} {cell(detail)}")
+    return "\n".join([text, *(f"  {cell(name):<10} {cell(detail)}" for name, detail in rows)])
 
 
-def _format_migration_precheck(check: Mapping[str, Any]) -> str:
+def _format_migration_precheck(check: responses.MoveCheck) -> str:
     if check["fits"]:
-        return str(check["text"])
+        return check["text"]
     why = f": {check['why']}" if check["why"] else ""
     remedy = f" ({check['remedy']})" if check["remedy"] else ""
     return f"NO, {check['what']}{why}{remedy}"
 
 
-def _is_active_migration_of(task: Task, vm: Any) -> bool:
+def _is_active_migration_of(task: responses.Task, vm: responses.Vm) -> bool:
     is_active = task["kind"] == "vm.migrate" and task["state"] not in ENDED
-    return is_active and bool(task["subject"] == vm["name"])
+    return is_active and task["subject"] == vm["name"]
 
 
 def _cancel_migrations(args: argparse.Namespace) -> int:
     client = client_for(args)
-    vms = {name: client.get(f"vms/{quote_segment(name)}", "") for name in args.names}
+    vms = {name: fetch_vm(client, name) for name in args.names}
     cancelled = []
     for name, vm in vms.items():
         # The task runs on the VM's node.
         where = f"nodes/{quote_segment(vm['node'])}/" if vm.get("node") else ""
-        active = client.get(f"{where}tasks?state=active")["tasks"]
-        task = next((task for task in active if _is_active_migration_of(task, vm)), None)
+        active: responses.TaskList = client.get(f"{where}tasks?state=active")
+        task = next((task for task in active["tasks"] if _is_active_migration_of(task, vm)), None)
         if task is None:
             raise ArgumentError(f"{name} is not being migrated")
         cancelled.append(client.post(f"tasks/{quote_segment(task['id'])}/cancel", None))
-        if not args.json and not args.quiet:
-            place = f"on {cell(vm['node'])}" if vm.get("node") else "here"
-            print(f"migration cancelled; {cell(vm['name'])} stays {place}")
-    if args.json:
-        print(as_json({"tasks": cancelled}))
-    return 0
+        place = f"on {cell(vm['node'])}" if vm.get("node") else "here"
+        print_note(args, f"migration cancelled; {cell(vm['name'])} stays {place}")
+    return print_result(args, {"tasks": cancelled}, ())
+
+
+COMMANDS = [
+    Command(
+        "migrate - Migrate VMs to another node",
+        "Migrate VMs and their disks to another node. Running VMs are migrated live, with a brief\ndowntime at the switch-over. If a migration fails, the VM stays on its source node.",
+        {
+            "novacron vm migrate web --to node-b": "",
+            "novacron vm migrate web --to node-b --dry-run": "check and estimate the duration",
+            "novacron vm migrate web --to node-b --by 18:00": "throttle others to finish by then",
+            "novacron vm migrate web --cancel": "",
+        },
+        migrate_vms,
+        VMS,
+        option("--to NODE", "destination node: name, id or address"),
+        flag("--offline", "shut the VM down, migrate it, and start it again"),
+        option(
+            "--max-downtime TIME",
+            "maximum downtime: 100ms, 1s (default: 300ms)",
+            type=parse_downtime,
+        ),
+        option("--limit RATE", "rate limit for copying memory: 1G, 800Mbit", type=parse_rate),
+        option(
+            "--by TIME",
+            "deadline: 18:00, 10m; other traffic on the link is throttled to meet it",
+            type=parse_future_time,
+        ),
+        option(
+            "--floor RATE",
+            "minimum bandwidth to reserve for each migration: 20M, 200Mbit",
+            type=parse_rate,
+        ),
+        flag("--dry-run", "show the plan without migrating"),
+        flag("--cancel", "cancel a running migration"),
+        TASK,
+    )
+]

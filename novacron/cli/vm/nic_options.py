@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import argparse
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.client_errors import NodeDeniedError, ResourceMissingError
-from novacron.cli.manual import yield_abbreviations
+from novacron.cli.options import Option, defaults, option, together
 from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import (
     parse_addresses,
@@ -16,6 +16,9 @@ from novacron.cli.vm.arguments import (
     parse_network_name,
     parse_trunk,
 )
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 USER_NETWORK = "user"
 RATE_HELP = "limit in each direction, for example 100Mbit, or none"
@@ -36,12 +39,39 @@ class _NicOption(argparse.Action):
         namespace.nic_options = [*namespace.nic_options, (self.option_strings[0], self.dest, value)]
 
 
-def add_network_option(
-    container: argparse._ActionsContainer, help: str, *, or_rate: bool = False
-) -> None:
-    """Add ``--network``; with *or_rate*, call :func:`take_abbreviated_rate` after parsing."""
+def _nic_option(syntax: str, field: str, help: str, **keywords: Any) -> Option:
+    keywords |= {"action": _NicOption, "dest": field, "default": argparse.SUPPRESS}
+    return option(syntax, help, newer=True, **keywords)
+
+
+# The properties of a new NIC, which :func:`given_nics` reads.
+NIC_OPTIONS = together(
+    defaults(nic_options=()),
+    _nic_option(
+        "--ip ADDRESS",
+        "ips",
+        "the NIC's address, one per IP version (default: a free one)",
+        type=parse_addresses,
+    ),
+    _nic_option("--mac MAC", "mac", "the NIC's MAC address (default: a free one)", type=parse_mac),
+    _nic_option(
+        "--no-anti-spoofing",
+        "anti_spoofing",
+        "let the NIC send from any address, as a router must",
+        nargs=0,
+        const=False,
+    ),
+    _nic_option(
+        "--rate-limit RATE", "limit_bits_per_second", RATE_HELP, type=parse_bits_per_second
+    ),
+    _nic_option("--trunk VLANS", "trunk", TRUNK_HELP, type=parse_trunk),
+)
+
+
+def network_option(help: str, *, or_rate: bool = False) -> Option:
+    """Declare ``--network``; with *or_rate*, call :func:`take_abbreviated_rate` after parsing."""
     parse = _parse_network_or_rate if or_rate else parse_network_name
-    _add_option(container, "--network", "network", help, type=parse, metavar="NETWORK")
+    return _nic_option("--network NETWORK", "network", help, type=parse)
 
 
 def _parse_network_or_rate(text: str) -> str:
@@ -71,59 +101,16 @@ def take_abbreviated_rate(args: argparse.Namespace) -> None:
     args.nic_options = kept
 
 
+def fetch_networks(client: NodeClient) -> list[responses.GuestNetwork]:
+    listing: responses.NetworkList = client.get("networks")
+    return listing["networks"]
+
+
 def _network_names(args: argparse.Namespace) -> list[str]:
     try:
-        return [network["name"] for network in client_for(args).get("networks")["networks"]]
+        return [network["name"] for network in fetch_networks(client_for(args))]
     except (NodeDeniedError, ResourceMissingError):  # a narrow token, or an earlier release
         return []
-
-
-def add_nic_options(container: argparse._ActionsContainer) -> None:
-    """Add the options that set a new NIC's properties; :func:`given_nics` reads them."""
-    container.set_defaults(nic_options=())
-    _add_option(
-        container,
-        "--ip",
-        "ips",
-        "the NIC's address, one per IP version (default: a free one)",
-        type=parse_addresses,
-        metavar="ADDRESS",
-    )
-    _add_option(
-        container,
-        "--mac",
-        "mac",
-        "the NIC's MAC address (default: a free one)",
-        type=parse_mac,
-        metavar="MAC",
-    )
-    _add_option(
-        container,
-        "--no-anti-spoofing",
-        "anti_spoofing",
-        "let the NIC send from any address, as a router must",
-        nargs=0,
-        const=False,
-    )
-    _add_option(
-        container,
-        "--rate-limit",
-        "limit_bits_per_second",
-        RATE_HELP,
-        type=parse_bits_per_second,
-        metavar="RATE",
-    )
-    _add_option(container, "--trunk", "trunk", TRUNK_HELP, type=parse_trunk, metavar="VLANS")
-
-
-def _add_option(
-    container: argparse._ActionsContainer, flag: str, field: str, help: str, **keywords: Any
-) -> None:
-    yield_abbreviations(
-        container.add_argument(
-            flag, action=_NicOption, dest=field, default=argparse.SUPPRESS, help=help, **keywords
-        )
-    )
 
 
 def given_nics(args: argparse.Namespace) -> list[dict[str, Any]]:
@@ -150,9 +137,9 @@ def given_nics(args: argparse.Namespace) -> list[dict[str, Any]]:
 
 def default_network(client: NodeClient, nic: dict[str, Any]) -> str:
     """Return the network for *nic*, whose options were given without ``--network``."""
-    for network in client.get("networks")["networks"]:
+    for network in fetch_networks(client):
         if network["default"]:
-            return str(network["name"])
+            return network["name"]
     if nic.keys() - {"mac"}:
         raise ArgumentError(
             "--ip, --rate-limit, --trunk and --no-anti-spoofing need a guest network",

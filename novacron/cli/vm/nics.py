@@ -3,141 +3,43 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, cast
 
-from novacron.cli.actions import (
-    add_group,
-    add_node_action,
-    add_quiet_option,
-    add_shared_options,
-    add_task_options,
-    quote_segment,
-)
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient, client_for
-from novacron.cli.manual import yield_abbreviations
-from novacron.cli.output.tables import cell, print_result, table
-from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import Task, TaskRunner, with_notes
+from novacron.cli.command import Command, Group
+from novacron.cli.options import QUIET, TASK, argument, option, together
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell, table
+from novacron.cli.stored import ArgumentError
+from novacron.cli.task_progress import TaskRunner, with_notes
 from novacron.cli.vm.arguments import (
+    VM,
+    drop_unset,
+    fetch_vm,
     parse_bits_per_second,
     parse_mac,
     parse_network_name,
     parse_trunk,
 )
-from novacron.cli.vm.device_options import MODELS, add_choice
+from novacron.cli.vm.device_options import MODELS, choice_option
 from novacron.cli.vm.nic_options import (
+    NIC_OPTIONS,
     RATE_HELP,
     TRUNK_HELP,
     USER_NETWORK,
-    add_network_option,
-    add_nic_options,
+    fetch_networks,
     given_nics,
+    network_option,
 )
 
-Nic = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
 
 
-def register(actions: Subparsers) -> None:
-    """Add the ``vm nic`` actions to the parser."""
-    nic = add_group(
-        actions,
-        "nic",
-        "List, add, change and remove a VM's NICs",
-        "List, add, change and remove the NICs of a running or stopped VM.",
-        [
-            ("novacron vm nic add web --network backend", ""),
-            ("novacron vm nic remove web backend", ""),
-        ],
-    )
-    listing = add_node_action(
-        nic,
-        "list",
-        list_nics,
-        "List a VM's NICs",
-        "List a VM's NICs with their networks and reserved addresses.",
-        [("novacron vm nic list web", "")],
-    )
-    add = add_node_action(
-        nic,
-        "add",
-        add_nic,
-        "Add a NIC to a VM",
-        "Add a NIC. A running guest sees it at once, but may need to be told to configure it.",
-        [
-            ("novacron vm nic add web --network backend", ""),
-            ("novacron vm nic add web backend --ip 10.20.0.7", "with a chosen address"),
-        ],
-    )
-    edit = add_node_action(
-        nic,
-        "edit",
-        edit_nic,
-        "Change a NIC's limits, trunk or addresses",
-        "Change the rate limit, anti-spoofing or trunk of a NIC on a guest network, with immediate effect.\nIts IP and MAC addresses can change while the VM is stopped.",
-        [
-            ("novacron vm nic edit web --rate-limit 100Mbit", ""),
-            ("novacron vm nic edit router backend --no-anti-spoofing", "let it route"),
-            ("novacron vm nic edit router lan --trunk 10,20-29", "let it use these VLANs"),
-        ],
-    )
-    remove = add_node_action(
-        nic,
-        "remove",
-        remove_nic,
-        "Remove a NIC from a VM",
-        "Remove a NIC and release its addresses. A running guest must acknowledge the removal.",
-        [("novacron vm nic remove web backend", "its NIC on the network backend")],
-    )
-    for parser in (listing, add, edit, remove):
-        parser.add_argument("name", metavar="NAME", help="VM name")
-    add.add_argument(
-        "network",
-        nargs="?",
-        type=parse_network_name,
-        metavar="NETWORK",
-        help="a guest network, or user (default: the default or only network)",
-    )
-    add_network_option(add, "the same as the argument NETWORK")
-    add_nic_options(add)
-    add_choice(add, "--model", MODELS, "NIC model (default: like the first NIC)")
-    for parser in (edit, remove):
-        parser.add_argument(
-            "nic",
-            nargs="?",
-            metavar="NETWORK|MAC",
-            help="the NIC's network or MAC address (default: the only NIC)",
-        )
-        parser.add_argument(
-            "--network",
-            dest="nic_network",
-            metavar="NETWORK",
-            help="the same as the argument NETWORK",
-        )
-    edit.add_argument(
-        "--anti-spoofing",
-        action=argparse.BooleanOptionalAction,
-        help="drop frames from other MAC and IP addresses",
-    )
-    edit.add_argument("--rate-limit", type=parse_bits_per_second, metavar="RATE", help=RATE_HELP)
-    yield_abbreviations(
-        edit.add_argument(
-            "--trunk", action="append", type=parse_trunk, metavar="VLANS", help=TRUNK_HELP
-        )
-    )
-    edit.add_argument(
-        "--ip", action="append", metavar="ADDRESS", help="new IPv4 or IPv6 address; repeatable"
-    )
-    edit.add_argument("--mac", type=parse_mac, help="new MAC address")
-    add_quiet_option(edit)
-    add_task_options(add)
-    add_task_options(remove)
-    add_shared_options(nic)
-
-
-def network_of(nic: Nic) -> str:
+def network_of(nic: responses.NicView) -> str:
     """Return what a NIC is attached to: a guest network's name, ``bridge NAME`` or ``user``."""
-    return str(nic.get("network") or (f"bridge {nic['bridge']}" if nic["bridge"] else USER_NETWORK))
+    return nic.get("network") or (f"bridge {nic['bridge']}" if nic["bridge"] else USER_NETWORK)
 
 
 def format_bit_rate(bits_per_second: int) -> str:
@@ -148,12 +50,8 @@ def format_bit_rate(bits_per_second: int) -> str:
     return f"{bits_per_second}bit"
 
 
-def _fetch_nics(client: NodeClient, name: str) -> list[Nic]:
-    return list(client.get(f"vms/{quote_segment(name)}", "")["nics"])
-
-
 def list_nics(args: argparse.Namespace) -> int:
-    nics = _fetch_nics(client_for(args), args.name)
+    nics = fetch_vm(client_for(args), args.name)["nics"]
     rows = [
         [
             network_of(nic),
@@ -182,9 +80,9 @@ def add_nic(args: argparse.Namespace) -> int:
         )
     body = nics[0] | ({"model": args.model} if args.model else {})
 
-    def describe_added_nic(task: Task) -> str:
-        nic = (task["result"] or {}).get("nic") or {}
-        details = [*nic.get("addresses", ()), *filter(None, [nic.get("mac")])]
+    def describe_added_nic(task: responses.Task) -> str:
+        nic = cast("responses.NicResult", task["result"] or {}).get("nic")
+        details = [*nic.get("addresses", ()), nic["mac"]] if nic else []
         line = f"added a NIC on {cell(body['network'])} to {cell(task['subject'])}"
         return with_notes(f"{line}: {cell(details)}" if details else line, task)
 
@@ -196,10 +94,10 @@ def add_nic(args: argparse.Namespace) -> int:
 
 
 def _default_or_only_network(client: NodeClient, vm: str) -> str:
-    networks = client.get("networks")["networks"]
+    networks = fetch_networks(client)
     names = [one["name"] for one in networks if one["default"] or len(networks) == 1]
     if names:
-        return str(names[0])
+        return names[0]
     choices = cell([*(one["name"] for one in networks), USER_NETWORK])
     raise ArgumentError(
         f"cannot add a NIC to {vm}",
@@ -216,11 +114,11 @@ def _choose_nic(client: NodeClient, args: argparse.Namespace, *, guest_networks_
         return str(named).strip()
     nics = [
         nic
-        for nic in _fetch_nics(client, args.name)
+        for nic in fetch_vm(client, args.name)["nics"]
         if nic.get("network") or not guest_networks_only
     ]
     if len(nics) == 1:
-        return str(nics[0]["mac"])
+        return nics[0]["mac"]
     if not nics:
         raise ArgumentError(
             f"{args.name} has no NIC{' on a guest network' if guest_networks_only else ''}",
@@ -235,8 +133,7 @@ def _choose_nic(client: NodeClient, args: argparse.Namespace, *, guest_networks_
 
 def edit_nic(args: argparse.Namespace) -> int:
     given = {"anti_spoofing": args.anti_spoofing, "limit_bits_per_second": args.rate_limit}
-    given |= {"ips": args.ip, "mac": args.mac}
-    body = {field: value for field, value in given.items() if value is not None}
+    body = drop_unset(given | {"ips": args.ip, "mac": args.mac})
     if args.trunk is not None:
         body["trunk"] = ",".join(args.trunk)
     if not body:
@@ -247,7 +144,9 @@ def edit_nic(args: argparse.Namespace) -> int:
         )
     client = client_for(args)
     nic = _choose_nic(client, args, guest_networks_only=True)
-    vm = client.patch(f"vms/{quote_segment(args.name)}/nics/{quote_segment(nic)}", body)
+    vm: responses.Vm = client.patch(
+        f"vms/{quote_segment(args.name)}/nics/{quote_segment(nic)}", body
+    )
     return print_result(args, vm, f"updated NIC {cell(nic)} of {cell(vm['name'])}")
 
 
@@ -259,3 +158,79 @@ def remove_nic(args: argparse.Namespace) -> int:
             [lambda client: client.delete(path)],
             lambda task: with_notes(f"removed NIC {cell(nic)} from {cell(task['subject'])}", task),
         )
+
+
+_NIC = together(
+    VM,
+    argument(
+        "NETWORK|MAC",
+        "the NIC's network or MAC address (default: the only NIC)",
+        dest="nic",
+        nargs="?",
+    ),
+    option("--network NETWORK", "the same as the argument NETWORK", dest="nic_network"),
+)
+
+COMMANDS = [
+    Group(
+        "nic - List, add, change and remove a VM's NICs",
+        "List, add, change and remove the NICs of a running or stopped VM.",
+        {"novacron vm nic add web --network backend": "", "novacron vm nic remove web backend": ""},
+        Command(
+            "list - List a VM's NICs",
+            "List a VM's NICs with their networks and reserved addresses.",
+            {"novacron vm nic list web": ""},
+            list_nics,
+            VM,
+        ),
+        Command(
+            "add - Add a NIC to a VM",
+            "Add a NIC. A running guest sees it at once, but may need to be told to configure it.",
+            {
+                "novacron vm nic add web --network backend": "",
+                "novacron vm nic add web backend --ip 10.20.0.7": "with a chosen address",
+            },
+            add_nic,
+            VM,
+            argument(
+                "NETWORK",
+                "a guest network, or user (default: the default or only network)",
+                nargs="?",
+                type=parse_network_name,
+            ),
+            network_option("the same as the argument NETWORK"),
+            NIC_OPTIONS,
+            choice_option("--model", MODELS, "NIC model (default: like the first NIC)"),
+            TASK,
+        ),
+        Command(
+            "edit - Change a NIC's limits, trunk or addresses",
+            "Change the rate limit, anti-spoofing or trunk of a NIC on a guest network, with immediate effect.\nIts IP and MAC addresses can change while the VM is stopped.",
+            {
+                "novacron vm nic edit web --rate-limit 100Mbit": "",
+                "novacron vm nic edit router backend --no-anti-spoofing": "let it route",
+                "novacron vm nic edit router lan --trunk 10,20-29": "let it use these VLANs",
+            },
+            edit_nic,
+            _NIC,
+            option(
+                "--anti-spoofing",
+                "drop frames from other MAC and IP addresses",
+                action=argparse.BooleanOptionalAction,
+            ),
+            option("--rate-limit RATE", RATE_HELP, type=parse_bits_per_second),
+            option("--trunk VLANS", TRUNK_HELP, action="append", type=parse_trunk, newer=True),
+            option("--ip ADDRESS", "new IPv4 or IPv6 address; repeatable", action="append"),
+            option("--mac", "new MAC address", type=parse_mac),
+            QUIET,
+        ),
+        Command(
+            "remove - Remove a NIC from a VM",
+            "Remove a NIC and release its addresses. A running guest must acknowledge the removal.",
+            {"novacron vm nic remove web backend": "its NIC on the network backend"},
+            remove_nic,
+            _NIC,
+            TASK,
+        ),
+    )
+]

@@ -3,71 +3,51 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import add_node_action, add_task_options, quote_segment
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
+from novacron.cli.command import Command
+from novacron.cli.options import TASK, flag
 from novacron.cli.output.progress import format_seconds, format_size
-from novacron.cli.output.tables import as_json, cell, table
-from novacron.cli.stored import Subparsers
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell, table
 from novacron.cli.task_progress import EXIT_FAILED, TaskRunner
+from novacron.cli.vm.arguments import VM
 from novacron.cli.vm.migrate import format_migration
 
+if TYPE_CHECKING:
+    from novacron import responses
+
 _UNKNOWN_DISTANCE_SECONDS = 1e5  # From this distance on, the latency to the node is unknown.
-
-
-def register(actions: Subparsers) -> None:
-    """Add the ``vm place`` action to the parser."""
-    place = add_node_action(
-        actions,
-        "place",
-        migrate_vm_to_best_node,
-        "Migrate a VM to the best node for it",
-        "Migrate a VM to the best node for it, unless it is already there. With --dry-run, rank all nodes\nand show the deciding criterion and why nodes are excluded.",
-        [
-            ("novacron vm place db --dry-run", "show the best node and why"),
-            ("novacron vm place db", "migrate the VM there"),
-        ],
-    )
-    place.add_argument("name", metavar="NAME", help="VM name")
-    place.add_argument("--dry-run", action="store_true", help="rank the nodes without migrating")
-    add_task_options(place)
 
 
 def migrate_vm_to_best_node(args: argparse.Namespace) -> int:
     path = f"vms/{quote_segment(args.name)}"
     client = client_for(args)
-    placement = client.get(f"{path}/place")
+    placement: responses.Placement = client.get(f"{path}/place")
     if args.dry_run or placement["node"] is None:
         return show_placement(args, placement)
-    if placement["node"] == client.get(path)["node"]:
-        if args.json:
-            print(as_json(placement))
-        elif not args.quiet:
-            print(
-                f"{cell(placement['vm'])} stays on {cell(placement['node'])}: {deciding_reason(placement)}"
-            )
-        return 0
+    vm: responses.Vm = client.get(path)
+    if placement["node"] == vm["node"]:
+        stays = f"{cell(placement['vm'])} stays on {cell(placement['node'])}"
+        return print_result(args, placement, f"{stays}: {deciding_reason(placement)}")
     body = {"to": placement["candidates"][0]["node_id"]}
     with TaskRunner(args) as runner:
         return runner.run([lambda client: client.post(f"{path}/migrate", body)], format_migration)
 
 
-def show_placement(args: argparse.Namespace, placement: Mapping[str, Any]) -> int:
+def show_placement(args: argparse.Namespace, placement: responses.Placement) -> int:
     """Print a placement decision; return a failure status if no node is suitable."""
-    if args.json:
-        print(as_json(placement))
-    else:
-        print(format_node_ranking(placement))
+    print_result(args, placement, lambda: format_node_ranking(placement), despite_quiet=True)
     return 0 if placement["node"] else EXIT_FAILED
 
 
-def format_node_ranking(placement: Mapping[str, Any]) -> str:
+def format_node_ranking(placement: responses.Placement) -> str:
     candidates = placement["candidates"]
     by = list(candidates[0]["costs"]) if candidates else []
     columns = ("node", "load", *(_COLUMNS[name] for name in by if name in _COLUMNS), "why not")
-    rows: list[list[Any]] = [
+    rows: list[list[str]] = [
         [
             one["node"],
             f"{one['share']:.0%}",
@@ -99,7 +79,7 @@ def _format_placement_cost(name: str, value: float) -> str:
     return format_seconds(value) if value else "same node"
 
 
-def deciding_reason(placement: Mapping[str, Any]) -> str:
+def deciding_reason(placement: responses.Placement) -> str:
     """Explain why the best node beat the runner-up, as the end of a sentence."""
     candidates = placement["candidates"]
     if len(candidates) < 2:
@@ -112,4 +92,20 @@ def deciding_reason(placement: Mapping[str, Any]) -> str:
         "lifetime": f"that node is expected to stay in use longer than {other}",
         "fullness": f"nodes are filled one at a time up to their limit ({shares})",
         "fetching": f"{other} would have to fetch more data",
-    }.get(placement["decided_by"], f"{other} is equally good, but sorts later by name")
+    }.get(placement["decided_by"] or "", f"{other} is equally good, but sorts later by name")
+
+
+COMMANDS = [
+    Command(
+        "place - Migrate a VM to the best node for it",
+        "Migrate a VM to the best node for it, unless it is already there. With --dry-run, rank all nodes\nand show the deciding criterion and why nodes are excluded.",
+        {
+            "novacron vm place db --dry-run": "show the best node and why",
+            "novacron vm place db": "migrate the VM there",
+        },
+        migrate_vm_to_best_node,
+        VM,
+        flag("--dry-run", "rank the nodes without migrating"),
+        TASK,
+    )
+]

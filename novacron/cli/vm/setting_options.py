@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Literal, get_args, get_origin
 
 from novacron.cli import sizes
-from novacron.cli.manual import yield_abbreviations
+from novacron.cli.options import Option, option
 from novacron.cli.vm.arguments import (
     parse_bits_per_second,
     parse_integer,
@@ -22,21 +22,19 @@ from novacron.config.pci_addresses import NAME_PATTERN as PCI_NAME_PATTERN
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, SETTINGS, Declaration, Group
 
 
-def add_options(
-    container: argparse._ActionsContainer, group: Group, *, editing: bool = False
-) -> None:
-    """Add the options of the settings in *group*; each defaults to None."""
-    for one in SETTINGS.values():
-        option = one.setting.option
-        if option is None or option.group != group or (editing and not one.setting.editable):
-            continue
-        keywords = _argparse_options(one)
-        if option.metavar:
-            keywords["metavar"] = option.metavar
-        help = f"{option.help}; {sizes.HELP}" if option.metavar == "SIZE" else option.help
-        action = container.add_argument(option.flag, dest=one.name, help=help, **keywords)
-        if one.spec_version >= 4:
-            yield_abbreviations(action)
+def setting_options(group: Group, *, editing: bool = False) -> Option:
+    """Declare the options of the settings in *group*; each defaults to None."""
+
+    def add(parser: argparse._ActionsContainer) -> None:
+        for one in SETTINGS.values():
+            shown = one.setting.option
+            if shown is None or shown.group != group or (editing and not one.setting.editable):
+                continue
+            help = f"{shown.help}; {sizes.HELP}" if shown.metavar == "SIZE" else shown.help
+            syntax, newer = f"{shown.flag} {shown.metavar or ''}", one.spec_version >= 4
+            option(syntax, help, dest=one.name, newer=newer, **_argparse_options(one))(parser)
+
+    return add
 
 
 def given_settings(args: argparse.Namespace) -> dict[str, Any]:

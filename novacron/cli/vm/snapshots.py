@@ -3,114 +3,77 @@
 from __future__ import annotations
 
 import argparse
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import add_node_action, add_task_options, quote_segment
+from novacron.cli.calls import Start
 from novacron.cli.client import NodeRefusedError, client_for
+from novacron.cli.command import Command
+from novacron.cli.options import TASK, argument, flag, option
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.tables import as_json, cell, table
-from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import TaskRunner, with_notes
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import table
 from novacron.cli.times import format_time
-from novacron.cli.vm.arguments import parse_name
+from novacron.cli.vm.arguments import VM, fetch_vm, parse_name
 
-
-def register(actions: Subparsers) -> None:
-    """Add the ``vm snapshot``, ``restore`` and ``snapshots`` actions to the parser."""
-    snapshot = add_node_action(
-        actions,
-        "snapshot",
-        take_vm_snapshot,
-        "Create a snapshot of a VM",
-        "Create a snapshot of a VM's disks and, if it is running, its memory. The VM is paused briefly.",
-        [("novacron vm snapshot web before-upgrade", "revert with `novacron vm restore`")],
-    )
-    snapshot.add_argument("name", metavar="NAME", help="VM name")
-    snapshot.add_argument("snapshot", type=parse_name, metavar="SNAPSHOT", help="snapshot name")
-    snapshot.add_argument(
-        "--no-memory",
-        action="store_true",
-        help="snapshot the disks only (crash-consistent); faster and smaller",
-    )
-    add_task_options(snapshot)
-
-    restore = add_node_action(
-        actions,
-        "restore",
-        restore_vm_snapshot,
-        "Restore a VM to a snapshot",
-        "Restore a VM to a snapshot. Later writes and disks move to the trash; other snapshots are kept.\nIf the snapshot includes memory, the VM resumes from that point.",
-        [("novacron vm restore web before-upgrade", "undo the upgrade")],
-    )
-    restore.add_argument("name", metavar="NAME", help="VM name")
-    restore.add_argument("snapshot", metavar="SNAPSHOT", help="snapshot name")
-    add_task_options(restore)
-
-    listing = add_node_action(
-        actions,
-        "snapshots",
-        list_or_delete_snapshots,
-        "List or delete a VM's snapshots",
-        "List a VM's snapshots, or delete one.",
-        [
-            ("novacron vm snapshots web", "list the snapshots and their sizes"),
-            ("novacron vm snapshots web --delete before-upgrade", "free its space"),
-        ],
-    )
-    listing.add_argument("name", metavar="NAME", help="VM name")
-    listing.add_argument("--delete", metavar="SNAPSHOT", help="delete this snapshot")
-    add_task_options(listing)
-
-
-def take_vm_snapshot(args: argparse.Namespace) -> int:
-    body = {"name": args.snapshot, "memory": not args.no_memory}
-    path = f"vms/{quote_segment(args.name)}/snapshots"
-    with TaskRunner(args) as runner:
-        return runner.run(
-            [lambda client: client.post(path, body)],
-            lambda task: (
-                f"created snapshot {args.snapshot}; restore it with `novacron vm restore {cell(task['subject'])} {args.snapshot}`"
-            ),
-        )
-
-
-def restore_vm_snapshot(args: argparse.Namespace) -> int:
-    path = f"vms/{quote_segment(args.name)}/restore"
-    with TaskRunner(args) as runner:
-        return runner.run(
-            [lambda client: client.post(path, {"snapshot": args.snapshot})],
-            lambda task: with_notes(
-                f"restored {cell(task['subject'])} to snapshot {cell(args.snapshot)}", task
-            ),
-        )
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 def list_or_delete_snapshots(args: argparse.Namespace) -> int:
     if args.delete and args.watch:
         raise NodeRefusedError("--delete and --watch cannot be combined", remedy="omit one of them")
     if args.delete:
-        path = f"vms/{quote_segment(args.name)}/snapshots/{quote_segment(args.delete)}"
-        with TaskRunner(args) as runner:
-            return runner.run(
-                [lambda client: client.delete(path)],
-                lambda task: with_notes(
-                    f"deleted snapshot {cell(args.delete)} of {cell(task['subject'])}", task
-                ),
-            )
-    snapshots = client_for(args).get(f"vms/{quote_segment(args.name)}", "")["snapshots"]
-    if args.json:
-        print(as_json({"snapshots": snapshots}))
-    elif not snapshots:
-        print("no snapshots")
-    else:
-        rows = [
-            [
-                one["name"],
-                format_time(one["created_at"]),
-                one["memory"],
-                format_size(one["size_bytes"]),
-                one["current"],
-            ]
-            for one in snapshots
-        ]
-        print(table(("name", "taken", "memory", "size", "current"), rows))
-    return 0
+        route = "DELETE /vms/{name}/snapshots/{delete}"
+        return Start(route, "deleted snapshot {delete} of {subject}", notes=True)(args)
+    snapshots = fetch_vm(client_for(args), args.name)["snapshots"]
+    rows = [*map(_snapshot_row, snapshots)]
+    text = table(("name", "taken", "memory", "size", "current"), rows) if rows else "no snapshots"
+    return print_result(args, {"snapshots": snapshots}, text, despite_quiet=True)
+
+
+def _snapshot_row(one: responses.SnapshotView) -> list[object]:
+    taken, size = format_time(one["created_at"]), format_size(one["size_bytes"])
+    return [one["name"], taken, one["memory"], size, one["current"]]
+
+
+COMMANDS = [
+    Command(
+        "snapshot - Create a snapshot of a VM",
+        "Create a snapshot of a VM's disks and, if it is running, its memory. The VM is paused briefly.",
+        {"novacron vm snapshot web before-upgrade": "revert with `novacron vm restore`"},
+        Start(
+            "POST /vms/{name}/snapshots",
+            "created snapshot {snapshot}; restore it with `novacron vm restore {subject} {snapshot}`",
+            lambda args: {"name": args.snapshot, "memory": not args.no_memory},
+        ),
+        VM,
+        argument("SNAPSHOT", "snapshot name", type=parse_name),
+        flag("--no-memory", "snapshot the disks only (crash-consistent); faster and smaller"),
+    ),
+    Command(
+        "restore - Restore a VM to a snapshot",
+        "Restore a VM to a snapshot. Later writes and disks move to the trash; other snapshots are kept.\nIf the snapshot includes memory, the VM resumes from that point.",
+        {"novacron vm restore web before-upgrade": "undo the upgrade"},
+        Start(
+            "POST /vms/{name}/restore",
+            "restored {subject} to snapshot {snapshot}",
+            lambda args: {"snapshot": args.snapshot},
+            notes=True,
+        ),
+        VM,
+        argument("SNAPSHOT", "snapshot name"),
+    ),
+    Command(
+        "snapshots - List or delete a VM's snapshots",
+        "List a VM's snapshots, or delete one.",
+        {
+            "novacron vm snapshots web": "list the snapshots and their sizes",
+            "novacron vm snapshots web --delete before-upgrade": "free its space",
+        },
+        list_or_delete_snapshots,
+        VM,
+        option("--delete SNAPSHOT", "delete this snapshot"),
+        TASK,
+        watch="vm",
+    ),
+]

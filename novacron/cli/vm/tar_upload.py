@@ -5,21 +5,24 @@ from __future__ import annotations
 import os
 import tarfile
 from collections.abc import Iterator, Mapping
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import urlencode
 
 from novacron.cli.output.progress import format_size
 from novacron.cli.stored import ArgumentError
-from novacron.cli.task_progress import Task, TaskRunner
+from novacron.cli.task_progress import TaskRunner
 from novacron.units import MIB
 from novacron.vm.storage.images import extents
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 _PAGE_BYTES = extents.ALIGNMENT_BYTES
 
 
 def upload_as_tar(
     runner: TaskRunner, path: str, query: Mapping[str, object], files: Mapping[str, BinaryIO]
-) -> Task:
+) -> responses.Task:
     """Upload *files* under their keys, and return the task. Raises ArgumentError or ApiError."""
     members = []
     for name, file in files.items():
@@ -46,8 +49,8 @@ def upload_as_tar(
         yield extents.HEADER.pack(start, _PAGE_BYTES) + bytes(_PAGE_BYTES)
 
     target = f"{path}?{urlencode({**query, 'size': size, 'data_bytes': data_bytes})}"
-    task: Task = runner.client.put(target, blocks(), body_bytes)["task"]
-    return task
+    started: responses.TaskStarted = runner.client.put(target, blocks(), body_bytes)
+    return started["task"]
 
 
 class _Member:

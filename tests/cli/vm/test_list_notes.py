@@ -24,5 +24,5 @@ def test_only_the_present_loss_of_a_node_explains_a_running_vm(
     vm |= {"publish": [], "addresses": [], "uptime_seconds": None}
     vm |= {"taken_from": "a", "taken_at": taken_at}
     nodes = [{"name": "a", "status": "unknown", "heard_at": HEARD_AT}]
-    _, _, _, *notes, _ = _format_vm_list({"vms": [vm], "nodes": nodes}).splitlines()
+    _, _, _, *notes, _ = _format_vm_list([vm], nodes).splitlines()
     assert notes == ([note] if note else [])
