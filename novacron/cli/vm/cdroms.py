@@ -11,7 +11,7 @@ from novacron.cli.options import TASK, argument, defaults, option
 from novacron.cli.output.tables import cell
 from novacron.cli.storage.upload import resolve_image
 from novacron.cli.task_progress import TaskRunner
-from novacron.cli.vm.arguments import VM
+from novacron.cli.vm.arguments import VM, fetch_vm
 
 
 def change_iso(args: argparse.Namespace) -> int:
@@ -20,7 +20,8 @@ def change_iso(args: argparse.Namespace) -> int:
     with TaskRunner(args) as runner:
         pool = None
         if args.iso and os.path.exists(os.path.expanduser(args.iso)):
-            pool = runner.client.get(f"vms/{quote_segment(args.name)}").get("pool")
+            disks = fetch_vm(runner.client, args.name)["disks"]
+            pool = next((disk["pool"] for disk in disks if disk["kind"] != "cdrom"), None)
         body = {"iso": args.iso and resolve_image(runner, args.iso, "iso", pool)}
         return runner.run(
             [lambda client: client.post(path, body)],

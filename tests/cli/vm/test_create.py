@@ -132,6 +132,22 @@ def test_a_file_is_sent_to_the_shared_pool_of_its_vm(
     assert posted(rest)[option[2:]] == query["name"]
 
 
+def test_an_inserted_iso_is_sent_to_the_shared_pool_of_its_vm(
+    run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
+) -> None:
+    (file := tmp_path / "tools.iso").write_bytes(b"k")
+    digest = hashlib.sha256(b"k").hexdigest()
+    rest.by_path[f"/api/v1/images?sha256={digest}"] = (200, {"images": []})
+    rest.by_path["/api/v1/pools"] = (200, {"pools": [{"name": "team", "shared": True}]})
+    disks = [{"kind": "cdrom", "pool": "local"}, {"kind": "disk", "pool": "team"}]
+    rest.by_path[f"{VMS}/web"] = (200, vm_view(disks=disks))
+    ends(rest, "/api/v1/images/upload")
+    ends(rest, f"{VMS}/web/cdroms/cdrom")
+    assert run("vm", "cdrom", "insert", "web", str(file), *at(node))[0] == 0
+    [(_, query, _)] = rest.uploaded
+    assert query["pool"] == "team"
+
+
 def test_windows_leaves_its_defaults_to_the_node(
     run: Run, node: DataDirectory, rest: Answers
 ) -> None:
