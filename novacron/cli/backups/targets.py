@@ -44,10 +44,10 @@ def chosen_target(client: NodeClient, args: argparse.Namespace) -> str:
     if not names:
         raise ArgumentError("the cluster has no backup target", remedy=ADD_HINT)
     if len(names) > 1:
-        needed = "--to" if args.action in ("create", "schedule") else "--from"
+        flag = "--to" if args.action in ("create", "schedule") else "--from"
         raise ArgumentError(
             "the cluster has several backup targets",
-            remedy=f"pass {needed} with one of: {', '.join(names)}",
+            remedy=f"pass {flag} with one of: {', '.join(names)}",
         )
     return names[0]
 
