@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from novacron.cli.client import NodeClient, NodeNotRunningError, NodeUnreachableError, client_for
 from novacron.cli.client_errors import GatewayError
-from novacron.cli.output.progress import ENDED, Screen, View
+from novacron.cli.output.progress import ENDED, Screen
 from novacron.errors import ApiError
 
 if TYPE_CHECKING:
     import argparse
+
+    from novacron import responses
 
 T = TypeVar("T")
 
@@ -98,10 +100,11 @@ class RetryingClient:
                 self.notify("reconnected to the node")
                 return response
 
-    def get_transfers(self, ids: Sequence[str]) -> list[View]:
+    def get_transfers(self, ids: Sequence[str]) -> list[responses.Transfer]:
         """Fetch the transfers *ids*, or all active transfers if *ids* is empty."""
         if not ids:
-            return list(self.get("transfers?state=active")["transfers"])
+            active: responses.TransferList = self.get("transfers?state=active")
+            return active["transfers"]
         return [self.get(f"transfers/{id}") for id in ids]
 
 
@@ -109,14 +112,14 @@ def follow_transfers(
     follower: RetryingClient,
     ids: Sequence[str],
     screen: Screen,
-    on_change: Callable[[View], None] = lambda view: None,
-) -> list[View]:
+    on_change: Callable[[responses.Transfer], None] = lambda view: None,
+) -> list[responses.Transfer]:
     """Show the progress of the transfers *ids* until all end; return their final states.
 
     Without *ids*, follow all active transfers, including those that start meanwhile. *on_change* is
     called with a transfer's state whenever it changes.
     """
-    last: dict[str, View] = {}
+    last: dict[str, responses.Transfer] = {}
     while True:
         views = follower.get_transfers(ids)
         if not ids:
@@ -138,5 +141,5 @@ def follow_transfers(
         time.sleep(POLL_INTERVAL_SECONDS)
 
 
-def _has_transfer_ended(view: View) -> bool:
+def _has_transfer_ended(view: responses.Transfer) -> bool:
     return view["state"] in ENDED

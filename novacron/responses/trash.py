@@ -4,21 +4,21 @@ from typing import Annotated, Literal, TypedDict
 
 from novacron.responses.cluster import MissingNodes
 
+TrashKind = Literal["state", "disk", "firmware", "vm", "files"]
+TrashReason = Literal[
+    "restore", "rollback", "disk-remove", "fail-over", "orphan", "firmware-change", "delete"
+]
+
 
 class TrashEntry(TypedDict):
     """Replaced or removed data that can be restored until it expires."""
 
     id: Annotated[str, "The trash entry's permanent id."]
     kind: Annotated[
-        Literal["state", "disk", "firmware", "vm", "files"],
+        TrashKind,
         "state: all disks of a VM. disk: one disk. firmware: a VM's firmware settings and UEFI variables. vm: disks of a VM that is no longer on this node. files: orphaned files.",
     ]
-    reason: Annotated[
-        Literal[
-            "restore", "rollback", "disk-remove", "fail-over", "orphan", "firmware-change", "delete"
-        ],
-        "The operation that moved the data to the trash.",
-    ]
+    reason: Annotated[TrashReason, "The operation that moved the data to the trash."]
     vm: Annotated[str | None, "Name of the entry's VM; null for orphaned files."]
     vm_id: Annotated[str | None, "Id of the entry's VM; null for orphaned files."]
     node: Annotated[str, "Name of the node that holds the trash entry."]

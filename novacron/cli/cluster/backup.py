@@ -9,46 +9,24 @@ import sys
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from novacron.cli.actions import add_node_action
 from novacron.cli.client import NodeClient, NodeResponseError, client_for
 from novacron.cli.cluster_wide import warn
+from novacron.cli.command import Command
 from novacron.cli.follower import RetryingClient
-from novacron.cli.output.tables import as_json, cell
-from novacron.cli.stored import ArgumentError, Subparsers
+from novacron.cli.options import YES, argument, flag
+from novacron.cli.output.result import can_ask, confirmed, print_result
+from novacron.cli.output.tables import cell
+from novacron.cli.stored import ArgumentError
 from novacron.durable import write_durably
 from novacron.system import rights
 
+if TYPE_CHECKING:
+    from novacron import responses
+
+
 MAX_FILE_BYTES: Final = 64 * 1024**2
-
-
-def add_backup_commands(actions: Subparsers) -> None:
-    parser = add_node_action(
-        actions,
-        "backup",
-        back_up_cluster,
-        "Back up the cluster state to a file",
-        "Save the cluster state to FILE, readable only by you: members, VMs, images, pools,\ncertificates and token hashes. The backup contains no disks and no keys.",
-        [("novacron cluster backup /mnt/backup/cluster-$(date +%F).backup", "run on any node")],
-    )
-    parser.add_argument("file", metavar="FILE", type=Path, help="backup file to write")
-    parser.add_argument("--force", action="store_true", help="replace FILE if it exists")
-    parser = add_node_action(
-        actions,
-        "restore",
-        restore_cluster,
-        "Restore missing records from a backup",
-        "Restore the records in FILE that are missing from the cluster state, for example after\n`cluster recover --start-over`. Existing records are kept, no VM is started, and revocations\nstay in effect. Shows the plan and asks for confirmation. FILE may be up to 64 MiB.",
-        [("novacron cluster restore /mnt/backup/cluster-2026-05-01.backup", "run on a voter")],
-    )
-    parser.add_argument("file", metavar="FILE", type=Path, help="file from `cluster backup`")
-    parser.add_argument("--yes", action="store_true", help="skip confirmation")
-    parser.add_argument(
-        "--with-tokens",
-        action="store_true",
-        help="after --start-over: also restore API tokens; revoke again any revoked since the backup",
-    )
 
 
 def back_up_cluster(args: argparse.Namespace) -> int:
@@ -60,7 +38,7 @@ def back_up_cluster(args: argparse.Namespace) -> int:
                 f"cannot write {path}", why="the file already exists", remedy=remedy
             )
     retrying, data = RetryingClient(args, warn), bytearray()
-    part = retrying.client.post("cluster/backup", {})
+    part: responses.ClusterBackupPart = retrying.client.post("cluster/backup", {})
     while True:
         data += base64.b64decode(part["data"])
         if len(data) >= part["size_bytes"]:
@@ -80,11 +58,10 @@ def back_up_cluster(args: argparse.Namespace) -> int:
     except OSError as exc:
         raise ArgumentError(f"cannot write {path}", why=exc.strerror or str(exc)) from exc
     summary = {"file": str(path), "size_bytes": len(data), "records": part["records"]}
-    print(as_json(summary) if args.json else f"Saved {part['records']} records to {path}.")
-    return 0
+    return print_result(args, summary, f"Saved {part['records']} records to {path}.")
 
 
-def _fetch_backup_part(retrying: RetryingClient, request: Mapping[str, Any]) -> Any:
+def _fetch_backup_part(retrying: RetryingClient, request: Mapping[str, object]) -> Any:
     return retrying.client.post("cluster/backup", request)
 
 
@@ -100,32 +77,30 @@ def restore_cluster(args: argparse.Namespace) -> int:
     request = {"id": _upload_backup(client, data), "with_tokens": args.with_tokens}
     if not args.yes:
         _confirm_restore(args, client.post("cluster/restore", request | {"dry_run": True}))
-    response = client.post("cluster/restore", request)
-    print(as_json(response) if args.json else _format_restore_summary(response, "Restored"))
-    return 0
+    response: responses.ClusterRestore = client.post("cluster/restore", request)
+    return print_result(args, response, lambda: _format_restore_summary(response, "Restored"))
 
 
 def _upload_backup(client: NodeClient, data: bytes) -> str:
-    upload = client.post("cluster/restore/parts", {})
+    upload: responses.ClusterBackupUpload = client.post("cluster/restore/parts", {})
     step = upload["part_bytes"]
     for offset in range(0, len(data), step):
         part = base64.b64encode(data[offset : offset + step]).decode()
         client.post("cluster/restore/parts", {"id": upload["id"], "offset": offset, "data": part})
-    return str(upload["id"])
+    return upload["id"]
 
 
-def _confirm_restore(args: argparse.Namespace, plan: Mapping[str, Any]) -> None:
+def _confirm_restore(args: argparse.Namespace, plan: responses.ClusterRestore) -> None:
     print(_format_restore_summary(plan, "Would restore"), file=sys.stderr)
-    if not sys.stdin.isatty() or args.json:
+    if not can_ask(args):
         raise ArgumentError(
             "nothing was restored", why="cannot prompt for confirmation", remedy="add --yes"
         )
-    print("Restore? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not confirmed("Restore?"):
         raise ArgumentError("nothing was restored", why="cancelled at the prompt")
 
 
-def _format_restore_summary(response: Mapping[str, Any], verb: str) -> str:
+def _format_restore_summary(response: responses.ClusterRestore, verb: str) -> str:
     restored = response["restored"]
     text = (
         f"{verb} {sum(restored.values())} of the {response['records']} records in the backup of "
@@ -136,3 +111,27 @@ def _format_restore_summary(response: Mapping[str, Any], verb: str) -> str:
     if response["tokens_left_out"]:
         text += f"\nAPI tokens skipped because they may have been revoked since: {response['tokens_left_out']}. Use --with-tokens to restore them."
     return text
+
+
+COMMANDS = [
+    Command(
+        "backup - Back up the cluster state to a file",
+        "Save the cluster state to FILE, readable only by you: members, VMs, images, pools,\ncertificates and token hashes. The backup contains no disks and no keys.",
+        {"novacron cluster backup /mnt/backup/cluster-$(date +%F).backup": "run on any node"},
+        back_up_cluster,
+        argument("FILE", "backup file to write", type=Path),
+        flag("--force", "replace FILE if it exists"),
+    ),
+    Command(
+        "restore - Restore missing records from a backup",
+        "Restore the records in FILE that are missing from the cluster state, for example after\n`cluster recover --start-over`. Existing records are kept, no VM is started, and revocations\nstay in effect. Shows the plan and asks for confirmation. FILE may be up to 64 MiB.",
+        {"novacron cluster restore /mnt/backup/cluster-2026-05-01.backup": "run on a voter"},
+        restore_cluster,
+        argument("FILE", "file from `cluster backup`", type=Path),
+        YES,
+        flag(
+            "--with-tokens",
+            "after --start-over: also restore API tokens; revoke again any revoked since the backup",
+        ),
+    ),
+]

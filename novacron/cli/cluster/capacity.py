@@ -3,128 +3,23 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, cast
 
-from novacron.cli.actions import (
-    add_group,
-    add_node_action,
-    add_quiet_option,
-    add_shared_options,
-    add_task_options,
-    quote_segment,
-)
+from novacron.cli.calls import Call, quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.cluster import stop_guests
 from novacron.cli.cluster_wide import warn
+from novacron.cli.command import CONNECTED_NODE, Command, Group
+from novacron.cli.options import QUIET, TASK, argument, flag, option
 from novacron.cli.output.progress import format_estimate, format_size
-from novacron.cli.output.tables import as_json, cell, pairs, print_result, table
-from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import EXIT_FAILED, Task, TaskRunner
+from novacron.cli.output.result import print_result, print_warning
+from novacron.cli.output.tables import cell, pairs, table
+from novacron.cli.task_progress import EXIT_FAILED, TaskRunner
 from novacron.cli.times import format_time, parse_future_time
 
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron node`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "node",
-        "Show capacity; cordon, drain or remove a node",
-        "Show a node's capacity and control whether it accepts new VMs. NODE is any node listed by\n`novacron nodes` (default: the local node). The default action is `capacity`. For the node's\nstate, use `novacron status`.",
-        [
-            ("novacron node cordon --reason 'new disks' --until 18:00", "accept no new VMs"),
-            ("novacron node drain node-b", "migrate its VMs to other nodes"),
-            ("novacron node remove node-c", "remove a permanently lost node"),
-        ],
-    )
-    capacity = add_node_action(
-        actions,
-        "capacity",
-        show_node_capacity,
-        "Show a node's capacity",
-        "Show the node's memory and vCPU limits, how much is allocated to VMs, and the hypervisor.",
-        [("novacron node capacity --json", "")],
-    )
-    _add_node_argument(capacity)
-    cordon = add_node_action(
-        actions,
-        "cordon",
-        cordon_node,
-        "Stop placing new VMs on a node",
-        "Stop placing new VMs on a node. The cordon survives restarts. Existing VMs keep running.",
-        [
-            ("novacron node cordon --reason 'new memory on Friday'", "record a reason"),
-            ("novacron node cordon node-b --until 18:00", "uncordon automatically"),
-        ],
-    )
-    _add_node_argument(cordon)
-    cordon.add_argument("--reason", default="", metavar="TEXT", help="reason for the cordon")
-    cordon.add_argument(
-        "--until",
-        type=parse_future_time,
-        metavar="TIME",
-        help="when to uncordon automatically: 18:00, 2h, 2026-12-24 18:00 (default: never)",
-    )
-    add_quiet_option(cordon)
-    uncordon = add_node_action(
-        actions,
-        "uncordon",
-        uncordon_node,
-        "Allow new VMs on a node again",
-        "Allow new VMs on a cordoned node again.",
-        [("novacron node uncordon", "after maintenance")],
-    )
-    _add_node_argument(uncordon)
-    add_quiet_option(uncordon)
-    drain = add_node_action(
-        actions,
-        "drain",
-        drain_node,
-        "Migrate all VMs to other nodes",
-        "Cordon a node and migrate each of its VMs to the best other node. Running VMs are migrated\nlive. VMs that cannot be migrated stay and are listed. Gateways of private networks are handed\nto other nodes first. With three or more voters, it warns if stopping the node would cost the quorum.",
-        [
-            ("novacron node drain --dry-run", "show each VM's destination"),
-            ("novacron node drain --reason 'new memory'", "before host maintenance"),
-        ],
-    )
-    _add_node_argument(drain)
-    drain.add_argument("--to", metavar="NODE", help="migrate all VMs to this node")
-    drain.add_argument("--reason", default="", metavar="TEXT", help="reason for the drain")
-    drain.add_argument(
-        "--for-shutdown",
-        action="store_true",
-        help="migrate only running VMs with --on-host-shutdown migrate; they return when the node restarts",
-    )
-    drain.add_argument("--dry-run", action="store_true", help="show the plan without migrating")
-    add_task_options(drain)
-    undrain = add_node_action(
-        actions,
-        "undrain",
-        undrain_node,
-        "Uncordon a node and migrate its VMs back",
-        "Allow new VMs on the node again, and migrate back the VMs that the drain moved.",
-        [("novacron node undrain", "after maintenance")],
-    )
-    _add_node_argument(undrain)
-    add_task_options(undrain)
-    remove = add_node_action(
-        actions,
-        "remove",
-        remove_node,
-        "Remove a permanently lost node",
-        "Remove a node from the cluster, on all nodes. Its fail-over VMs restart elsewhere, and a spare\nnode replaces it as a voter: immediately if you run this on a voter, otherwise after ten\nminutes. A node that is still reachable cannot be removed: drain and stop it first.",
-        [("novacron node remove node-c", "after a permanent host failure")],
-    )
-    remove.add_argument("node", metavar="NODE", help="node name or id")
-    add_quiet_option(remove)
-    add_shared_options(actions, forwardable=False)
-    stop_guests.add_stop_guests_command(actions)
-
-
-def _add_node_argument(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "node", nargs="?", metavar="NODE", help="node name or id (default: the connected node)"
-    )
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 def _node_path(args: argparse.Namespace, path: str) -> str:
@@ -136,22 +31,19 @@ def _node_display_name(args: argparse.Namespace) -> str:
     return cell(args.node) if args.node else "this node"
 
 
-def remove_node(args: argparse.Namespace) -> int:
-    response = client_for(args).delete(f"cluster/nodes/{quote_segment(args.node)}")
+def _format_removal(args: argparse.Namespace, response: responses.RemovedNode) -> str:
     fates = response.get("fates", [])
     vm_lines = "".join(f"{_describe_vm_after_node_removal(vm)}\n" for vm in fates)
     if others := sorted(set(response["vms"]) - {vm["name"] for vm in fates}):
         vm_lines += f"VMs that have not failed over: {cell(others)}\n"
-    text = (
+    return (
         f"Removed node {cell(response['name'])}\n{vm_lines}"
         "The node rejoins if it is started again. To prevent that: "
         f"novacron certificate revoke {cell(response['node_id'])}"
     )
-    return print_result(args, response, text)
 
 
-def _describe_vm_after_node_removal(vm: Mapping[str, Any]) -> str:
-    """Return a line saying whether a removed node's VM is lost, fails over or is recoverable."""
+def _describe_vm_after_node_removal(vm: responses.VmFate) -> str:
     name = cell(vm["name"])
     if vm["fate"] == "lost":
         return f"{name} was lost with the node: {cell(vm['why'])}"
@@ -165,34 +57,36 @@ def drain_node(args: argparse.Namespace) -> int:
     if args.for_shutdown:
         body["for_shutdown"] = True
     if args.dry_run:
-        plan = client_for(args).post(_node_path(args, "node/drain/plan"), body)
-        if args.json:
-            print(as_json(plan))
-        else:
-            print(_format_drain_plan(plan["moves"]) + _format_gateways(plan, "goes to"))
-            _print_warning(plan)
-        moves = (*plan["moves"], *plan.get("gateways", ()))
-        return 0 if all(move["node"] for move in moves) else EXIT_FAILED
-    with TaskRunner(args) as runner:
-        status = runner.run(
-            [lambda client: client.post(_node_path(args, "node/drain"), body)],
-            lambda task: (
-                f"{_node_display_name(args)} is drained: {_format_migrated_vms(task['result']['moved'])}"
-                + _format_gateways(task["result"], "is now on")
-            ),
+        plan: responses.DrainPlan = client_for(args).post(_node_path(args, "node/drain/plan"), body)
+        text = _format_drain_plan(plan["moves"]) + _format_gateways(plan, "goes to")
+        print_result(args, plan, text, despite_quiet=True)
+        if warning := plan.get("warning"):
+            print_warning(args, cell(f"warning: {warning}"))
+        nodes = [one["node"] for one in plan["moves"] + plan.get("gateways", [])]
+        return 0 if all(nodes) else EXIT_FAILED
+
+    def describe(task: responses.Task) -> str:
+        result = _drain_result(task)
+        names = ", ".join(map(cell, result["moved"]))
+        moved = f"migrated {names}" if names else "no VMs to migrate"
+        return (
+            f"{_node_display_name(args)} is drained: {moved}{_format_gateways(result, 'is now on')}"
         )
+
+    with TaskRunner(args) as runner:
+        path = _node_path(args, "node/drain")
+        status = runner.run([lambda client: client.post(path, body)], describe)
     for task in runner.ended:
-        _print_warning(task["result"] or {})
+        if warning := _drain_result(task).get("warning"):
+            warn(f"warning: {warning}")  # Even with --quiet.
     return status
 
 
-def _print_warning(drain: Mapping[str, Any]) -> None:
-    """Print the warning of a drain's plan or result, even with --quiet."""
-    if drain.get("warning"):
-        warn(f"warning: {drain['warning']}")
+def _drain_result(task: responses.Task) -> responses.DrainResult:
+    return cast("responses.DrainResult", task["result"] or {})
 
 
-def _format_gateways(drain: Mapping[str, Any], verb: str) -> str:
+def _format_gateways(drain: responses.DrainPlan | responses.DrainResult, verb: str) -> str:
     """Format the gateways in a drain's plan or result, each on a new line."""
     return "".join(
         f"\nthe gateway of {cell(one['network'])} "
@@ -202,7 +96,7 @@ def _format_gateways(drain: Mapping[str, Any], verb: str) -> str:
     )
 
 
-def _format_drain_plan(migrations: Sequence[Mapping[str, Any]]) -> str:
+def _format_drain_plan(migrations: Sequence[responses.PlannedMove]) -> str:
     if not migrations:
         return "no VMs on this node"
     rows = [
@@ -215,33 +109,26 @@ def _format_drain_plan(migrations: Sequence[Mapping[str, Any]]) -> str:
     return f"{text}\ntotal: {total}" if total else text
 
 
-def _format_migration_time(migrations: Sequence[Mapping[str, Any]]) -> str | None:
+def _format_migration_time(migrations: Sequence[responses.PlannedMove]) -> str | None:
     """Format the estimated total duration of *migrations*; None if one has no estimate."""
     if any(move.get("seconds_high") is None for move in migrations):
         return None
-    return format_estimate(
-        *(sum(move[end] for move in migrations) for end in ("seconds_low", "seconds_high"))
-    )
-
-
-def _format_migrated_vms(names: Sequence[str]) -> str:
-    return f"migrated {', '.join(map(cell, names))}" if names else "no VMs to migrate"
+    low = sum(move["seconds_low"] or 0 for move in migrations)
+    return format_estimate(low, sum(move["seconds_high"] or 0 for move in migrations))
 
 
 def undrain_node(args: argparse.Namespace) -> int:
-    def describe_undrained_node(task: Task) -> str:
+    def describe(task: responses.Task) -> str:
         line = f"{_node_display_name(args)} accepts new VMs"
         # Earlier releases do not report these.
-        returned = (task["result"] or {}).get("returned")
+        returned = cast("responses.UndrainResult", task["result"] or {}).get("returned")
         if returned is None:
             return line
         return f"{line}; migrated back: {cell(returned) if returned else 'no VMs'}"
 
     with TaskRunner(args) as runner:
-        return runner.run(
-            [lambda client: client.post(_node_path(args, "node/undrain"), None)],
-            describe_undrained_node,
-        )
+        path = _node_path(args, "node/undrain")
+        return runner.run([lambda client: client.post(path, None)], describe)
 
 
 def cordon_node(args: argparse.Namespace) -> int:
@@ -249,9 +136,8 @@ def cordon_node(args: argparse.Namespace) -> int:
     response = client_for(args).post(_node_path(args, "node/cordon"), body)
     undo = f"`novacron node uncordon{' ' + cell(args.node) if args.node else ''}`"
     ends = f" until {format_time(args.until)}" if args.until else ""
-    return print_result(
-        args, response, f"{_node_display_name(args)} is cordoned{ends}; undo with {undo}"
-    )
+    text = f"{_node_display_name(args)} is cordoned{ends}; undo with {undo}"
+    return print_result(args, response, text)
 
 
 def uncordon_node(args: argparse.Namespace) -> int:
@@ -261,11 +147,10 @@ def uncordon_node(args: argparse.Namespace) -> int:
 
 def show_node_capacity(args: argparse.Namespace) -> int:
     response = client_for(args).get(_node_path(args, "node/capacity"), "")
-    print(as_json(response) if args.json else pairs(_format_capacity_fields(response)))
-    return 0
+    return print_result(args, response, lambda: _format_capacity(response))
 
 
-def _format_capacity_fields(capacity: Mapping[str, Any]) -> dict[str, str]:
+def _format_capacity(capacity: responses.Capacity) -> str:
     qemu = capacity["qemu"]
     why = f": {qemu['why']}" if qemu["why"] else ""
     fields = {
@@ -281,4 +166,89 @@ def _format_capacity_fields(capacity: Mapping[str, Any]) -> dict[str, str]:
         reason = f": {capacity['reason']}" if capacity["reason"] else ""
         until = f" until {format_time(capacity['until'])}" if capacity.get("until") else ""
         fields["cordoned"] = f"no new VMs{until}{reason}"
-    return fields
+    return pairs(fields)
+
+
+_NODE = argument("NODE", "node name or id (default: the connected node)", nargs="?")
+
+COMMANDS = [
+    Group(
+        "node - Show capacity; cordon, drain or remove a node",
+        "Show a node's capacity and control whether it accepts new VMs. NODE is any node listed by\n`novacron nodes` (default: the local node). The default action is `capacity`. For the node's\nstate, use `novacron status`.",
+        {
+            "novacron node cordon --reason 'new disks' --until 18:00": "accept no new VMs",
+            "novacron node drain node-b": "migrate its VMs to other nodes",
+            "novacron node remove node-c": "remove a permanently lost node",
+        },
+        Command(
+            "capacity - Show a node's capacity",
+            "Show the node's memory and vCPU limits, how much is allocated to VMs, and the hypervisor.",
+            {"novacron node capacity --json": ""},
+            show_node_capacity,
+            _NODE,
+            watch="vm",
+        ),
+        Command(
+            "cordon - Stop placing new VMs on a node",
+            "Stop placing new VMs on a node. The cordon survives restarts. Existing VMs keep running.",
+            {
+                "novacron node cordon --reason 'new memory on Friday'": "record a reason",
+                "novacron node cordon node-b --until 18:00": "uncordon automatically",
+            },
+            cordon_node,
+            _NODE,
+            option("--reason TEXT", "reason for the cordon", default=""),
+            option(
+                "--until TIME",
+                "when to uncordon automatically: 18:00, 2h, 2026-12-24 18:00 (default: never)",
+                type=parse_future_time,
+            ),
+            QUIET,
+        ),
+        Command(
+            "uncordon - Allow new VMs on a node again",
+            "Allow new VMs on a cordoned node again.",
+            {"novacron node uncordon": "after maintenance"},
+            uncordon_node,
+            _NODE,
+            QUIET,
+        ),
+        Command(
+            "drain - Migrate all VMs to other nodes",
+            "Cordon a node and migrate each of its VMs to the best other node. Running VMs are migrated\nlive. VMs that cannot be migrated stay and are listed. Gateways of private networks are handed\nto other nodes first. With three or more voters, it warns if stopping the node would cost the quorum.",
+            {
+                "novacron node drain --dry-run": "show each VM's destination",
+                "novacron node drain --reason 'new memory'": "before host maintenance",
+            },
+            drain_node,
+            _NODE,
+            option("--to NODE", "migrate all VMs to this node"),
+            option("--reason TEXT", "reason for the drain", default=""),
+            flag(
+                "--for-shutdown",
+                "migrate only running VMs with --on-host-shutdown migrate; they return when the node restarts",
+            ),
+            flag("--dry-run", "show the plan without migrating"),
+            TASK,
+        ),
+        Command(
+            "undrain - Uncordon a node and migrate its VMs back",
+            "Allow new VMs on the node again, and migrate back the VMs that the drain moved.",
+            {"novacron node undrain": "after maintenance"},
+            undrain_node,
+            _NODE,
+            TASK,
+        ),
+        Command(
+            "remove - Remove a permanently lost node",
+            "Remove a node from the cluster, on all nodes. Its fail-over VMs restart elsewhere, and a spare\nnode replaces it as a voter: immediately if you run this on a voter, otherwise after ten\nminutes. A node that is still reachable cannot be removed: drain and stop it first.",
+            {"novacron node remove node-c": "after a permanent host failure"},
+            Call("DELETE /cluster/nodes/{node}", _format_removal),
+            argument("NODE", "node name or id"),
+            QUIET,
+        ),
+        *stop_guests.COMMANDS,
+        reach=CONNECTED_NODE,
+        default="capacity",
+    )
+]

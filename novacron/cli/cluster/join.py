@@ -9,10 +9,12 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
+from novacron.cli.command import NO_NODE, Command
 from novacron.cli.endpoint import DEFAULT_PORT, parse_address
-from novacron.cli.manual import manual
-from novacron.cli.output.tables import as_json, cell
-from novacron.cli.stored import ArgumentError, Subparsers
+from novacron.cli.options import JSON, argument, flag, one_of, option
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell
+from novacron.cli.stored import ArgumentError
 from novacron.config.options import add_configuration_options
 from novacron.parsing import urls
 from novacron.security.errors import JoinTokenError
@@ -24,61 +26,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_TOKEN_BYTES = 16384  # How much of a file or of pasted input is searched for a token.
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron join`` command to the parser."""
-    parser = subparsers.add_parser(
-        "join",
-        help="Get a node certificate from a cluster's CA",
-        description="Request a certificate from another node's CA, so that its cluster trusts this node; `novacron cluster join` also configures the node. Run this\nwhile the node is stopped, ideally before its first boot. The private key is generated locally\nand never leaves the host. Nothing is sent until the server proves that it is the CA that\nissued the token. If interrupted, run the same command again.",
-        epilog=manual(
-            examples=[
-                (
-                    "novacron join 192.0.2.10 --token-file join.token",
-                    "join the node where `novacron token create --role node` was run",
-                ),
-                (
-                    "novacron join a.example:7400 --token ncj_… --names b.example,192.0.2.11",
-                    "add host names and addresses to the certificate",
-                ),
-            ],
-            files={
-                "DATA_DIR/pki/node.pem": "the node's key and its new certificate",
-                "DATA_DIR/pki/joined.json": "the CA that was joined, and when",
-                "DATA_DIR/quarantine/": "the node's previous CA and certificate, if any",
-            },
-            exit_codes={"0": "joined", "1": "not joined; see the error message"},
-        ),
-    )
-    parser.add_argument(
-        "address",
-        metavar="HOST[:PORT]",
-        help=f"REST API address of the CA's node (default port {DEFAULT_PORT}), or its https URL",
-    )
-    source = parser.add_mutually_exclusive_group(required=True)
-    source.add_argument(
-        "--token",
-        metavar="TOKEN",
-        help="join token; visible to other users of this host while the command runs",
-    )
-    source.add_argument(
-        "--token-file", metavar="FILE", help="join token file; - for standard input"
-    )
-    parser.add_argument(
-        "--names",
-        metavar="NAME,…",
-        default="",
-        help="host names and addresses to add to the certificate, besides the configured ones",
-    )
-    parser.add_argument(
-        "--force",
-        action="store_true",
-        help="join even if this node's own CA has issued certificates to other nodes, or the node has joined another cluster",
-    )
-    parser.add_argument("--json", action="store_true", help="print the result as JSON")
-    add_configuration_options(parser)
-    parser.set_defaults(run=join_cluster_ca)
 
 
 def join_cluster_ca(args: argparse.Namespace) -> int:
@@ -108,25 +55,19 @@ def join_cluster_ca(args: argparse.Namespace) -> int:
         names=[name.strip() for name in args.names.split(",") if name.strip()],
         force=args.force,
     )
-    if args.json:
-        fields = outcome._asdict()
-        print(as_json({**fields, "not_after": documents.format_time(outcome.not_after)}))
-        return 0
-    print(f"Node {outcome.node_id} joined the CA {outcome.authority}.")
-    print(
-        f"Certificate {outcome.serial} is valid until {documents.format_time(outcome.not_after)} for "
-        f"{', '.join(outcome.names)}; the node renews it automatically while running."
-    )
+    not_after = documents.format_time(outcome.not_after)
+    lines = [
+        f"Node {outcome.node_id} joined the CA {outcome.authority}.",
+        f"Certificate {outcome.serial} is valid until {not_after} for {', '.join(outcome.names)}; the node renews it automatically while running.",
+    ]
     if outcome.set_aside:
-        print("The node's previous CA was moved to quarantine/ in the data directory.")
-    for note in join_warnings(outcome):
-        print(note)
+        lines.append("The node's previous CA was moved to quarantine/ in the data directory.")
+    lines += join_warnings(outcome)
     if outcome.peer and outcome.peer not in settings.network.seeds:
-        print("Next, add a seed to the configuration:")
-        print(f"  network.seeds: [{outcome.peer}]")
+        lines += ["Next, add a seed to the configuration:", f"  network.seeds: [{outcome.peer}]"]
     options = "" if installation.is_service_directory(data.root) else format_config_options(args)
-    print(f"Start the node with: {installation.start_command(data.root)}{options}")
-    return 0
+    lines.append(f"Start the node with: {installation.start_command(data.root)}{options}")
+    return print_result(args, {**outcome._asdict(), "not_after": not_after}, lines)
 
 
 def join_warnings(outcome: Outcome) -> list[str]:
@@ -200,3 +141,47 @@ def _read_pasted(parse: Callable[[str], T]) -> T:
 def _decode_ascii(data: bytes) -> str:
     """Decode *data*, dropping non-ASCII bytes, so UTF-16 and byte order marks are harmless."""
     return data.decode("ascii", "ignore")
+
+
+COMMANDS = [
+    Command(
+        "join - Get a node certificate from a cluster's CA",
+        "Request a certificate from another node's CA, so that its cluster trusts this node; `novacron cluster join` also configures the node. Run this\nwhile the node is stopped, ideally before its first boot. The private key is generated locally\nand never leaves the host. Nothing is sent until the server proves that it is the CA that\nissued the token. If interrupted, run the same command again.",
+        {
+            "novacron join 192.0.2.10 --token-file join.token": "join the node where `novacron token create --role node` was run",
+            "novacron join a.example:7400 --token ncj_… --names b.example,192.0.2.11": "add host names and addresses to the certificate",
+        },
+        join_cluster_ca,
+        argument(
+            "HOST[:PORT]",
+            f"REST API address of the CA's node (default port {DEFAULT_PORT}), or its https URL",
+            dest="address",
+        ),
+        one_of(
+            option(
+                "--token TOKEN",
+                "join token; visible to other users of this host while the command runs",
+            ),
+            option("--token-file FILE", "join token file; - for standard input"),
+            required=True,
+        ),
+        option(
+            "--names NAME,…",
+            "host names and addresses to add to the certificate, besides the configured ones",
+            default="",
+        ),
+        flag(
+            "--force",
+            "join even if this node's own CA has issued certificates to other nodes, or the node has joined another cluster",
+        ),
+        JSON,
+        add_configuration_options,
+        reach=NO_NODE,
+        files={
+            "DATA_DIR/pki/node.pem": "the node's key and its new certificate",
+            "DATA_DIR/pki/joined.json": "the CA that was joined, and when",
+            "DATA_DIR/quarantine/": "the node's previous CA and certificate, if any",
+        },
+        exit_codes={"0": "joined", "1": "not joined; see the error message"},
+    )
+]

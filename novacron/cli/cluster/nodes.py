@@ -3,106 +3,74 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import ResourceMissingError, client_for
 from novacron.cli.client_errors import NodeBusyError
 from novacron.cli.cluster.releases import older_nodes_note
+from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.output.condition import format_reasons, format_storage, without_space
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.tables import as_json, cell, table
-from novacron.cli.stored import Subparsers
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell, table
 from novacron.cli.times import format_last_seen, format_time
 
-Node = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
 
-_COLUMNS = (
-    "name",
-    "state",
-    "condition",
-    "seen_by",
-    "vms",
-    "free_memory",
-    "mode",
-    "version",
-    "id",
-    "address",
-)
+
+_COLUMNS = "name state condition seen_by vms free_memory mode version id address"
 _OPTIONAL_COLUMNS = ("address", "id", "version", "mode")
 
 
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron nodes`` command to the parser."""
-    parser = add_node_action(
-        subparsers,
-        "nodes",
-        list_cluster_nodes,
-        "List the nodes of the cluster",
-        "List all known nodes, this one first, with their state, how many peers are connected to them,\ntheir running and total VMs, and their free memory. A node that does not respond is shown as\nunknown, not dead; notes below the table say which peers still see it. Below follow each node's\nstorage, and the reasons for its condition, as `novacron status` shows them on that node.",
-        [
-            ("novacron nodes", ""),
-            ("novacron nodes --watch", "refresh until Ctrl-C"),
-            ("novacron nodes --json", "include full ids, labels and vCPUs"),
-        ],
-    )
-    add_client_options(parser, forwardable=False)
-
-
 def list_cluster_nodes(args: argparse.Namespace) -> int:
-    response = _fetch_cluster_nodes(client_for(args).get)
+    client = client_for(args)
+    try:
+        response: responses.ClusterNodes = client.get("cluster/nodes")
+    except (ResourceMissingError, NodeBusyError):
+        # The node runs an older release, or has VMs disabled. Only a MemberView's fields are known.
+        response = client.get("nodes")
     nodes = response["nodes"]
     shown = _format_node_table(nodes)
-    conditions = [(node["name"], node["condition"]) for node in nodes if node.get("condition")]
+    conditions = [(node["name"], found) for node in nodes if (found := node.get("condition"))]
     args.essence = shown, [without_space(condition) for _, condition in conditions]
     blocks = (shown, format_storage(conditions), format_reasons(conditions))
-    print(as_json(response) if args.json else "\n\n".join(filter(None, blocks)))
-    return 0
+    return print_result(args, response, "\n\n".join(filter(None, blocks)))
 
 
-def _fetch_cluster_nodes(get: Callable[[str], Any]) -> Any:
-    try:
-        return get("cluster/nodes")
-    except (ResourceMissingError, NodeBusyError):
-        # The node runs an older release, or has VMs disabled.
-        return get("nodes")
-
-
-def _format_node_table(nodes: list[Node]) -> str:
+def _format_node_table(nodes: list[responses.ClusterNode]) -> str:
     notes = [note for node in nodes if (note := _node_note(node))] + older_nodes_note(nodes)
-    lines = [table(_COLUMNS, [_node_table_row(node) for node in nodes], optional=_OPTIONAL_COLUMNS)]
+    lines = [table(_COLUMNS.split(), list(map(_node_row, nodes)), optional=_OPTIONAL_COLUMNS)]
     return "\n".join([*lines, "", *notes] if notes else lines)
 
 
-def _node_table_row(node: Node) -> list[Any]:
-    vms, limit = node.get("vms"), node.get("memory_limit_bytes")
+def _node_row(node: responses.ClusterNode) -> list[object]:
+    vms, condition = node.get("vms"), node.get("condition")
+    limit, committed = node.get("memory_limit_bytes"), node.get("memory_committed_bytes") or 0
     seen = len(node.get("seen_by", ()))
     others = seen + len(node.get("not_seen_by", ()))
     return [
         node["name"],
         _format_node_state(node),
-        (node.get("condition") or {}).get("state", "unknown"),
+        condition["state"] if condition else "unknown",
         f"{seen} of {others}" if others else None,
         f"{vms['running']} of {vms['all']}" if vms else None,
-        None if limit is None else format_size(max(0, limit - node["memory_committed_bytes"])),
+        None if limit is None else format_size(max(0, limit - committed)),
         node.get("mode"),
         node.get("version"),
-        # A prefix long enough to identify the node.
-        str(node["node_id"])[:8],
+        node["node_id"][:8],  # A prefix long enough to identify the node.
         node["address"],
     ]
 
 
-def _format_node_state(node: Node) -> str:
-    if node["state"] in ("this node", "id in use twice"):
-        state = str(node["state"])
-    else:
-        state = str(node.get("status", node["state"])).replace("older", "older release")
+def _format_node_state(node: responses.ClusterNode) -> str:
+    state: str = node["state"]
+    if state not in ("this node", "id in use twice"):
+        state = node.get("status", state).replace("older", "older release")
     return f"{state}, cordoned" if node.get("cordoned") else state
 
 
-def _node_note(node: Node) -> str:
+def _node_note(node: responses.ClusterNode) -> str:
     """Return the note about *node* to print below the table, or an empty string."""
     name = cell(node["name"])
     notes = [_state_note(node)]
@@ -116,7 +84,7 @@ def _node_note(node: Node) -> str:
     return "; ".join(filter(None, notes))
 
 
-def _state_note(node: Node) -> str:
+def _state_note(node: responses.ClusterNode) -> str:
     """Explain why *node* is unknown or cordoned; return an empty string otherwise."""
     name = cell(node["name"])
     if node.get("status") == "unknown":
@@ -133,3 +101,19 @@ def _state_note(node: Node) -> str:
         until = f" until {format_time(node['until'])}" if node["until"] else ""
         return f"{name} is cordoned{until}{reason}"
     return ""
+
+
+COMMANDS = [
+    Command(
+        "nodes - List the nodes of the cluster",
+        "List all known nodes, this one first, with their state, how many peers are connected to them,\ntheir running and total VMs, and their free memory. A node that does not respond is shown as\nunknown, not dead; notes below the table say which peers still see it. Below follow each node's\nstorage, and the reasons for its condition, as `novacron status` shows them on that node.",
+        {
+            "novacron nodes": "",
+            "novacron nodes --watch": "refresh until Ctrl-C",
+            "novacron nodes --json": "include full ids, labels and vCPUs",
+        },
+        list_cluster_nodes,
+        reach=CONNECTED_NODE,
+        watch="node",
+    )
+]

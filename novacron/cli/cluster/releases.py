@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from novacron.cli.output.tables import cell
 
+if TYPE_CHECKING:
+    from novacron import responses
 
-def older_nodes_note(nodes: Sequence[Mapping[str, Any]]) -> list[str]:
+
+def older_nodes_note(nodes: Sequence[responses.ClusterNode]) -> list[str]:
     """Return a line that names the nodes behind the cluster's newest release, if there are any."""
-    known = [node for node in nodes if node.get("version")]
-    newest = max((node["version"] for node in known), key=_numbers, default="")
+    known = [(node["name"], version) for node in nodes if (version := node.get("version"))]
+    newest = max((version for _, version in known), key=_numbers, default="")
     older = [
-        f"{cell(node['name'])} ({cell(node['version'])})"
-        for node in known
-        if _numbers(node["version"]) < _numbers(newest)
+        f"{cell(name)} ({cell(one)})" for name, one in known if _numbers(one) < _numbers(newest)
     ]
     return [f"older than NovaCron {cell(newest)}: {', '.join(older)}"] if older else []
 

@@ -10,11 +10,13 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import client_for
 from novacron.cli.cluster.join import format_config_options, join_warnings, read_token
+from novacron.cli.command import CONNECTED_NODE, DATA_DIRECTORY, Command
 from novacron.cli.context_file import LOCAL
-from novacron.cli.stored import ArgumentError, Subparsers, add_action, parse_duration, report
+from novacron.cli.options import argument, flag, option
+from novacron.cli.output.result import print_note, print_result, print_warning
+from novacron.cli.stored import ArgumentError, parse_duration
 from novacron.config import cluster_settings, data_directory_for
 from novacron.config.loaded import LoadedConfiguration
 from novacron.config.options import load_from, running_configuration
@@ -24,68 +26,13 @@ from novacron.parsing.address import host_of, is_loopback
 from novacron.system import installation
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.cluster.trust.addressed_token import AddressedToken
     from novacron.cluster.trust.join import Outcome
 
 FIRST_PEER_TIMEOUT_SECONDS: Final = 20.0
 _ADVERTISED: Final = "network.advertise_address"
 _EXIT_CODES: Final = {"1": "failed; the error message says whether anything was changed"}
-
-
-def add_cluster_setup_commands(actions: Subparsers) -> None:
-    parser = add_action(
-        actions,
-        "init",
-        "Create a cluster with this node as first member",
-        "Start a cluster: make this node listen for peers and remote clients, and restart its service. The settings are\nwritten to cluster-settings.json in the data directory; your configuration overrides them.\nVMs keep running, and the command is safe to repeat.",
-        [("novacron cluster init --address 192.0.2.10", "on the first host")],
-        _EXIT_CODES,
-    )
-    parser.add_argument("--address", metavar="IP", help="address to advertise to other hosts")
-    parser.set_defaults(run=create_cluster)
-
-    parser = add_node_action(
-        actions,
-        "add",
-        create_join_token,
-        "Create a join token for a new node",
-        "Print a single-use token for `novacron cluster join` on a new host. It contains the node's name,\nthe voters' addresses and the CA's hash. Run this on any voter.",
-        [
-            ("novacron cluster add node-b", "paste the token on node-b"),
-            (
-                "novacron cluster add node-b | ssh node-b sudo novacron cluster join --token-file -",
-                "in one step",
-            ),
-        ],
-    )
-    parser.add_argument("name", metavar="NAME", help="name of the new node")
-    parser.add_argument(
-        "--ttl", type=parse_duration, metavar="TIME", help="join token lifetime (default: 10m)"
-    )
-    add_client_options(parser, forwardable=False)
-
-    parser = add_action(
-        actions,
-        "join",
-        "Join a cluster with a token from `cluster add`",
-        "Set this node's name, addresses and seeds, join the cluster and restart the service. VMs keep\nrunning. A failed join leaves the node unchanged, and the command is safe to repeat. Stop the\nnode first if it is not managed by systemd.",
-        [("novacron cluster join --token-file -", "paste the token")],
-        _EXIT_CODES,
-    )
-    parser.add_argument(
-        "--token-file", metavar="FILE", required=True, help="join token file; - for standard input"
-    )
-    parser.add_argument(
-        "--address",
-        metavar="IP",
-        help="address to advertise to other hosts (default: the local address of the route to them)",
-    )
-    parser.add_argument(
-        "--force",
-        action="store_true",
-        help="join even if this node belongs to another cluster or other nodes have joined it",
-    )
-    parser.set_defaults(run=join_cluster)
 
 
 class LocalNode:
@@ -211,22 +158,21 @@ def create_cluster(args: argparse.Namespace) -> int:
         *notes,
         "For each additional host, run: novacron cluster add NAME",
     ]
-    return report(args, {"settings": values, "notes": notes}, "\n".join(lines))
+    return print_result(args, {"settings": values, "notes": notes}, "\n".join(lines))
 
 
 def create_join_token(args: argparse.Namespace) -> int:
     from novacron.cli.output.tables import cell
 
     request = {"node_name": args.name.strip(), "with_addresses": True}
-    response = client_for(args).post(
-        "join-tokens", request | ({"ttl": args.ttl} if args.ttl else {})
-    )
-    report(args, response, response["token"])
-    if not args.json and sys.stdout.isatty():
-        print(
+    request |= {"ttl": args.ttl} if args.ttl else {}
+    response: responses.CreatedJoinToken = client_for(args).post("join-tokens", request)
+    print_result(args, response, response["token"])
+    if sys.stdout.isatty():
+        print_warning(
+            args,
             f"\nOn {cell(response['node_name'])}, before {cell(response['expires'])}, run this and paste "
             "the token:\n  sudo novacron cluster join --token-file -",
-            file=sys.stderr,
         )
     return 0
 
@@ -267,18 +213,17 @@ def join_cluster(args: argparse.Namespace) -> int:
             systemctl("restart")
     finally:
         # Even if the service fails to start: the join has succeeded.
-        if not args.json:
-            name = token.node_name or "This node"
-            print(f"{name} joined the cluster at {values[_ADVERTISED]}.", flush=True)
+        name = token.node_name or "This node"
+        print_note(args, f"{name} joined the cluster at {values[_ADVERTISED]}.")
+        sys.stdout.flush()
     notes = [*join_warnings(outcome), *node.notes(values, loaded)]
     if not node.pending_keys(loaded) and not _wait_for_connected_peer(args):
         notes.append(
             f"No peer is connected yet: check that {', '.join(token.seeds)} is reachable from this host. See `novacron peers` for details."
         )
-    if args.json or notes:
-        summary = {"node_id": outcome.node_id, "settings": values, "notes": notes}
-        report(args, summary, "\n".join(notes))
-    return 0
+    return print_result(
+        args, {"node_id": outcome.node_id, "settings": values, "notes": notes}, notes
+    )
 
 
 def _join_cluster_via_voters(
@@ -297,11 +242,15 @@ def _wait_for_connected_peer(args: argparse.Namespace) -> bool:
     # If the node cannot be queried, e.g. without an admin token, do not warn.
     with contextlib.suppress(NovaCronError):
         client = client_for(argparse.Namespace(**vars(args) | local))
-        while not any(row["state"] == "connected" for row in client.get("nodes")["nodes"]):
+        while not _has_connected_peer(client.get("nodes")):
             if time.monotonic() > deadline:
                 return False
             time.sleep(0.25)
     return True
+
+
+def _has_connected_peer(members: responses.NodeList) -> bool:
+    return any(node["state"] == "connected" for node in members["nodes"])
 
 
 def _recover_service(node: LocalNode) -> None:
@@ -325,3 +274,45 @@ def _interruptible() -> Iterator[None]:
     finally:
         for number, handler in zip(numbers, before, strict=True):
             signal.signal(number, handler)
+
+
+COMMANDS = [
+    Command(
+        "init - Create a cluster with this node as first member",
+        "Start a cluster: make this node listen for peers and remote clients, and restart its service. The settings are\nwritten to cluster-settings.json in the data directory; your configuration overrides them.\nVMs keep running, and the command is safe to repeat.",
+        {"novacron cluster init --address 192.0.2.10": "on the first host"},
+        create_cluster,
+        option("--address IP", "address to advertise to other hosts"),
+        reach=DATA_DIRECTORY,
+        exit_codes=_EXIT_CODES,
+    ),
+    Command(
+        "add - Create a join token for a new node",
+        "Print a single-use token for `novacron cluster join` on a new host. It contains the node's name,\nthe voters' addresses and the CA's hash. Run this on any voter.",
+        {
+            "novacron cluster add node-b": "paste the token on node-b",
+            "novacron cluster add node-b | ssh node-b sudo novacron cluster join --token-file -": "in one step",
+        },
+        create_join_token,
+        argument("NAME", "name of the new node"),
+        option("--ttl TIME", "join token lifetime (default: 10m)", type=parse_duration),
+        reach=CONNECTED_NODE,
+    ),
+    Command(
+        "join - Join a cluster with a token from `cluster add`",
+        "Set this node's name, addresses and seeds, join the cluster and restart the service. VMs keep\nrunning. A failed join leaves the node unchanged, and the command is safe to repeat. Stop the\nnode first if it is not managed by systemd.",
+        {"novacron cluster join --token-file -": "paste the token"},
+        join_cluster,
+        option("--token-file FILE", "join token file; - for standard input", required=True),
+        option(
+            "--address IP",
+            "address to advertise to other hosts (default: the local address of the route to them)",
+        ),
+        flag(
+            "--force",
+            "join even if this node belongs to another cluster or other nodes have joined it",
+        ),
+        reach=DATA_DIRECTORY,
+        exit_codes=_EXIT_CODES,
+    ),
+]

@@ -5,76 +5,39 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, cast
 
 from novacron.cli import EXIT_INTERRUPTED
-from novacron.cli.actions import add_client_options, add_node_action, add_task_options
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.client_errors import NodeNotRunningError, NodeUnreachableError
-from novacron.cli.output.tables import cell, print_result, table
-from novacron.cli.stored import Subparsers, parse_duration
+from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.options import TASK, YES, flag, one_of, option
+from novacron.cli.output.result import can_ask, confirmed, print_result
+from novacron.cli.output.tables import cell, table
+from novacron.cli.stored import parse_duration
 from novacron.cli.task_progress import (
     EXIT_FAILED,
     SHORT_ID_LENGTH,
-    Task,
     TaskFailedError,
     TaskRunner,
     task_error,
 )
 from novacron.errors import ApiError, VmConflictError
 
-Response = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
+
 
 STOP_SECONDS = 60.0
 POLL_SECONDS = 0.25
-
-
-def add_shutdown_command(actions: Subparsers) -> None:
-    parser = add_node_action(
-        actions,
-        "shutdown",
-        shut_down_cluster,
-        "Shut down all guests, then stop all nodes",
-        "Shut down the guests of all nodes, in parallel and in reverse order of --after, then stop the\nnodes. The hosts stay on. When a node starts again, its VMs start where they were. If a guest\ndoes not shut down, no node stops: run the command again, or go back with --cancel.",
-        [
-            ("novacron cluster shutdown --dry-run", "show the order of the guests"),
-            ("novacron cluster shutdown", "ask, then shut down"),
-            ("novacron cluster shutdown --yes --force --skip-unreachable", "from a UPS script"),
-            ("novacron cluster shutdown --cancel", "start the VMs again"),
-        ],
-        {"1": "a guest is still running, or a node was not reached or did not stop"},
-    )
-    choice = parser.add_mutually_exclusive_group()
-    choice.add_argument("--dry-run", action="store_true", help="show the plan and change nothing")
-    choice.add_argument(
-        "--cancel", action="store_true", help="end an unfinished shutdown and start its VMs again"
-    )
-    parser.add_argument(
-        "-t",
-        "--timeout",
-        type=parse_duration,
-        metavar="TIME",
-        help="time for each guest: 90s, 5m (default: orchestration.shutdown_timeout)",
-    )
-    parser.add_argument(
-        "--force", action="store_true", help="power off guests that do not shut down in time"
-    )
-    parser.add_argument(
-        "--skip-unreachable",
-        action="store_true",
-        help="leave out nodes that do not respond or run an older release",
-    )
-    parser.add_argument("--yes", action="store_true", help="skip confirmation")
-    add_task_options(parser)
-    add_client_options(parser, forwardable=False)
 
 
 def shut_down_cluster(args: argparse.Namespace) -> int:
     if args.cancel:
         return _cancel(args)
     if args.dry_run or not args.yes:
-        plan = client_for(args).post("cluster/shutdown/plan", {})
+        plan: responses.ShutdownPlan = client_for(args).post("cluster/shutdown/plan", {})
         is_refused = bool(plan["unreachable"]) and not args.skip_unreachable
         if args.dry_run:
             print_result(args, plan, _format_plan(plan))
@@ -82,7 +45,7 @@ def shut_down_cluster(args: argparse.Namespace) -> int:
         _confirm(args, plan)
     body = {"timeout": args.timeout, "force": args.force, "skip_unreachable": args.skip_unreachable}
     with TaskRunner(args) as runner:
-        task = runner.client.post("cluster/shutdown", body)["task"]
+        task: responses.Task = runner.client.post("cluster/shutdown", body)["task"]
         if args.no_wait:
             return print_result(args, task, task["id"])
         try:
@@ -96,23 +59,20 @@ def shut_down_cluster(args: argparse.Namespace) -> int:
         return _report(args, runner.client, task)
 
 
-def _confirm(args: argparse.Namespace, plan: Response) -> None:
+def _confirm(args: argparse.Namespace, plan: responses.ShutdownPlan) -> None:
     what = "the cluster was not shut down"
-    if args.json or not sys.stdin.isatty():
+    if not can_ask(args):
         raise VmConflictError(what, why="no confirmation prompt is possible", remedy="add --yes")
-    print(f"{_format_plan(plan)}\nShut down the cluster? [y/N] ", end="", file=sys.stderr)
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not confirmed(f"{_format_plan(plan)}\nShut down the cluster?"):
         raise VmConflictError(what, why="cancelled at the prompt")
 
 
-def _report(args: argparse.Namespace, client: NodeClient, task: Task) -> int:
+def _report(args: argparse.Namespace, client: NodeClient, task: responses.Task) -> int:
     """Print how each guest has ended and which nodes have stopped. Raises TaskFailedError."""
     if task["state"] != "done":
-        if args.json:
-            print_result(args, task, "")
+        print_result(args, task, ())
         raise task_error(task)
-    result = task["result"]
+    result = cast("responses.ShutdownResult", task["result"])
     stopped, failed = list(result["nodes"]), list(result["failed"])
     if stopped and not _wait_until_stopped(client):
         failed.append(f"{stopped.pop()}: it has not stopped within {STOP_SECONDS:g} s")
@@ -151,7 +111,7 @@ def _wait_until_stopped(client: NodeClient) -> bool:
 
 
 def _cancel(args: argparse.Namespace) -> int:
-    response = client_for(args).post("cluster/shutdown/cancel", {})
+    response: responses.CancelledShutdown = client_for(args).post("cluster/shutdown/cancel", {})
     lines = [
         f"Cancelled the shutdown on {_names(response['nodes'])}; their VMs start again."
         if response["nodes"]
@@ -161,11 +121,11 @@ def _cancel(args: argparse.Namespace) -> int:
         f"{cell(one['node'])} starts its VMs when the node is started: {cell(one['why'])}"
         for one in response["unreachable"]
     ]
-    print_result(args, response, "\n".join(lines))
+    print_result(args, response, lines)
     return EXIT_FAILED if response["unreachable"] else 0
 
 
-def _format_plan(plan: Response) -> str:
+def _format_plan(plan: responses.ShutdownPlan) -> str:
     stays_off = "no: --autostart never"
     rows = [
         [vm["step"], vm["name"], vm["node"], stays_off if vm["autostart"] == "never" else "yes"]
@@ -176,9 +136,39 @@ def _format_plan(plan: Response) -> str:
     return "\n".join([*lines, f"Then these nodes stop: {_names(plan['nodes'])}."])
 
 
-def _format_left_out(nodes: Sequence[Response]) -> list[str]:
+def _format_left_out(nodes: Sequence[responses.NodeLeftOut]) -> list[str]:
     return [f"{cell(one['node'])} cannot take part: {cell(one['why'])}" for one in nodes]
 
 
 def _names(names: Sequence[str]) -> str:
     return ", ".join(map(cell, sorted(names)))
+
+
+COMMANDS = [
+    Command(
+        "shutdown - Shut down all guests, then stop all nodes",
+        "Shut down the guests of all nodes, in parallel and in reverse order of --after, then stop the\nnodes. The hosts stay on. When a node starts again, its VMs start where they were. If a guest\ndoes not shut down, no node stops: run the command again, or go back with --cancel.",
+        {
+            "novacron cluster shutdown --dry-run": "show the order of the guests",
+            "novacron cluster shutdown": "ask, then shut down",
+            "novacron cluster shutdown --yes --force --skip-unreachable": "from a UPS script",
+            "novacron cluster shutdown --cancel": "start the VMs again",
+        },
+        shut_down_cluster,
+        one_of(
+            flag("--dry-run", "show the plan and change nothing"),
+            flag("--cancel", "end an unfinished shutdown and start its VMs again"),
+        ),
+        option(
+            "-t --timeout TIME",
+            "time for each guest: 90s, 5m (default: orchestration.shutdown_timeout)",
+            type=parse_duration,
+        ),
+        flag("--force", "power off guests that do not shut down in time"),
+        flag("--skip-unreachable", "leave out nodes that do not respond or run an older release"),
+        YES,
+        TASK,
+        exit_codes={"1": "a guest is still running, or a node was not reached or did not stop"},
+        reach=CONNECTED_NODE,
+    )
+]

@@ -4,28 +4,17 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import sys
 from typing import TYPE_CHECKING
 
-from novacron.cli.output.tables import as_json, cell
-from novacron.cli.stored import StoredNode, Subparsers, add_action
+from novacron.cli.command import DATA_DIRECTORY, Command
+from novacron.cli.output.result import print_note, print_result
+from novacron.cli.output.tables import cell
+from novacron.cli.stored import StoredNode
 from novacron.cli.task_progress import EXIT_FAILED
 
 if TYPE_CHECKING:
     from novacron.orchestration.vms.host_shutdown import ShutdownOutcome
-
-
-def add_stop_guests_command(actions: Subparsers) -> None:
-    add_action(
-        actions,
-        "stop-guests",
-        "Shut down all guests before the host powers off",
-        "Shut down the guests of this host, in parallel and in reverse order of --after. The node must be\n"
-        "stopped. A guest that is still running after orchestration.shutdown_timeout is powered off. When\n"
-        "the node starts again, --autostart applies as after a reboot. Under systemd,\n"
-        "novacron-guests.service runs this at every shutdown.",
-        [("novacron node stop-guests", "in a shutdown script, after `novacron stop`")],
-        {"1": "a guest did not shut down cleanly, or the node is running"},
-    ).set_defaults(run=shut_down_host_guests)
 
 
 def shut_down_host_guests(args: argparse.Namespace) -> int:
@@ -44,10 +33,10 @@ def shut_down_host_guests(args: argparse.Namespace) -> int:
 
     def report_guest_shutdown(outcome: ShutdownOutcome) -> None:
         outcomes.append(outcome)
-        if not args.json:
-            why = f": {cell(outcome.why)}" if outcome.why else ""
-            # Flush for the journal: systemd may kill this command before the last guest is down.
-            print(f"{cell(outcome.name)} {outcome.result.replace('_', ' ')}{why}", flush=True)
+        why = f": {cell(outcome.why)}" if outcome.why else ""
+        print_note(args, f"{cell(outcome.name)} {outcome.result.replace('_', ' ')}{why}")
+        # For the journal: systemd may kill this command before the last guest is down.
+        sys.stdout.flush()
 
     with contextlib.ExitStack() as stack:
         try:
@@ -70,8 +59,18 @@ def shut_down_host_guests(args: argparse.Namespace) -> int:
             report_guest_shutdown,
             serve_backup,
         )
-    if args.json:
-        print(as_json({"vms": [outcome._asdict() for outcome in outcomes]}))
-    elif not outcomes:
-        print("no VM is running")
+    document = {"vms": [outcome._asdict() for outcome in outcomes]}
+    print_result(args, document, () if outcomes else "no VM is running")
     return 0 if all(outcome.result == "shut_down" for outcome in outcomes) else EXIT_FAILED
+
+
+COMMANDS = [
+    Command(
+        "stop-guests - Shut down all guests before the host powers off",
+        "Shut down the guests of this host, in parallel and in reverse order of --after. The node must be\nstopped. A guest that is still running after orchestration.shutdown_timeout is powered off. When\nthe node starts again, --autostart applies as after a reboot. Under systemd,\nnovacron-guests.service runs this at every shutdown.",
+        {"novacron node stop-guests": "in a shutdown script, after `novacron stop`"},
+        shut_down_host_guests,
+        reach=DATA_DIRECTORY,
+        exit_codes={"1": "a guest did not shut down cleanly, or the node is running"},
+    )
+]

@@ -6,6 +6,7 @@ import argparse
 import os
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,8 @@ from typing import Any
 from novacron import __version__
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
-from novacron.cli.output.tables import as_json, cell, pairs, table
+from novacron.cli.output.result import can_ask, confirmed, is_silent, print_result
+from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.stored import ArgumentError, NoNodeError, StoredNode
 from novacron.config.options import load_for_command
 from novacron.database.copies.loader import check_revision
@@ -107,31 +109,27 @@ def cluster_ca_hashes(node: StoredNode) -> tuple[str, ...]:
 
 def show_database_status(args: argparse.Namespace) -> int:
     status = operations_of(StoredNode(args, change=False)).status()
-    if args.json:
-        print(as_json(status))
-    else:
-        _print_database_status(status)
+    print_result(args, status, _format_status(dict(status)))
     if status["state"] == "unusable":
         return 1
     return 0 if status["state"] == "current" else EXIT_PENDING
 
 
-def _print_database_status(status: dict[str, Any]) -> None:
+def _format_status(status: dict[str, Any]) -> Iterator[str]:
     tables, backups = status.pop("tables"), status.pop("backups")
     shown = {name.replace("_", " "): value for name, value in status.items() if value is not None}
     if status["size"] is not None:
         shown["size"] = format_size(status["size"])
     shown["pending"] = ", ".join(status["pending"]) or "none"
-    print(pairs(shown))
+    yield pairs(shown)
     if tables:
-        print()
-        print(table(("table", "rows"), [[row["table"], row["rows"]] for row in tables]))
-    print()
-    if backups:
-        rows = [[row["made"], format_size(row["size"]), row["file"]] for row in backups]
-        print(table(("backup", "size", "file"), rows))
-    else:
-        print("No backups found.")
+        yield f"\n{_format_row_counts(tables)}"
+    rows = [[row["made"], format_size(row["size"]), row["file"]] for row in backups]
+    yield "\n" + (table(("backup", "size", "file"), rows) if rows else "No backups found.")
+
+
+def _format_row_counts(tables: list[dict[str, Any]]) -> str:
+    return table(("table", "rows"), [[row["table"], row["rows"]] for row in tables])
 
 
 def migrate_database_schema(args: argparse.Namespace) -> int:
@@ -139,74 +137,58 @@ def migrate_database_schema(args: argparse.Namespace) -> int:
     target = operations_of(node)
     pending = migrations_after(target.schema_revision())
     if args.dry_run or not pending:
-        if args.json:
-            print(as_json({"pending": pending, "migrated": False}))
-        elif pending:
-            print("Pending schema migrations (run in one transaction):")
-            print("\n".join(f"  {step}" for step in pending))
-        else:
-            print("The schema is up to date.")
+        steps = [
+            "Pending schema migrations (run in one transaction):",
+            *(f"  {one}" for one in pending),
+        ]
+        text = steps if pending else "The schema is up to date."
+        print_result(args, {"pending": pending, "migrated": False}, text)
         return EXIT_PENDING if pending else 0
     node.audit("database.migrate", target.place, steps=pending)
-    with DatabaseProgress(silent=args.json) as report:
+    with DatabaseProgress(silent=is_silent(args)) as report:
         result = target.migrate_schema(report)
-    if args.json:
-        document = {"pending": [], "migrated": True, "from": result.before, "to": result.after}
-        print(as_json(document | {"backup": None if result.backup is None else str(result.backup)}))
-        return 0
-    print(f"Migrated from version {result.before or 'none'} to {result.after}.")
-    if result.backup is not None:
-        print(f"Backup from before the migration: {result.backup}")
-    return 0
+    backup = None if result.backup is None else str(result.backup)
+    document = {"pending": [], "migrated": True, "from": result.before, "to": result.after}
+    lines = [f"Migrated from version {result.before or 'none'} to {result.after}."]
+    if backup is not None:
+        lines.append(f"Backup from before the migration: {backup}")
+    return print_result(args, document | {"backup": backup}, lines)
 
 
 def verify_database(args: argparse.Namespace) -> int:
     if args.backup:
         return _verify_backup_file(args)
     target = operations_of(StoredNode(args, change=False))
-    result = target.verify(full=not args.quick)
-    _print_verification_findings(target.place, result, as_document=args.json)
-    return 1 if result.findings else 0
+    return _report_findings(args, target.place, target.verify(full=not args.quick))
 
 
-def _print_verification_findings(place: str, result: Verification, *, as_document: bool) -> None:
-    """Print the problems found by verifying a database or its backup, as text or JSON."""
+def _report_findings(args: argparse.Namespace, place: str, result: Verification) -> int:
+    """Print the problems of a database or its backup, and return the exit status."""
     found = result.findings
-    if as_document:
-        rows = [{"what": one.what, "remedy": one.remedy} for one in found]
-        print(as_json({"place": place, "ok": not found, "findings": rows, "notes": result.notes}))
-        return
-    for one in found:
-        print(f"{cell(one.what)}. {one.remedy[:1].upper()}{one.remedy[1:]}.")
-    for note in result.notes:
-        print(f"Note: {cell(note)}.")
+    rows = [{"what": one.what, "remedy": one.remedy} for one in found]
+    lines = [f"{cell(one.what)}. {one.remedy[:1].upper()}{one.remedy[1:]}." for one in found]
+    lines += [f"Note: {cell(note)}." for note in result.notes]
     count = "1 finding." if len(found) == 1 else f"{len(found)} findings."
-    print(f"{place}: " + (count if found else "no problems found."))
+    lines.append(f"{place}: " + (count if found else "no problems found."))
+    document = {"place": place, "ok": not found, "findings": rows, "notes": result.notes}
+    print_result(args, document, lines)
+    return 1 if found else 0
 
 
 def _verify_backup_file(args: argparse.Namespace) -> int:
     busy_timeout = load_for_command(args).settings.database.busy_timeout
     try:
         source = _open_backup_file(Path(args.backup), busy_timeout)
-        with closing(source), DatabaseProgress(silent=args.json) as report:
+        with closing(source), DatabaseProgress(silent=is_silent(args)) as report:
             source.verify(report)
             document = _describe_file(source)
     except (BackupInvalidError, DatabaseCorruptError) as error:
         # Corruption is a finding here, not a failure of the command.
         finding = Finding(error.why or error.what, error.remedy)
-        _print_verification_findings(
-            args.backup, Verification([finding], []), as_document=args.json
-        )
-        return 1
-    if args.json:
-        print(as_json(document | {"ok": True}))
-    else:
-        rows = document.pop("tables")
-        print(pairs(document))
-        print()
-        print(table(("table", "rows"), [[row["table"], row["rows"]] for row in rows]))
-        print("\nNo problems found.")
-    return 0
+        return _report_findings(args, args.backup, Verification([finding], []))
+    fields = {name: value for name, value in document.items() if name != "tables"}
+    blocks = (pairs(fields), _format_row_counts(document["tables"]), "No problems found.")
+    return print_result(args, document | {"ok": True}, "\n\n".join(blocks))
 
 
 def _open_backup_file(path: Path, busy_timeout: float) -> BackupFile | SqliteSnapshot:
@@ -220,27 +202,22 @@ def back_up_database(args: argparse.Namespace) -> int:
     path = Path(args.file) if args.file else unused_name(source.backups, "novacron")
     started = time.monotonic()
     with (
-        DatabaseProgress(silent=args.json) as report,
+        DatabaseProgress(silent=is_silent(args)) as report,
         closing(source.open_read_snapshot()) as snapshot,
     ):
         node.audit("database.backup", source.place, file=str(path.absolute()))
         with rights.as_writer(path) if args.file else nullcontext():
             backup = write_backup(snapshot, path, __version__, report)
     took = time.monotonic() - started
-    if args.json:
-        document = {
-            "file": str(backup.path),
-            "size": backup.size,
-            "sha256": backup.sha256,
-            "seconds": round(took, 3),
-            **describe(snapshot),
-        }
-        print(as_json(document))
-    else:
-        rows = backup.header.total_rows
-        print(f"{backup.path}: {rows} rows, {format_size(backup.size)}, in {took:.1f} s.")
-        print(f"SHA-256 (stored in the trailer): {backup.sha256}")
-    return 0
+    document = {
+        "file": str(backup.path),
+        "size": backup.size,
+        "sha256": backup.sha256,
+        "seconds": round(took, 3),
+        **describe(snapshot),
+    }
+    text = f"{backup.path}: {backup.header.total_rows} rows, {format_size(backup.size)}, in {took:.1f} s."
+    return print_result(args, document, [text, f"SHA-256 (stored in the trailer): {backup.sha256}"])
 
 
 def restore_database(args: argparse.Namespace) -> int:
@@ -285,7 +262,7 @@ def _replace_database(
     check_revision(source)
     if not args.adopt:
         target.check_snapshot_owner(source)
-    with DatabaseProgress(silent=args.json) as report:
+    with DatabaseProgress(silent=is_silent(args)) as report:
         source.verify(report)
     with target.exclusive_access(args.action, force=args.force):
         existing = target.describe_existing_data()
@@ -301,10 +278,17 @@ def _replace_database(
             source=source.place,
             replaces=None if existing is None else {"rows": existing.rows, "fault": existing.fault},
         )
-        with DatabaseProgress(silent=args.json) as report:
+        with DatabaseProgress(silent=is_silent(args)) as report:
             result = target.restore(source, report, keep=not args.discard)
-    _print_restore_result(args, target, source, existing, result)
-    return 0
+    document = {
+        "place": target.place,
+        "source": source.place,
+        "revision": result.revision,
+        "replaced": None if existing is None else existing._asdict(),
+        "kept": None if result.kept is None else str(result.kept),
+        "tables": [one._asdict() for one in result.tables],
+    }
+    return print_result(args, document, _format_restore(args, target, source, result))
 
 
 def _confirm_replacement(
@@ -312,7 +296,7 @@ def _confirm_replacement(
 ) -> None:
     """Ask before overwriting a non-empty database; raise DatabaseNotEmptyError if not confirmed."""
     words = _describe_existing_database(existing)
-    if not args.json or not yes:
+    if not (yes and is_silent(args)):
         print(f"{target.place} will be replaced: {words}.", file=sys.stderr)
     if yes:
         return
@@ -323,9 +307,8 @@ def _confirm_replacement(
             remedy="choose an empty database, or add --force to replace this one",
             key="database.postgresql.name",
         )
-    if sys.stdin.isatty() and not args.json:
-        print("Replace it? [y/N] ", end="", file=sys.stderr, flush=True)
-        if sys.stdin.readline().strip().lower() in ("y", "yes"):
+    if can_ask(args):
+        if confirmed("Replace it?"):
             return
         raise DatabaseNotEmptyError(
             f"{target.place} was not replaced", why="cancelled at the prompt"
@@ -348,34 +331,19 @@ def _describe_existing_database(existing: ExistingContent) -> str:
     return ", ".join(parts)
 
 
-def _print_restore_result(
-    args: argparse.Namespace,
-    target: DatabaseAdmin,
-    source: DatabaseSnapshot,
-    existing: ExistingContent | None,
-    result: RestoreResult,
-) -> None:
-    if args.json:
-        document = {
-            "place": target.place,
-            "source": source.place,
-            "revision": result.revision,
-            "replaced": None if existing is None else existing._asdict(),
-            "kept": None if result.kept is None else str(result.kept),
-            "tables": [one._asdict() for one in result.tables],
-        }
-        print(as_json(document))
-        return
+def _format_restore(
+    args: argparse.Namespace, target: DatabaseAdmin, source: DatabaseSnapshot, result: RestoreResult
+) -> Iterator[str]:
     rows = sum(one.rows for one in result.tables)
     if args.action == "copy":
         columns = ("table", "rows", "checksum")
-        print(table(columns, [[one.table, one.rows, one.checksum] for one in result.tables]))
-        print("\nRow counts and checksums match.")
-    print(f"Wrote and verified {rows} rows from {source.place} in {target.place}.")
+        yield table(columns, [[one.table, one.rows, one.checksum] for one in result.tables])
+        yield "\nRow counts and checksums match."
+    yield f"Wrote and verified {rows} rows from {source.place} in {target.place}."
     if source.revision != result.revision:
-        print(f"The schema was migrated from version {source.revision} to {result.revision}.")
+        yield f"The schema was migrated from version {source.revision} to {result.revision}."
     if result.kept is not None:
-        print(f"Previous database: {result.kept}")
+        yield f"Previous database: {result.kept}"
 
 
 def _describe_file(source: DatabaseSnapshot) -> dict[str, Any]:

@@ -3,38 +3,43 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from novacron.cli.output.progress import format_ratio, format_seconds, format_size
 from novacron.cli.output.tables import cell, table
 
-_ENCODINGS = (("zero", "zeros"), ("raw", "raw"), ("lz4", "lz4"), ("zstd", "zstd"))
+if TYPE_CHECKING:
+    from novacron import responses
+
+
 MAX_SHOWN_DECISIONS = 8
 
 
-def format_encoding(coding: Mapping[str, Any]) -> str:
+def format_encoding(coding: responses.CodingReport) -> str:
     """Format the ``coding`` field of a transfer as a table with notes."""
     if not coding["bytes"]:
         return "encoding: no data yet"
-    rows = [
-        _codec_table_row(name, coding[way]) for way, name in _ENCODINGS if coding[way]["chunks"]
-    ]
-    chunks = sum(coding[way]["chunks"] for way, _ in _ENCODINGS)
+    ways = {
+        "zeros": coding["zero"],
+        "raw": coding["raw"],
+        "lz4": coding["lz4"],
+        "zstd": coding["zstd"],
+    }
+    rows = [_codec_table_row(name, coded) for name, coded in ways.items() if coded["chunks"]]
+    chunks = sum(coded["chunks"] for coded in ways.values())
+    ratio = None if coding["ratio"] is None else format_ratio(coding["ratio"])
     rows.append(
-        [
-            "total",
-            chunks,
-            format_size(coding["bytes"]),
-            format_size(coding["wire_bytes"]),
-            format_ratio(coding["ratio"]) if coding["ratio"] is not None else None,
-        ]
+        ["total", chunks, *map(format_size, (coding["bytes"], coding["wire_bytes"])), ratio]
     )
     if coding["delta"]["chunks"]:
         rows.append(_codec_table_row("delta", coding["delta"]))
     lines = [table(("encoding", "chunks", "content", "on the wire", "ratio"), rows)]
     lines += _encoding_footnotes(coding)
-    spent = {stage: spent for stage, spent in coding["cpu_seconds"].items() if spent >= 0.0005}
+    spent = {
+        stage: seconds
+        for stage, seconds in coding["cpu_seconds"].items()
+        if isinstance(seconds, int | float) and seconds >= 0.0005
+    }
     if spent:
         total = format_seconds(sum(spent.values()))
         stages = ", ".join(
@@ -48,14 +53,14 @@ def format_encoding(coding: Mapping[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def _codec_table_row(name: str, coded: Mapping[str, Any]) -> list[Any]:
+def _codec_table_row(name: str, coded: responses.Coded) -> list[object]:
     """Return a table row with one compression codec's chunk count, sizes and ratio."""
     content, wire = coded["bytes"], coded["wire_bytes"]
     shown = format_ratio(content / wire) if wire else None
     return [name, coded["chunks"], format_size(content), format_size(wire), shown]
 
 
-def _encoding_footnotes(coding: Mapping[str, Any]) -> list[str]:
+def _encoding_footnotes(coding: responses.CodingReport) -> list[str]:
     """Return the notes printed below a transfer's compression statistics."""
     notes = []
     if coding["delta"]["chunks"]:
@@ -71,7 +76,7 @@ def _encoding_footnotes(coding: Mapping[str, Any]) -> list[str]:
     return ["", *notes] if notes else []
 
 
-def _format_codec_change(change: Mapping[str, Any]) -> str:
+def _format_codec_change(change: responses.CodingDecision) -> str:
     at = time.strftime("%H:%M:%S", time.localtime(change["at"]))
     parts = [f"link {format_size(change['link_bps'])}/s" if change["link_bps"] else ""]
     if change["encode_bps"]:

@@ -8,16 +8,16 @@ import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron.cli import EXIT_INTERRUPTED
-from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.admin.staging import FileStaging, refuse_existing
 from novacron.cli.client_errors import (
     NodeNotRunningError,
     NodeUnreachableError,
     OutcomeUnknownError,
 )
+from novacron.cli.command import CONNECTED_NODE, NO_NODE, Command
 from novacron.cli.dwcp.transfer_arguments import (
     local_path,
     parse_codec,
@@ -27,18 +27,23 @@ from novacron.cli.dwcp.transfer_arguments import (
     split_target,
 )
 from novacron.cli.follower import RetryingClient, follow_transfers
+from novacron.cli.options import argument, flag, option, together
 from novacron.cli.output.progress import (
     Screen,
-    View,
     format_summary,
     is_complete,
     open_screen,
     sent_or_received,
 )
-from novacron.cli.output.tables import as_json, cell
-from novacron.cli.stored import Subparsers, parse_duration
+from novacron.cli.output.result import is_quiet, is_silent, print_result, prints_json
+from novacron.cli.output.tables import cell
+from novacron.cli.stored import parse_duration
 from novacron.errors import ApiError, ConflictError, NovaCronError, UnavailableError
 from novacron.system import locales, rights
+
+if TYPE_CHECKING:
+    from novacron import responses
+
 
 EXIT_FAILED = 1
 _MAX_LISTED_FILES = 20
@@ -64,123 +69,6 @@ class TransferIncompleteError(ApiError, UnavailableError):
 
 class TransferCancelledError(ApiError, ConflictError):
     code = "cli.transfer_cancelled"
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron send`` and ``novacron receive`` commands to the parser."""
-    send_parser = _add_transfer_command(
-        subparsers,
-        "send",
-        "Send files to another node",
-        "Send files from the local node to another node and show the progress. A file gets its final\nname only when it is complete and verified. Interrupted transfers resume automatically, even\nafter either node restarts.",
-        [
-            ("novacron send disk.qcow2 node-2:images/", "into a remote directory"),
-            ("novacron send -r templates 7669:/srv/images/", "a directory, to a node given by id"),
-            (
-                "novacron send --limit 200Mbit --detach big.img node-2:big.img",
-                "rate-limited, in the background",
-            ),
-            ("novacron send --overwrite disk.img node-2:disk.img", "send only the changes"),
-            (
-                "novacron send --codec off vault.img node-2:",
-                "no compression, so size reveals nothing",
-            ),
-            ("novacron send a.img b.img [2001:db8::2]:7401:in/", "two files, to an address"),
-        ],
-    )
-    send_parser.add_argument(
-        "paths", nargs="+", metavar="PATH", help="local file, or directory with --recursive"
-    )
-    send_parser.add_argument(
-        "target",
-        metavar="NODE:PATH",
-        help="destination: a node id, id prefix or host[:port] of its peer listener, then a path inside its dwcp.amst.directories, relative to the first. The path is a directory if it ends in / or several files are sent",
-    )
-    send_parser.add_argument(
-        "--codec",
-        type=parse_codec,
-        metavar="CODEC",
-        help="compression: auto (fastest overall), off (for data whose content must not show in the transfer size), lz4, zstd, zstd:LEVEL (default: dwcp.hde.codec)",
-    )
-    send_parser.add_argument(
-        "--floor",
-        type=parse_rate,
-        dest="floor_bps",
-        metavar="RATE",
-        help="minimum bandwidth to reserve against other traffic on the link: 20M, 200Mbit",
-    )
-    send_parser.set_defaults(run=send_files)
-
-    receive_parser = _add_transfer_command(
-        subparsers,
-        "receive",
-        "Receive files from another node",
-        "Fetch files from another node to the local node and show the progress. The files must be\ninside the other node's dwcp.amst.directories. Otherwise this works like `novacron send`.",
-        [
-            ("novacron receive node-2:images/disk.qcow2 .", "into the current directory"),
-            ("novacron receive -r 7669:templates /srv/images/", "a directory and its contents"),
-        ],
-    )
-    receive_parser.add_argument(
-        "sources", nargs="+", metavar="NODE:PATH", help="files to receive, all from one node"
-    )
-    receive_parser.add_argument(
-        "path", metavar="PATH", help="local destination; end a directory with /"
-    )
-    receive_parser.set_defaults(run=receive_files)
-
-
-def _add_transfer_command(
-    subparsers: Subparsers, name: str, help: str, description: str, examples: list[tuple[str, str]]
-) -> argparse.ArgumentParser:
-    parser = add_node_action(
-        subparsers, name, None, help, description, examples, _EXIT_CODES, _FILES
-    )
-    parser.add_argument(
-        "-r", "--recursive", action="store_true", help="transfer directories recursively"
-    )
-    parser.add_argument(
-        "--limit",
-        type=parse_rate,
-        default=0,
-        metavar="RATE",
-        help="rate limit in bytes per second: 500k, 10M, 1.5G (decimal), 64MiB (binary), or in bits: 800Mbit (default: none)",
-    )
-    parser.add_argument(
-        "--priority",
-        choices=("urgent", "normal", "background"),
-        default="normal",
-        help="the transfer's share of link bandwidth, weighted 16:4:1 (default: %(default)s)",
-    )
-    parser.add_argument(
-        "--deadline",
-        type=parse_duration,
-        metavar="TIME",
-        help="fail unless finished within TIME (90s, 30m, 12h, 2d); other traffic on the link is throttled to meet it (default: none)",
-    )
-    parser.add_argument("--overwrite", action="store_true", help="replace existing files")
-    parser.add_argument(
-        "--on-change",
-        choices=("refuse", "restart"),
-        default="refuse",
-        help="if a file changes during the transfer: fail, or resend it (default: %(default)s)",
-    )
-    parser.add_argument(
-        "--dedup",
-        choices=("auto", "always", "never"),
-        help="let the receiver copy matching blocks from its other files (default: dwcp.hde.dedup)",
-    )
-    parser.add_argument(
-        "--tenant",
-        metavar="NAME",
-        help="the owner of the files; blocks of other tenants are never reused (default: dwcp.hde.tenant)",
-    )
-    parser.add_argument(
-        "--detach", action="store_true", help="print the transfer id and exit without waiting"
-    )
-    parser.add_argument("--quiet", action="store_true", help="print only errors")
-    add_client_options(parser, forwardable=False)
-    return parser
 
 
 def send_files(args: argparse.Namespace) -> int:
@@ -261,7 +149,7 @@ def _run_file_transfer(
     # Omit the options that the node's configuration should decide.
     chosen = {name: getattr(args, name, None) for name in ("codec", "tenant", "dedup", "floor_bps")}
     request |= {name: value for name, value in chosen.items() if value is not None}
-    screen = open_screen(sys.stderr, silent=args.json or args.quiet or args.detach)
+    screen = open_screen(sys.stderr, silent=is_silent(args) or args.detach)
     with contextlib.closing(screen):
         return _start_and_follow_transfer(screen, args, request, when_done)
 
@@ -273,8 +161,9 @@ def _start_and_follow_transfer(
     when_done: Callable[[], None] | None,
 ) -> int:
     follower = RetryingClient(args, screen.notify)
+    action = f"{request['direction']} the files"
     try:
-        view = follower.client.post("transfers", request, f"{request['direction']} the files")
+        view: responses.Transfer = follower.client.post("transfers", request, action)
     except KeyboardInterrupt:
         print(
             "novacron: interrupted before the node returned a transfer id; check with `novacron transfers` whether the transfer started",
@@ -282,9 +171,7 @@ def _start_and_follow_transfer(
         )
         return EXIT_INTERRUPTED
     if args.detach:
-        if not args.quiet:
-            print(as_json(view) if args.json else view["id"])
-        return 0
+        return 0 if is_quiet(args) else print_result(args, view, view["id"])
     try:
         [view] = follow_transfers(follower, [view["id"]], screen)
     except KeyboardInterrupt:
@@ -318,14 +205,12 @@ def _cancel_transfer(follower: RetryingClient, id: str) -> int:
     return EXIT_INTERRUPTED
 
 
-def _report_transfer_result(view: View, args: argparse.Namespace) -> int:
-    if args.json:
-        print(as_json(view))
-    elif view["state"] != "done":
+def _report_transfer_result(view: responses.Transfer, args: argparse.Namespace) -> int:
+    # With --json, the transfer itself says what went wrong.
+    if view["state"] != "done" and not prints_json(args):
         raise_failure(view)
-    elif not args.quiet:
-        print(format_summary(view))
-    if view["files_skipped"] and not args.json:
+    print_result(args, view, lambda: format_summary(view))
+    if view["files_skipped"] and not prints_json(args):
         raise TransferIncompleteError(
             f"not all files were {sent_or_received(view)}: {view['files_skipped']} skipped",
             why=format_skipped(view),
@@ -334,7 +219,7 @@ def _report_transfer_result(view: View, args: argparse.Namespace) -> int:
     return 0 if is_complete(view) else EXIT_FAILED
 
 
-def format_skipped(view: View) -> str:
+def format_skipped(view: responses.Transfer) -> str:
     """Return one line for each skipped file that the node reports."""
     lines = [f"{cell(each['path'])}: {cell(each['why'])}" for each in view["skipped"]]
     more = view["files_skipped"] - len(lines)
@@ -343,7 +228,7 @@ def format_skipped(view: View) -> str:
     return "\n".join(lines)
 
 
-def raise_failure(view: View) -> None:
+def raise_failure(view: responses.Transfer) -> None:
     """Raise TransferFailedError or TransferCancelledError with the node's reason."""
     kind = TransferCancelledError if view["state"] == "cancelled" else TransferFailedError
     verb = "was cancelled" if view["state"] == "cancelled" else "failed"
@@ -354,3 +239,96 @@ def raise_failure(view: View) -> None:
         why="\n".join(why),
         remedy=cell(view["remedy"]) if view["remedy"] else "",
     )
+
+
+_OPTIONS = together(
+    flag("-r --recursive", "transfer directories recursively"),
+    option(
+        "--limit RATE",
+        "rate limit in bytes per second: 500k, 10M, 1.5G (decimal), 64MiB (binary), or in bits: 800Mbit (default: none)",
+        type=parse_rate,
+        default=0,
+    ),
+    option(
+        "--priority",
+        "the transfer's share of link bandwidth, weighted 16:4:1 (default: %(default)s)",
+        choices=("urgent", "normal", "background"),
+        default="normal",
+    ),
+    option(
+        "--deadline TIME",
+        "fail unless finished within TIME (90s, 30m, 12h, 2d); other traffic on the link is throttled to meet it (default: none)",
+        type=parse_duration,
+    ),
+    flag("--overwrite", "replace existing files"),
+    option(
+        "--on-change",
+        "if a file changes during the transfer: fail, or resend it (default: %(default)s)",
+        choices=("refuse", "restart"),
+        default="refuse",
+    ),
+    option(
+        "--dedup",
+        "let the receiver copy matching blocks from its other files (default: dwcp.hde.dedup)",
+        choices=("auto", "always", "never"),
+    ),
+    option(
+        "--tenant NAME",
+        "the owner of the files; blocks of other tenants are never reused (default: dwcp.hde.tenant)",
+    ),
+    flag("--detach", "print the transfer id and exit without waiting"),
+    flag("--quiet", "print only errors"),
+    *CONNECTED_NODE.after,  # Here, because the help lists the options of `send` alone after them.
+)
+
+COMMANDS = [
+    Command(
+        "send - Send files to another node",
+        "Send files from the local node to another node and show the progress. A file gets its final\nname only when it is complete and verified. Interrupted transfers resume automatically, even\nafter either node restarts.",
+        {
+            "novacron send disk.qcow2 node-2:images/": "into a remote directory",
+            "novacron send -r templates 7669:/srv/images/": "a directory, to a node given by id",
+            "novacron send --limit 200Mbit --detach big.img node-2:big.img": "rate-limited, in the background",
+            "novacron send --overwrite disk.img node-2:disk.img": "send only the changes",
+            "novacron send --codec off vault.img node-2:": "no compression, so size reveals nothing",
+            "novacron send a.img b.img [2001:db8::2]:7401:in/": "two files, to an address",
+        },
+        send_files,
+        argument("PATH", "local file, or directory with --recursive", dest="paths", nargs="+"),
+        argument(
+            "NODE:PATH",
+            "destination: a node id, id prefix or host[:port] of its peer listener, then a path inside its dwcp.amst.directories, relative to the first. The path is a directory if it ends in / or several files are sent",
+            dest="target",
+        ),
+        _OPTIONS,
+        option(
+            "--codec CODEC",
+            "compression: auto (fastest overall), off (for data whose content must not show in the transfer size), lz4, zstd, zstd:LEVEL (default: dwcp.hde.codec)",
+            type=parse_codec,
+        ),
+        option(
+            "--floor RATE",
+            "minimum bandwidth to reserve against other traffic on the link: 20M, 200Mbit",
+            type=parse_rate,
+            dest="floor_bps",
+        ),
+        reach=NO_NODE,
+        exit_codes=_EXIT_CODES,
+        files=_FILES,
+    ),
+    Command(
+        "receive - Receive files from another node",
+        "Fetch files from another node to the local node and show the progress. The files must be\ninside the other node's dwcp.amst.directories. Otherwise this works like `novacron send`.",
+        {
+            "novacron receive node-2:images/disk.qcow2 .": "into the current directory",
+            "novacron receive -r 7669:templates /srv/images/": "a directory and its contents",
+        },
+        receive_files,
+        argument("NODE:PATH", "files to receive, all from one node", dest="sources", nargs="+"),
+        argument("PATH", "local destination; end a directory with /"),
+        _OPTIONS,
+        reach=NO_NODE,
+        exit_codes=_EXIT_CODES,
+        files=_FILES,
+    ),
+]

@@ -4,39 +4,19 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from novacron.cli.actions import add_client_options, add_node_action
-from novacron.cli.client import client_for
-from novacron.cli.node.status import items_of
+from novacron.cli.calls import Call
+from novacron.cli.command import CONNECTED_NODE, POLLED, Command
+from novacron.cli.options import flag
 from novacron.cli.output.progress import SHORT_ID_LENGTH, format_size
-from novacron.cli.output.tables import as_json, cell, pairs, table
-from novacron.cli.stored import Subparsers
+from novacron.cli.output.tables import cell, pairs, table
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron dwcp`` data transport command to the parser."""
-    parser = add_node_action(
-        subparsers,
-        "dwcp",
-        show_transport_status,
-        "Show the data transport (DWCP) and its links",
-        "Show the configured and actual protocol, encryption and RDMA of the data transport, and why\nthey differ. Then list each link to another node and, with --streams, its streams.",
-        [
-            ("novacron dwcp", "show the protocol version, encryption and RDMA"),
-            ("novacron dwcp --streams", "show RTT, rate and retransmits per connection"),
-        ],
-    )
-    parser.add_argument("--streams", action="store_true", help="also list the streams of each link")
-    add_client_options(parser, forwardable=False)
-
-
-def show_transport_status(args: argparse.Namespace) -> int:
-    """Print the status of the node-to-node data transport (DWCP) and of its links."""
-    response = client_for(args).get("dwcp")
-    if args.json:
-        print(as_json(response))
-        return 0
+def _format_transport(args: argparse.Namespace, response: responses.DwcpView) -> str:
     choices = {
         name: value
         for name, value in response.items()
@@ -51,27 +31,21 @@ def show_transport_status(args: argparse.Namespace) -> int:
         for name, value in response.items()
         if name not in choices and name != "links" and value is not None
     }
-    if rest:
-        print(pairs(rest))
-    print(table(("", "configured", "actual", "reason"), rows, wrap_last=True))
-    links = items_of(response, "links")
-    if not links:
-        print("\nno links to other nodes")
+    lines = [pairs(rest)] if rest else []
+    lines.append(table(("", "configured", "actual", "reason"), rows, wrap_last=True))
+    links = response.get("links") or []
     for link in links:
-        print()
-        print(_format_link_status(link, response.get("rdma") or {}))
+        lines += ["", _format_link_status(link, choices.get("rdma", {}))]
         if args.streams:
-            streams = items_of(link, "streams")
+            streams = [_stream_table_row(stream) for stream in link.get("streams", ())]
             columns = ("id", "state", "transport", "rtt", "rate", "sent", "received", "retransmits", "congestion")  # fmt: skip
             optional = ("congestion", "transport", "received", "state")
-            print(
-                table(columns, [_stream_table_row(stream) for stream in streams], optional=optional)
-            )
-    return 0
+            lines.append(table(columns, streams, optional=optional))
+    return "\n".join(lines if links else [*lines, "\nno links to other nodes"])
 
 
 def _format_link_status(link: Mapping[str, Any], node_rdma: Mapping[str, Any]) -> str:
-    streams = items_of(link, "streams")
+    streams = link.get("streams", ())
     counters = link.get("counters") or {}
     crypt = "encrypted" if link.get("encrypted") else "not encrypted"
     lines = [
@@ -131,3 +105,19 @@ def _stream_table_row(stream: Mapping[str, Any]) -> list[Any]:
         stream.get("total_retrans"),
         stream.get("congestion") or None,
     ]
+
+
+COMMANDS = [
+    Command(
+        "dwcp - Show the data transport (DWCP) and its links",
+        "Show the configured and actual protocol, encryption and RDMA of the data transport, and why\nthey differ. Then list each link to another node and, with --streams, its streams.",
+        {
+            "novacron dwcp": "show the protocol version, encryption and RDMA",
+            "novacron dwcp --streams": "show RTT, rate and retransmits per connection",
+        },
+        Call("GET /dwcp", _format_transport),
+        flag("--streams", "also list the streams of each link"),
+        reach=CONNECTED_NODE,
+        watch=POLLED,
+    )
+]

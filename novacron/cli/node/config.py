@@ -7,81 +7,12 @@ import json
 import sys
 from typing import Any
 
-from novacron.cli.actions import add_group, add_node_action
+from novacron.cli.command import NO_NODE, Command, Group
+from novacron.cli.options import argument, flag
+from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import as_json, table
 from novacron.config import LoadedConfiguration, data_directory_for
 from novacron.config.options import add_configuration_options, load_from, running_configuration
-
-_FILES = {
-    "configs/default.yaml": "every key at its default, commented",
-    "configs/datacenter.yaml, internet.yaml, hybrid.yaml": "a template for each network mode",
-}
-
-
-def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the ``novacron config`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "config",
-        "Explain, check and print the configuration",
-        "Explain, check and print the configuration. These commands do not start or contact a node. If the local node is running with different values, explain and show report those too.",
-        [
-            ("novacron config check -c node.yaml", "report all errors in a file"),
-            ("novacron config explain network.seeds", "show a key's value, source and meaning"),
-            ("novacron config show --changed -c node.yaml", "show only non-default values"),
-        ],
-        files=_FILES,
-    )
-
-    def add_config_subcommand(
-        name: str, help: str, description: str, example: str
-    ) -> argparse.ArgumentParser:
-        return add_node_action(actions, name, None, help, description, [(example, "")])
-
-    explained = add_config_subcommand(
-        "explain",
-        "Explain a configuration key",
-        "Show a key's value, source (file and line, variable, flag, profile), default, meaning and accepted values, and whether SIGHUP applies a change.",
-        "novacron config explain api.port",
-    )
-    explained.add_argument("key", metavar="KEY", help="config key, e.g. boot.criticality.cache")
-    explained.add_argument("--json", action="store_true", help="print one JSON object")
-    add_configuration_options(explained)
-    explained.set_defaults(run=explain_config_key)
-
-    shown = add_config_subcommand(
-        "show",
-        "Show all keys with their values and sources",
-        "Show the effective configuration: every key with its value and source. References to secrets are shown, but never the secrets themselves.",
-        "novacron config show",
-    )
-    shown.add_argument("--changed", action="store_true", help="only non-default settings")
-    shown.add_argument("--json", action="store_true", help="print the values as one JSON object")
-    add_configuration_options(shown)
-    shown.set_defaults(run=show_configuration)
-
-    checked = add_config_subcommand(
-        "check",
-        "Validate the configuration",
-        "Validate the configuration files, variables and options, and report all errors.",
-        "novacron config check --config node.yaml",
-    )
-    checked.add_argument("files", nargs="*", metavar="FILE", help="configuration files to check")
-    add_configuration_options(checked)
-    checked.set_defaults(run=validate_configuration)
-
-    add_config_subcommand(
-        "schema",
-        "Print the JSON Schema of the configuration file",
-        "Print the JSON Schema (draft 2020-12) of a configuration file, for an editor.",
-        "novacron config schema > novacron.schema.json",
-    ).set_defaults(run=print_config_schema)
-    add_config_subcommand(
-        "default",
-        "Print the default configuration",
-        "Print a YAML file with every key at its default, commented.",
-        "novacron config default > node.yaml",
-    ).set_defaults(run=print_default_config)
 
 
 def _load(args: argparse.Namespace) -> LoadedConfiguration:
@@ -111,10 +42,6 @@ def explain_config_key(args: argparse.Namespace) -> int:
     if key.name in (running := _running_overrides(loaded)):
         value = running[key.name] if path == key.path else running[key.name].get(path[-1])
         other = {} if value == explanation.value else {"in_force": value}
-    if args.json:
-        print(as_json(explanation._asdict() | other))
-        return 0
-    print(explanation.key)
     rows = {
         "meaning": explanation.meaning,
         "value": _format_as_json(explanation.value),
@@ -128,10 +55,8 @@ def explain_config_key(args: argparse.Namespace) -> int:
         "file": ON_CHANGE.get(key.name, ""),
         "variable": explanation.environment,
     }
-    for label, text in rows.items():
-        if text:
-            print(f"  {label + ':':<10}{text}")
-    return 0
+    lines = [f"  {label + ':':<10}{text}" for label, text in rows.items() if text]
+    return print_result(args, explanation._asdict() | other, [explanation.key, *lines])
 
 
 def _format_as_json(value: Any) -> str:
@@ -150,16 +75,9 @@ def show_configuration(args: argparse.Namespace) -> int:
         for key in loaded.keys()  # noqa: SIM118 - not a mapping
         if not args.changed or str(loaded.source(key)) != "default"
     ]
-    if args.json:
-        print(
-            as_json(
-                {key: found.value for key, found in changed} if args.changed else loaded.redacted()
-            )
-        )
-        return 0
+    values = {key: found.value for key, found in changed} if args.changed else loaded.redacted()
     rows = [[key, _format_as_json(found.value), found.source] for key, found in changed]
-    print(table(("key", "value", "source"), rows))
-    return 0
+    return print_result(args, values, table(("key", "value", "source"), rows))
 
 
 def validate_configuration(args: argparse.Namespace) -> int:
@@ -186,3 +104,59 @@ def print_default_config(args: argparse.Namespace) -> int:
 
     print(default_yaml(), end="")
     return 0
+
+
+COMMANDS = [
+    Group(
+        "config - Explain, check and print the configuration",
+        "Explain, check and print the configuration. These commands do not start or contact a node. If the local node is running with different values, explain and show report those too.",
+        {
+            "novacron config check -c node.yaml": "report all errors in a file",
+            "novacron config explain network.seeds": "show a key's value, source and meaning",
+            "novacron config show --changed -c node.yaml": "show only non-default values",
+        },
+        Command(
+            "explain - Explain a configuration key",
+            "Show a key's value, source (file and line, variable, flag, profile), default, meaning and accepted values, and whether SIGHUP applies a change.",
+            {"novacron config explain api.port": ""},
+            explain_config_key,
+            argument("KEY", "config key, e.g. boot.criticality.cache"),
+            flag("--json", "print one JSON object"),
+            add_configuration_options,
+        ),
+        Command(
+            "show - Show all keys with their values and sources",
+            "Show the effective configuration: every key with its value and source. References to secrets are shown, but never the secrets themselves.",
+            {"novacron config show": ""},
+            show_configuration,
+            flag("--changed", "only non-default settings"),
+            flag("--json", "print the values as one JSON object"),
+            add_configuration_options,
+        ),
+        Command(
+            "check - Validate the configuration",
+            "Validate the configuration files, variables and options, and report all errors.",
+            {"novacron config check --config node.yaml": ""},
+            validate_configuration,
+            argument("FILE", "configuration files to check", dest="files", nargs="*"),
+            add_configuration_options,
+        ),
+        Command(
+            "schema - Print the JSON Schema of the configuration file",
+            "Print the JSON Schema (draft 2020-12) of a configuration file, for an editor.",
+            {"novacron config schema > novacron.schema.json": ""},
+            print_config_schema,
+        ),
+        Command(
+            "default - Print the default configuration",
+            "Print a YAML file with every key at its default, commented.",
+            {"novacron config default > node.yaml": ""},
+            print_default_config,
+        ),
+        reach=NO_NODE,
+        files={
+            "configs/default.yaml": "every key at its default, commented",
+            "configs/datacenter.yaml, internet.yaml, hybrid.yaml": "a template for each network mode",
+        },
+    )
+]

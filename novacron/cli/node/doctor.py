@@ -6,51 +6,26 @@ import argparse
 import socket
 import textwrap
 from collections import Counter
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
-from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, client_for
-from novacron.cli.output.tables import as_json, cell, terminal_width
-from novacron.cli.stored import Subparsers, parse_duration
+from novacron.cli.command import Command
+from novacron.cli.options import flag, option
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import cell, terminal_width
+from novacron.cli.stored import parse_duration
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor.findings import BY_SEVERITY, report
 from novacron.system import exits
+
+if TYPE_CHECKING:
+    from novacron import responses
+
 
 DEFAULT_TIMEOUT_SECONDS = 30.0
 MAX_TIMEOUT_SECONDS = 600.0
 _LABELS = {"ok": "ok", "skipped": "-", "warning": "WARN", "failed": "FAIL"}
 _INDENT = " " * 6
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron doctor`` command to the parser."""
-    parser = add_node_action(
-        subparsers,
-        "doctor",
-        run_host_diagnostics,
-        "Check the host and suggest fixes",
-        "Check the host from inside the running services: KVM, a throw-away VM, etcd and the quorum,\npools, bridges, huge pages, clock, versions, limits and shutdown. Each finding has a remedy.\nIf the node does not respond, diagnose why.",
-        [
-            ("sudo novacron doctor", "after an installation or upgrade, or when VMs do not start"),
-            ("novacron doctor --node two", "check another node's host"),
-            ("novacron doctor --json --strict", "for scripts; warnings count too"),
-        ],
-        {
-            "0": "no check failed; there may be warnings",
-            "1": "a check failed, or the node is not responding",
-            "3": "with --strict: warnings, but no failure",
-        },
-    )
-    parser.add_argument("--strict", action="store_true", help="exit with 3 if there are warnings")
-    parser.add_argument(
-        "--timeout",
-        type=_parse_timeout_option,
-        default=DEFAULT_TIMEOUT_SECONDS,
-        metavar="DURATION",
-        help="timeout for the checks, such as 90 or 2m (default: 30s)",
-    )
-    add_client_options(parser)
 
 
 def _parse_timeout_option(text: str) -> float:
@@ -61,6 +36,7 @@ def _parse_timeout_option(text: str) -> float:
 
 
 def run_host_diagnostics(args: argparse.Namespace) -> int:
+    response: responses.DoctorReport
     try:
         client = client_for(args)
         # A frozen node still accepts connections; a short call detects that sooner.
@@ -75,13 +51,13 @@ def run_host_diagnostics(args: argparse.Namespace) -> int:
 
         name = args.at_node or args.address or args.context
         response = report(socket.gethostname() if is_local(args) else name, diagnose(args, error))
-    print(as_json(response) if args.json else format_findings(response, terminal_width()))
+    print_result(args, response, lambda: format_findings(response, terminal_width()))
     if response["status"] == "failed":
         return exits.FAILED
     return exits.DEGRADED if args.strict and response["status"] == "warning" else exits.OK
 
 
-def format_findings(response: Mapping[str, Any], width: int | None) -> str:
+def format_findings(response: responses.DoctorReport, width: int | None) -> str:
     """Format doctor's findings, worst last. Commands are not wrapped, so they can be pasted."""
     findings = sorted(response["findings"], key=lambda one: BY_SEVERITY.index(one["status"]))
     name_width = max(len(one["check"]) for one in findings)
@@ -111,3 +87,29 @@ def _wrap_with_hanging_indent(start: str, sentence: str, width: int | None) -> l
         break_long_words=False,
         break_on_hyphens=False,
     )
+
+
+COMMANDS = [
+    Command(
+        "doctor - Check the host and suggest fixes",
+        "Check the host from inside the running services: KVM, a throw-away VM, etcd and the quorum,\npools, bridges, huge pages, clock, versions, limits and shutdown. Each finding has a remedy.\nIf the node does not respond, diagnose why.",
+        {
+            "sudo novacron doctor": "after an installation or upgrade, or when VMs do not start",
+            "novacron doctor --node two": "check another node's host",
+            "novacron doctor --json --strict": "for scripts; warnings count too",
+        },
+        run_host_diagnostics,
+        flag("--strict", "exit with 3 if there are warnings"),
+        option(
+            "--timeout DURATION",
+            "timeout for the checks, such as 90 or 2m (default: 30s)",
+            type=_parse_timeout_option,
+            default=DEFAULT_TIMEOUT_SECONDS,
+        ),
+        exit_codes={
+            "0": "no check failed; there may be warnings",
+            "1": "a check failed, or the node is not responding",
+            "3": "with --strict: warnings, but no failure",
+        },
+    )
+]

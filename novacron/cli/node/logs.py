@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from novacron.cli.actions import add_node_action
-from novacron.cli.stored import Subparsers
+from novacron.cli.command import NO_NODE, Command
+from novacron.cli.options import flag, option
+from novacron.cli.output.result import prints_json
 from novacron.cli.times import format_time, parse_time, parse_timestamp
 from novacron.config.options import add_configuration_options, find_data_directory
 from novacron.data_directory import DataDirectory
@@ -40,47 +41,6 @@ class LogDeniedError(ApiError, DeniedError):
     code = "cli.log_denied"
 
 
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron logs`` command to the parser."""
-    parser = add_node_action(
-        subparsers,
-        "logs",
-        show_node_log,
-        "Show the local node's log",
-        "Show the latest lines of the node's log, in local time. Reads the log files directly,\nincluding rotated ones, so it works while the node is down.",
-        [
-            ("novacron logs --follow", "show the latest lines and follow new ones"),
-            ("novacron logs --since 1h --level warning", "warnings and errors of the last hour"),
-            ("novacron logs --component network -n 20", "the last 20 lines of one component"),
-        ],
-        files={
-            "DATA_DIR/log/novacron.log": "the log, one JSON object per line; .1, .2 … are older"
-        },
-    )
-    parser.add_argument("-f", "--follow", action="store_true", help="follow new lines until Ctrl-C")
-    parser.add_argument(
-        "-n",
-        "--lines",
-        type=_parse_line_count,
-        metavar="N",
-        help=f"number of lines to show, or `all` (default: {DEFAULT_LINES}; all with --since)",
-    )
-    parser.add_argument(
-        "--since",
-        type=parse_time,
-        metavar="TIME",
-        help="only lines since TIME: 10m, 2h, 08:12, yesterday, 2026-01-31, or 2026-01-31T08:12Z",
-    )
-    parser.add_argument(
-        "--level", choices=LEVELS, default=LEVELS[0], help="minimum severity to show"
-    )
-    parser.add_argument(
-        "--component", metavar="NAME", help="only log lines of this component, e.g. network or dwcp"
-    )
-    parser.add_argument("--json", action="store_true", help="print the raw JSON lines")
-    add_configuration_options(parser)
-
-
 def _parse_line_count(text: str) -> int:
     if text == "all":
         return sys.maxsize
@@ -101,7 +61,7 @@ def show_node_log(args: argparse.Namespace) -> int:
             for line in files.lines():
                 record = _parse_record(line)
                 if matches(record):
-                    print(_raw_line(line) if args.json else format_record(record))
+                    print(_raw_line(line) if prints_json(args) else format_record(record))
             if not args.follow:
                 return 0
             sys.stdout.flush()
@@ -308,3 +268,36 @@ def _read_backwards(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
         rest = first
     if ended:
         yield 0, rest
+
+
+COMMANDS = [
+    Command(
+        "logs - Show the local node's log",
+        "Show the latest lines of the node's log, in local time. Reads the log files directly,\nincluding rotated ones, so it works while the node is down.",
+        {
+            "novacron logs --follow": "show the latest lines and follow new ones",
+            "novacron logs --since 1h --level warning": "warnings and errors of the last hour",
+            "novacron logs --component network -n 20": "the last 20 lines of one component",
+        },
+        show_node_log,
+        flag("-f --follow", "follow new lines until Ctrl-C"),
+        option(
+            "-n --lines N",
+            f"number of lines to show, or `all` (default: {DEFAULT_LINES}; all with --since)",
+            type=_parse_line_count,
+        ),
+        option(
+            "--since TIME",
+            "only lines since TIME: 10m, 2h, 08:12, yesterday, 2026-01-31, or 2026-01-31T08:12Z",
+            type=parse_time,
+        ),
+        option("--level", "minimum severity to show", choices=LEVELS, default=LEVELS[0]),
+        option("--component NAME", "only log lines of this component, e.g. network or dwcp"),
+        flag("--json", "print the raw JSON lines"),
+        add_configuration_options,
+        reach=NO_NODE,
+        files={
+            "DATA_DIR/log/novacron.log": "the log, one JSON object per line; .1, .2 … are older"
+        },
+    )
+]

@@ -4,115 +4,22 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, cast
 
-from novacron.cli.actions import (
-    add_group,
-    add_node_action,
-    add_shared_options,
-    add_task_options,
-    quote_segment,
-)
 from novacron.cli.admin.staging import FileStaging
-from novacron.cli.client import client_for
+from novacron.cli.calls import Call, quote_segment
+from novacron.cli.command import POLLED, Command, Group
 from novacron.cli.dwcp.transfer_arguments import require_utf8
-from novacron.cli.output.tables import as_json, pairs, table
-from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import Task, TaskRunner
+from novacron.cli.options import TASK, Option, argument, flag, option
+from novacron.cli.output.tables import pairs, table
+from novacron.cli.task_progress import TaskRunner
 from novacron.system import locales
 
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron ml`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "ml",
-        "Manage the bandwidth and VM lifetime predictors",
-        "A node has two models: `bandwidth` predicts link bandwidth, and `lifetimes` predicts VM\nlifetimes. Both ship trained and can be retrained on the node's data. The default action is `list`.",
-        [
-            ("novacron ml", "show the versions in use"),
-            ("novacron ml train bandwidth --promote", "train, and use the result if it is better"),
-        ],
-    )
-    add_node_action(
-        actions,
-        "list",
-        list_ml_models,
-        "List the models and their versions",
-        "List the versions of each model and mark the one in use.",
-        [("novacron ml list --node node-b", "on another node")],
-    )
-    showing = add_node_action(
-        actions,
-        "show",
-        show_ml_model,
-        "Show a model's card and accuracy",
-        "Show a version's training data and metrics, and the model's accuracy on this node.",
-        [("novacron ml show lifetimes", "the version in use")],
-    )
-    training = add_node_action(
-        actions,
-        "train",
-        train_ml_model,
-        "Train a new model version",
-        "Train on the first 80 % of the node's recorded data and evaluate on the rest. The same data and\nseed give the same version. The new version is not used until it is promoted.",
-        [("novacron ml train bandwidth --traces /srv/traces", "from files on the node")],
-    )
-    promoting = add_node_action(
-        actions,
-        "promote",
-        promote_model_version,
-        "Activate a model version",
-        "Activate a version immediately, if its digest matches and it passes a test prediction.",
-        [("novacron ml promote bandwidth shipped", "the version shipped with the release")],
-    )
-    back = add_node_action(
-        actions,
-        "rollback",
-        roll_back_model_version,
-        "Roll back the last promotion",
-        "Activate the version from before the last promotion. Repeat to go further back.",
-        [("novacron ml rollback bandwidth", "return to the previous version")],
-    )
-    for parser in (showing, training, promoting, back):
-        parser.add_argument(
-            "model",
-            type=str.lower,
-            choices=("bandwidth", "lifetimes"),
-            metavar="MODEL",
-            help="prediction model: bandwidth (of links) or lifetimes (of VMs)",
-        )
-    for parser, default in ((showing, "the one in use"), (promoting, "the newest")):
-        parser.add_argument(
-            "which",
-            nargs="?",
-            metavar="VERSION",
-            help=f"ML model version: a number, or shipped (default: {default})",
-        )
-    training.add_argument(
-        "--traces",
-        type=os.path.abspath,
-        metavar="PATH",
-        help="train bandwidth on this file or directory on the node; requires the admin role",
-    )
-    training.add_argument(
-        "--seed", type=int, default=0, metavar="N", help="random seed for training (default: 0)"
-    )
-    training.add_argument(
-        "--promote",
-        action="store_true",
-        help="promote the new version if it beats the current one and the baseline heuristics",
-    )
-    add_task_options(training)
-    add_shared_options(actions)
+if TYPE_CHECKING:
+    from novacron import responses
 
 
-def list_ml_models(args: argparse.Namespace) -> int:
-    response = client_for(args).get("models")
-    if args.json:
-        print(as_json(response))
-        return 0
+def _format_models(args: argparse.Namespace, response: responses.MlModelList) -> str:
     rows = [
         [
             model["name"],
@@ -124,40 +31,27 @@ def list_ml_models(args: argparse.Namespace) -> int:
         for model in response["models"]
         for one in model["versions"]
     ]
-    print(table(("model", "version", "state", "trained", "digest"), rows))
-    for model in response["models"]:
-        if model["why"]:
-            print(f"\n{model['why']}")
-    return 0
+    versions = table(("model", "version", "state", "trained", "digest"), rows)
+    return "\n\n".join([versions, *(model["why"] for model in response["models"] if model["why"])])
 
 
-def _model_version_state(model: Mapping[str, Any], one: Mapping[str, Any]) -> str:
-    """Return the state shown for an ML model version: corrupt, inactive or the model's own."""
+def _model_version_state(model: responses.MlModel, one: responses.MlVersion) -> str:
     if one["problem"]:
         return "corrupt"
-    return str(model["state"]) if one["version"] == model["version"] else "inactive"
+    return model["state"] if one["version"] == model["version"] else "inactive"
 
 
-def show_ml_model(args: argparse.Namespace) -> int:
-    query = f"?version={quote_segment(args.which)}" if args.which else ""
-    model = client_for(args).get(f"models/{quote_segment(args.model)}{query}")
-    if args.json:
-        print(as_json(model))
-        return 0
+def _format_model(args: argparse.Namespace, model: responses.MlModel) -> str:
     used = [one for one in model["versions"] if one["version"] == model["version"]]
     one = (used or model["versions"])[0]
-    shown = {
-        "model": model["name"],
-        "version": one["version"],
-        "state": _model_version_state(model, one),
-    }
+    state = _model_version_state(model, one)
+    shown: dict[str, object] = {"model": model["name"], "version": one["version"], "state": state}
     if why := one["problem"] or model["why"]:
         shown["why"] = why
     shown |= one["card"]
     if used and model["quality"]["samples"]:
         shown["on this node"] = model["quality"]
-    print(pairs(shown))
-    return 0
+    return pairs(shown)
 
 
 def train_ml_model(args: argparse.Namespace) -> int:
@@ -175,8 +69,8 @@ def train_ml_model(args: argparse.Namespace) -> int:
         return runner.run([lambda client: client.post(path, body)], _format_training_result)
 
 
-def _format_training_result(task: Task) -> str:
-    result = task["result"]
+def _format_training_result(task: responses.Task) -> str:
+    result = cast("responses.TrainingResult", task["result"])
     name, version = result["model"], result["version"]
     verdict = "beats" if result["better"] else "does not beat"
     use = (
@@ -190,20 +84,87 @@ def _format_training_result(task: Task) -> str:
     )
 
 
-def promote_model_version(args: argparse.Namespace) -> int:
-    """Make the node use the given version of an ML prediction model."""
-    return _switch_model_version(args, "promote", {"version": args.which})
+def _format_version_in_use(args: argparse.Namespace, model: responses.MlModel) -> str:
+    return f"version {model['version']} of {model['name']} is in use"
 
 
-def roll_back_model_version(args: argparse.Namespace) -> int:
-    """Make the node return to an earlier version of an ML prediction model."""
-    return _switch_model_version(args, "rollback", {})
+def _version_argument(default: str) -> Option:
+    help = f"ML model version: a number, or shipped (default: {default})"
+    return argument("VERSION", help, dest="which", nargs="?")
 
 
-def _switch_model_version(args: argparse.Namespace, action: str, body: dict[str, Any]) -> int:
-    """Ask the node to promote or roll back an ML model's version, and print the one in use."""
-    model = client_for(args).post(f"models/{quote_segment(args.model)}/{action}", body)
-    print(
-        as_json(model) if args.json else f"version {model['version']} of {model['name']} is in use"
+_MODEL = argument(
+    "MODEL",
+    "prediction model: bandwidth (of links) or lifetimes (of VMs)",
+    type=str.lower,
+    choices=("bandwidth", "lifetimes"),
+)
+
+COMMANDS = [
+    Group(
+        "ml - Manage the bandwidth and VM lifetime predictors",
+        "A node has two models: `bandwidth` predicts link bandwidth, and `lifetimes` predicts VM\nlifetimes. Both ship trained and can be retrained on the node's data. The default action is `list`.",
+        {
+            "novacron ml": "show the versions in use",
+            "novacron ml train bandwidth --promote": "train, and use the result if it is better",
+        },
+        Command(
+            "list - List the models and their versions",
+            "List the versions of each model and mark the one in use.",
+            {"novacron ml list --node node-b": "on another node"},
+            Call("GET /models", _format_models),
+            watch=POLLED,
+        ),
+        Command(
+            "show - Show a model's card and accuracy",
+            "Show a version's training data and metrics, and the model's accuracy on this node.",
+            {"novacron ml show lifetimes": "the version in use"},
+            Call(
+                "GET /models/{model}",
+                _format_model,
+                query=lambda args: {"version": args.which or None},
+            ),
+            _MODEL,
+            _version_argument("the one in use"),
+            watch=POLLED,
+        ),
+        Command(
+            "train - Train a new model version",
+            "Train on the first 80 % of the node's recorded data and evaluate on the rest. The same data and\nseed give the same version. The new version is not used until it is promoted.",
+            {"novacron ml train bandwidth --traces /srv/traces": "from files on the node"},
+            train_ml_model,
+            _MODEL,
+            option(
+                "--traces PATH",
+                "train bandwidth on this file or directory on the node; requires the admin role",
+                type=os.path.abspath,
+            ),
+            option("--seed N", "random seed for training (default: 0)", type=int, default=0),
+            flag(
+                "--promote",
+                "promote the new version if it beats the current one and the baseline heuristics",
+            ),
+            TASK,
+        ),
+        Command(
+            "promote - Activate a model version",
+            "Activate a version immediately, if its digest matches and it passes a test prediction.",
+            {"novacron ml promote bandwidth shipped": "the version shipped with the release"},
+            Call(
+                "POST /models/{model}/promote",
+                _format_version_in_use,
+                lambda args: {"version": args.which},
+            ),
+            _MODEL,
+            _version_argument("the newest"),
+        ),
+        Command(
+            "rollback - Roll back the last promotion",
+            "Activate the version from before the last promotion. Repeat to go further back.",
+            {"novacron ml rollback bandwidth": "return to the previous version"},
+            Call("POST /models/{model}/rollback", _format_version_in_use, lambda args: {}),
+            _MODEL,
+        ),
+        default="list",
     )
-    return 0
+]

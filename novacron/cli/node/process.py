@@ -7,17 +7,17 @@ import json
 import os
 import select
 import signal
-import sys
 import time
-from functools import partial
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from novacron.cli import exec_node
-from novacron.cli.actions import add_node_action
 from novacron.cli.client import NodeNotRunningError
-from novacron.cli.output.tables import as_json, print_result
-from novacron.cli.stored import Subparsers, parse_duration
+from novacron.cli.command import DATA_DIRECTORY, NO_NODE, Command
+from novacron.cli.options import JSON, argument, flag, option
+from novacron.cli.output.result import print_result, print_warning, prints_json
+from novacron.cli.stored import parse_duration
 from novacron.component import JsonObject
 from novacron.config.options import add_configuration_options, find_data_directory
 from novacron.data_directory import DataDirectory
@@ -45,55 +45,6 @@ class NotReloadedError(ApiError, ConflictError):
     """The reload failed; the node keeps its previous configuration."""
 
     code = "cli.not_reloaded"
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``boot``, ``stop`` and ``reload`` commands; ``boot`` is listed, not parsed."""
-    booting = subparsers.add_parser(
-        "boot",
-        help="Start a node in the foreground",
-        description="Start a node. Equivalent to `python -m novacron.boot`, with the same options: see `novacron boot --help`.",
-        add_help=False,
-    )
-    booting.set_defaults(run=lambda args: exec_node(args.options))
-    booting.add_argument(
-        "options", nargs=argparse.REMAINDER, metavar="OPTION", help="options to start the node with"
-    )
-    add = partial(add_node_action, subparsers)
-    stopping = add(
-        "stop",
-        stop_local_node,
-        "Stop the local node",
-        "Stop the node gracefully and wait until it exits; its VMs keep running. The node first finishes work in progress (see boot.stop). A node managed by systemd stays stopped until `systemctl start`.",
-        [
-            ("novacron stop", "wait until the node has exited"),
-            ("novacron stop --timeout 1m", "wait at most a minute; the shutdown continues"),
-        ],
-        {"0": "the node has stopped, or was not running", "1": "the node is still running"},
-    )
-    stopping.add_argument(
-        "--timeout",
-        type=parse_duration,
-        metavar="TIME",
-        help="maximum time to wait, e.g. 90s (default: no limit)",
-    )
-    stopping.add_argument(
-        "--force", action="store_true", help="stop the node without finishing work in progress"
-    )
-    reloading = add(
-        "reload",
-        reload_node_config,
-        "Reload the local node's configuration",
-        "Make the node reread its configuration files, and report the result. Reloadable keys are\napplied; others need a restart. Files that keys refer to, such as alert rules and\ncertificates, are reread too.",
-        [
-            ("novacron config check && novacron reload", "apply a changed file"),
-            ("novacron config explain api.port", "check whether a key is reloadable"),
-        ],
-        {"1": "a changed key needs a restart, or the configuration was not applied"},
-    )
-    for parser in (stopping, reloading):
-        parser.add_argument("--json", action="store_true", help="print the result as JSON")
-        add_configuration_options(parser)
 
 
 class NodeProcess:
@@ -187,9 +138,8 @@ def stop_local_node(args: argparse.Namespace) -> int:
     data = DataDirectory(find_data_directory(args, os.environ))
     node = running_process(data)
     if node is None:
-        return print_result(
-            args, {"stopped": False, "pid": None}, f"No node is running on {data.root}."
-        )
+        text = f"No node is running on {data.root}."
+        return print_result(args, {"stopped": False, "pid": None}, text)
     # A second SIGTERM forces the stop, which running this command twice must not do.
     if not node.state().get("stopping"):
         node.send_signal(signal.SIGTERM)
@@ -201,11 +151,9 @@ def stop_local_node(args: argparse.Namespace) -> int:
         node.send_signal(signal.SIGTERM)
     timeout = float("inf") if args.timeout is None else args.timeout
     if not node.wait_exit(min(timeout, _QUIET_SECONDS)):
-        if not args.json:
-            print(
-                f"Waiting for process {node.pid} to finish its work; see `novacron logs -f`.",
-                file=sys.stderr,
-            )
+        print_warning(
+            args, f"Waiting for process {node.pid} to finish its work; see `novacron logs -f`."
+        )
         while not node.wait_exit(min(60.0, began + timeout - time.monotonic())):
             if time.monotonic() >= began + timeout:
                 raise StillRunningError(
@@ -214,9 +162,8 @@ def stop_local_node(args: argparse.Namespace) -> int:
                     remedy="run `novacron stop` to keep waiting, or `novacron stop --force` to abort that work",
                     key="boot.stop.drain",
                 )
-    return print_result(
-        args, {"stopped": True, "pid": node.pid}, f"The node on {data.root} has stopped."
-    )
+    text = f"The node on {data.root} has stopped."
+    return print_result(args, {"stopped": True, "pid": node.pid}, text)
 
 
 def reload_node_config(args: argparse.Namespace) -> int:
@@ -242,29 +189,74 @@ def reload_node_config(args: argparse.Namespace) -> int:
                 remedy="check the log: novacron logs",
             )
     outcome = state["reload"]
-    if args.json:
-        print(as_json(outcome))
-    elif outcome["problem"]:
+    if outcome["problem"] and not prints_json(args):
         raise NotReloadedError(
             "reload failed; the node keeps its previous configuration",
             why=outcome["problem"],
             remedy="correct the configuration (see `novacron config check`) and reload again",
         )
-    else:
-        _print_config_reload_result(outcome)
+    print_result(args, outcome, _format_reload(outcome))
     return FAILED if outcome["problem"] or outcome["refused"] or outcome["failed"] else 0
 
 
-def _print_config_reload_result(outcome: JsonObject) -> None:
+def _format_reload(outcome: JsonObject) -> Iterator[str]:
     applied, refused, failed = outcome["applied"], outcome["refused"], outcome["failed"]
     if applied:
-        print(f"Applied: {', '.join(applied)}.")
+        yield f"Applied: {', '.join(applied)}."
     if refused:
-        print(f"Restart required, so the setting stays as it was: {', '.join(refused)}.")
+        yield f"Restart required, so the setting stays as it was: {', '.join(refused)}."
     # Earlier releases report only the failed components.
     for key, why in outcome.get("errors", {}).items():
-        print(f"Failed to apply: {key}: {why}")
+        yield f"Failed to apply: {key}: {why}"
     if failed and "errors" not in outcome:
-        print(f"Reload failed in: {', '.join(failed)}; see `novacron logs`.")
+        yield f"Reload failed in: {', '.join(failed)}; see `novacron logs`."
     if not (applied or refused or failed):
-        print("No changes.")
+        yield "No changes."
+
+
+COMMANDS = [
+    Command(
+        "boot - Start a node in the foreground",
+        "Start a node. Equivalent to `python -m novacron.boot`, with the same options: see `novacron boot --help`.",
+        {},
+        lambda args: exec_node(args.options),
+        argument(
+            "OPTION", "options to start the node with", dest="options", nargs=argparse.REMAINDER
+        ),
+        reach=NO_NODE,
+        listed_only=True,
+    ),
+    Command(
+        "stop - Stop the local node",
+        "Stop the node gracefully and wait until it exits; its VMs keep running. The node first finishes work in progress (see boot.stop). A node managed by systemd stays stopped until `systemctl start`.",
+        {
+            "novacron stop": "wait until the node has exited",
+            "novacron stop --timeout 1m": "wait at most a minute; the shutdown continues",
+        },
+        stop_local_node,
+        option(
+            "--timeout TIME",
+            "maximum time to wait, e.g. 90s (default: no limit)",
+            type=parse_duration,
+        ),
+        flag("--force", "stop the node without finishing work in progress"),
+        JSON,
+        add_configuration_options,
+        reach=NO_NODE,
+        exit_codes={
+            "0": "the node has stopped, or was not running",
+            "1": "the node is still running",
+        },
+    ),
+    Command(
+        "reload - Reload the local node's configuration",
+        "Make the node reread its configuration files, and report the result. Reloadable keys are\napplied; others need a restart. Files that keys refer to, such as alert rules and\ncertificates, are reread too.",
+        {
+            "novacron config check && novacron reload": "apply a changed file",
+            "novacron config explain api.port": "check whether a key is reloadable",
+        },
+        reload_node_config,
+        reach=DATA_DIRECTORY,
+        exit_codes={"1": "a changed key needs a restart, or the configuration was not applied"},
+    ),
+]

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, table
 
-Condition = Mapping[str, Any]
+if TYPE_CHECKING:
+    from novacron import responses
 
 
-def format_reasons(conditions: Sequence[tuple[str, Condition]]) -> str:
+def format_reasons(conditions: Sequence[tuple[str, responses.NodeCondition]]) -> str:
     """Format the reasons of each (node name, condition). An empty name is left out."""
     lines = []
     for node, condition in conditions:
@@ -23,7 +24,7 @@ def format_reasons(conditions: Sequence[tuple[str, Condition]]) -> str:
     return "\n".join(lines)
 
 
-def format_storage(conditions: Sequence[tuple[str, Condition]]) -> str:
+def format_storage(conditions: Sequence[tuple[str, responses.NodeCondition]]) -> str:
     """Format a table of each node's data directory and pools. An empty name is left out."""
     rows = [
         [node, _storage_name(one), *_space_cells(one)]
@@ -35,7 +36,7 @@ def format_storage(conditions: Sequence[tuple[str, Condition]]) -> str:
     return table(columns[first:], [row[first:] for row in rows]) if rows else ""
 
 
-def without_space(condition: Condition | None) -> object:
+def without_space(condition: responses.NodeCondition | None) -> object:
     """Return what ``--watch`` counts as a change; free space changes all the time."""
     return condition and [
         (one["code"], None if one["code"].endswith((".full", ".filling")) else one["text"])
@@ -43,14 +44,14 @@ def without_space(condition: Condition | None) -> object:
     ]
 
 
-def _storage_name(store: Mapping[str, Any]) -> str:
+def _storage_name(store: responses.StorageUse) -> str:
     if store["kind"] == "data":
         return "data directory"
     return f"{'shared pool' if store['shared'] else 'pool'} {store['name']}"
 
 
-def _space_cells(store: Mapping[str, Any]) -> list[str | None]:
+def _space_cells(store: responses.StorageUse) -> list[str | None]:
     size, used, free = store["size_bytes"], store["used_bytes"], store["free_bytes"]
-    if not size:
+    if not size or used is None or free is None:
         return [None] * 4
     return [*map(format_size, (size, used, free)), f"{used / size:.0%}"]

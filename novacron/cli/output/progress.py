@@ -5,15 +5,16 @@ from __future__ import annotations
 import math
 import os
 import time
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TextIO
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, TextIO
 
 from novacron.cli.output.tables import cell
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-View = Mapping[str, Any]
+    from novacron import responses
+
 
 ENDED = frozenset({"done", "failed", "cancelled"})
 SHORT_ID_LENGTH = 8
@@ -63,7 +64,7 @@ def format_estimate(low: float, high: float | None) -> str:
     return format_range(first, last) if low >= 1 else f"up to {last}"
 
 
-def fraction_done(view: View) -> float:
+def fraction_done(view: responses.Transfer) -> float:
     """Return a transfer's progress from 0.0 to 1.0; an empty one is 0.0 until it is done."""
     total, done = view["bytes_total"], view["bytes_done"]
     if view["state"] == "done":
@@ -71,7 +72,7 @@ def fraction_done(view: View) -> float:
     return min(1.0, done / total) if total else 0.0
 
 
-def format_figures(view: View) -> str:
+def format_figures(view: responses.Transfer) -> str:
     """Format a transfer's percentage, bytes, rate and ETA, shown beside its bar."""
     parts = [
         f"{fraction_done(view):4.0%}",
@@ -84,7 +85,7 @@ def format_figures(view: View) -> str:
     return "  ".join(parts)
 
 
-def format_details(view: View) -> str:
+def format_details(view: responses.Transfer) -> str:
     """Format a transfer's state, streams, wire bytes and files, shown below its bar."""
     parts = [view["state"] + (f" ({cell(view['why'])})" if view["why"] else "")]
     if view["streams"]:
@@ -103,7 +104,7 @@ def format_details(view: View) -> str:
     return ", ".join(parts)
 
 
-def _format_wire_bytes(view: View) -> str:
+def _format_wire_bytes(view: responses.Transfer) -> str:
     """Format the bytes sent over the network: ``12 MiB on the wire at 4.0 MiB/s (3.4:1)``."""
     rate = f" at {format_size(view['wire_rate_bps'])}/s" if view["wire_rate_bps"] else ""
     found = view["coding"]["ratio"]
@@ -116,22 +117,22 @@ def format_ratio(value: float) -> str:
     return f"{value:.0f}:1" if value >= 100 else f"{value:.1f}:1"
 
 
-def format_line(view: View) -> str:
+def format_line(view: responses.Transfer) -> str:
     """Format a transfer's progress on one line, for output that is not a terminal."""
     return f"{view['id'][:SHORT_ID_LENGTH]}  {format_figures(view)}  {format_details(view)}"
 
 
-def is_complete(view: View) -> bool:
+def is_complete(view: responses.Transfer) -> bool:
     """Return whether a transfer finished without skipping any file."""
     return view["state"] == "done" and not view["files_skipped"]
 
 
-def sent_or_received(view: View) -> str:
+def sent_or_received(view: responses.Transfer) -> str:
     """Return "sent" or "received", according to this node's role in a file transfer."""
     return "sent" if view["role"] == "sender" else "received"
 
 
-def format_summary(view: View) -> str:
+def format_summary(view: responses.Transfer) -> str:
     """Format the final line of a completed transfer."""
     files = f"{view['files_done']} {'file' if view['files_done'] == 1 else 'files'}"
     start = view["started_at"] or view["created_at"]
@@ -174,7 +175,7 @@ class ProgressBars:
         )
         self._live.start()
 
-    def show(self, views: Sequence[View]) -> None:
+    def show(self, views: Sequence[responses.Transfer]) -> None:
         """Redraw the bars of the transfers *views*, as many as fit the terminal."""
         from rich.console import Group
 
@@ -192,7 +193,7 @@ class ProgressBars:
         """Remove the bars and restore the cursor. Idempotent."""
         self._live.stop()
 
-    def _render_transfer_bar(self, view: View) -> list[RenderableType]:
+    def _render_transfer_bar(self, view: responses.Transfer) -> list[RenderableType]:
         from rich.progress_bar import ProgressBar
         from rich.table import Table
         from rich.text import Text
@@ -220,7 +221,7 @@ class ProgressLines:
         self._interval = interval_seconds
         self._last: dict[str, tuple[float, str]] = {}
 
-    def show(self, views: Sequence[View]) -> None:
+    def show(self, views: Sequence[responses.Transfer]) -> None:
         """Print a line for each transfer whose state changed or whose interval has passed."""
         now = time.monotonic()
         for view in views:
@@ -240,7 +241,7 @@ class ProgressLines:
 class SilentProgressDisplay:
     """A progress display that shows nothing."""
 
-    def show(self, views: Sequence[View]) -> None:
+    def show(self, views: Sequence[responses.Transfer]) -> None:
         """Ignore the progress of the transfers."""
 
     def notify(self, text: str) -> None:

@@ -5,66 +5,16 @@ from __future__ import annotations
 import argparse
 import time
 
-from novacron.cli.manual import manual
-from novacron.cli.output.tables import as_json, table
-from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
+from novacron.cli.command import DATA_DIRECTORY, Command, Group
+from novacron.cli.options import argument, one_of, option
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import table
+from novacron.cli.stored import ArgumentError, StoredNode
 from novacron.security.access import resources
 from novacron.security.access.policy import RULES, decide
 from novacron.security.access.roles import Principal, Role
 
 ROLES = tuple(role.value for role in Role)
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron access`` command and its actions to the parser."""
-    parser = subparsers.add_parser(
-        "access",
-        help="List and test the access rules",
-        description="List and test the access rules. Works without a running node. Anything that the rules do not\nallow is denied, both over REST and between nodes.",
-        epilog=manual(
-            examples=[
-                ("novacron access list", "list each action and the roles allowed"),
-                ("novacron access check token.create --role operator", "test one action"),
-            ],
-            files={"DATA_DIR/secrets/tokens.json": "roles and resources of tokens, for --token"},
-        ),
-    )
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-
-    listing = add_action(
-        actions,
-        "list",
-        "List the access rules",
-        "List every action with its minimum role, whether a node certificate may perform it, whether it\nis a change (and so is audited beforehand), and the resource kinds that it is checked against.\nActions that start with amst or trust are requested by peers.",
-        [("novacron access list --json", "")],
-    )
-    listing.set_defaults(run=list_access_rules)
-
-    check = add_action(
-        actions,
-        "check",
-        "Check whether an action is allowed",
-        "Check whether a role or token may perform an action, and show the deciding rule. The node's\nown limits, such as dwcp.amst.directories, apply in addition.",
-        [
-            ("novacron access check transfer.start --role operator", "check a role"),
-            (
-                "novacron access check transfer.start --token 5f0c2b9d41e7a836 --resource tenant:acme --resource directory:/srv/acme/a.img",
-                "check a token for a tenant and a file",
-            ),
-        ],
-        {"0": "allowed", "1": "denied"},
-    )
-    check.add_argument("name", metavar="NAME", help="action to check, from `access list`")
-    who = check.add_mutually_exclusive_group(required=True)
-    who.add_argument("--role", choices=ROLES, help="check this role, without resource restrictions")
-    who.add_argument("--token", metavar="ID", help="check the node token with this id")
-    check.add_argument(
-        "--resource",
-        action="append",
-        metavar="KIND:NAME",
-        help="target resource, tenant:NAME or directory:/PATH (repeatable)",
-    )
-    check.set_defaults(run=check_action_allowed)
 
 
 def list_access_rules(args: argparse.Namespace) -> int:
@@ -73,7 +23,7 @@ def list_access_rules(args: argparse.Namespace) -> int:
         for action, rule in sorted(RULES.items())
     ]
     text = table(list(found[0]), [list(entry.values()) for entry in found])
-    return report(args, {"roles": ROLES, "actions": found}, text)
+    return print_result(args, {"roles": ROLES, "actions": found}, text)
 
 
 def check_action_allowed(args: argparse.Namespace) -> int:
@@ -91,12 +41,10 @@ def check_action_allowed(args: argparse.Namespace) -> int:
         None if args.resource is None else [_parse_resource_option(text) for text in args.resource]
     )
     decision = decide(principal, args.name, concerned)
-    if args.json:
-        print(as_json({**decision._asdict(), "resources": list(principal.resources)}))
-    else:
-        print(f"{'Allowed' if decision.allowed else 'Denied'}: {decision.why}.")
-        if decision.remedy:
-            print(f"To be allowed: {decision.remedy}.")
+    lines = [f"{'Allowed' if decision.allowed else 'Denied'}: {decision.why}."]
+    if decision.remedy:
+        lines.append(f"To be allowed: {decision.remedy}.")
+    print_result(args, {**decision._asdict(), "resources": list(principal.resources)}, lines)
     return 0 if decision.allowed else 1
 
 
@@ -128,3 +76,44 @@ def _parse_resource_option(text: str) -> str:
             remedy="use tenant:NAME or directory:/PATH",
         )
     return resources.directory(name) if kind == "directory" else text
+
+
+COMMANDS = [
+    Group(
+        "access - List and test the access rules",
+        "List and test the access rules. Works without a running node. Anything that the rules do not\nallow is denied, both over REST and between nodes.",
+        {
+            "novacron access list": "list each action and the roles allowed",
+            "novacron access check token.create --role operator": "test one action",
+        },
+        Command(
+            "list - List the access rules",
+            "List every action with its minimum role, whether a node certificate may perform it, whether it\nis a change (and so is audited beforehand), and the resource kinds that it is checked against.\nActions that start with amst or trust are requested by peers.",
+            {"novacron access list --json": ""},
+            list_access_rules,
+        ),
+        Command(
+            "check - Check whether an action is allowed",
+            "Check whether a role or token may perform an action, and show the deciding rule. The node's\nown limits, such as dwcp.amst.directories, apply in addition.",
+            {
+                "novacron access check transfer.start --role operator": "check a role",
+                "novacron access check transfer.start --token 5f0c2b9d41e7a836 --resource tenant:acme --resource directory:/srv/acme/a.img": "check a token for a tenant and a file",
+            },
+            check_action_allowed,
+            argument("NAME", "action to check, from `access list`"),
+            one_of(
+                option("--role", "check this role, without resource restrictions", choices=ROLES),
+                option("--token ID", "check the node token with this id"),
+                required=True,
+            ),
+            option(
+                "--resource KIND:NAME",
+                "target resource, tenant:NAME or directory:/PATH (repeatable)",
+                action="append",
+            ),
+            exit_codes={"0": "allowed", "1": "denied"},
+        ),
+        reach=DATA_DIRECTORY,
+        files={"DATA_DIR/secrets/tokens.json": "roles and resources of tokens, for --token"},
+    )
+]

@@ -10,24 +10,17 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron import __version__
-from novacron.cli.actions import add_group
-from novacron.cli.client import add_address_options
 from novacron.cli.cluster_wide import read_cluster, warn, warn_missing_nodes
+from novacron.cli.command import DATA_DIRECTORY, Command, Group
 from novacron.cli.follower import RetryingClient
-from novacron.cli.output.tables import as_json, table
+from novacron.cli.options import CONNECTION, flag, option, together
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import table
 from novacron.cli.security import audit_anchors
-from novacron.cli.stored import (
-    ArgumentError,
-    StoredNode,
-    Subparsers,
-    add_action,
-    new_file,
-    parse_duration,
-    report,
-)
+from novacron.cli.stored import ArgumentError, StoredNode, new_file, parse_duration
 from novacron.security.audit.export import FORMATS, Selection, header, render
 from novacron.security.audit.files import audit_files
 from novacron.security.audit.pages import encode_search_terms
@@ -35,142 +28,11 @@ from novacron.security.audit.record import COLUMNS
 from novacron.security.storage import disk_errors
 from novacron.system import rights
 
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.security.audit.verification import AuditVerification
+
 MAX_PAGE_RECORDS = 500
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron audit`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "audit",
-        "Verify, read and export the audit log",
-        "Verify, read and export this node's audit log. Each record contains the hash of the previous\none, so modified, removed or truncated records are detected.",
-        [
-            ("novacron audit verify", "check for tampering"),
-            ("novacron audit verify --anchors", "also detect tampering by root on this host"),
-            ("novacron audit show --last 50 --action token", "show recent token operations"),
-            ("novacron audit export --output audit.jsonl", ""),
-        ],
-        {
-            "DATA_DIR/audit/audit-*.jsonl": "the records, one JSON object per line",
-            "DATA_DIR/secrets/audit.head": "number and hash of the last record",
-        },
-    )
-
-    verify = add_action(
-        actions,
-        "verify",
-        "Check the audit log for tampering",
-        "Check each record against the previous one, and the last against the head file. Safe while the\nnode is running. Prints the hash of the last record, to store elsewhere and compare later. If\nnodes share a PostgreSQL database, --anchors does that comparison, and detects a completely\nrewritten chain or a log truncated together with its head.",
-        [
-            ("novacron audit verify", "this node's log"),
-            ("novacron audit verify --anchors", "compare with the anchors in the shared database"),
-            (
-                "novacron audit verify --path /evidence/audit --anchors anchors.json",
-                "verify a copy on a trusted host",
-            ),
-            ("novacron audit verify --after 5120", "skip known corruption"),
-            ("novacron audit verify --path audit.jsonl", "an exported file, which has no head"),
-        ],
-        {"0": "all records are intact", "1": "problems were found and listed"},
-    )
-    _add_after_sequence_option(verify)
-    verify.add_argument(
-        "--path",
-        metavar="PATH",
-        help="verify an exported file (JSON lines or CSV), or the audit-*.jsonl files in a directory, without a head",
-    )
-    verify.add_argument(
-        "--filtered",
-        action="store_true",
-        help="with --path: allow gaps, because the export was filtered",
-    )
-    audit_anchors.add_anchor_verify_options(verify)
-    verify.set_defaults(run=verify_audit_log)
-    audit_anchors.add_audit_anchors_command(actions)
-
-    show = add_action(
-        actions,
-        "show",
-        "Show audit records",
-        "Print the newest records, oldest first. Does not verify them.",
-        [
-            ("novacron audit show", "the last 20"),
-            ("novacron audit show --cluster --search web", "records about web on all nodes"),
-            ("novacron audit show --actor token:5f0c2b9d41e7a836", "what one token did"),
-            ("novacron audit show --outcome denied --since 24h", "denied requests in the last day"),
-        ],
-    )
-    show.add_argument(
-        "--last",
-        type=int,
-        default=20,
-        metavar="N",
-        help="audit records to show (default: %(default)s)",
-    )
-    _add_audit_filter_options(show)
-    show.add_argument(
-        "--search", default="", metavar="WORDS", help="only records that contain all these words"
-    )
-    show.add_argument(
-        "--cluster",
-        action="store_true",
-        help="show the records of all nodes through a running node, and report unreachable nodes",
-    )
-    show.add_argument(
-        "--node", dest="at_node", metavar="NODE", help="with --cluster: only this node's records"
-    )
-    add_address_options(show)
-    show.set_defaults(run=show_audit_log)
-
-    export = add_action(
-        actions,
-        "export",
-        "Export audit records",
-        "Write records to standard output or to a new file with mode 0600, as JSON lines (the log's own\nformat), CSV, or CEF for log collectors. `verify --path` can check JSON lines and CSV.",
-        [
-            ("novacron audit export --after 5120 | gzip > audit.jsonl.gz", "new records only"),
-            (
-                "novacron audit export --format csv --since 2026-01-01 --until 2026-02-01 --output january.csv",
-                "a month, for a spreadsheet",
-            ),
-            ("novacron audit export --format cef --since 1h | logger -t novacron", "into syslog"),
-        ],
-        {"0": "all records were exported", "1": "corrupt lines were skipped and counted"},
-    )
-    _add_after_sequence_option(export)
-    _add_audit_filter_options(export)
-    export.add_argument(
-        "--format", choices=FORMATS, default="jsonl", help="output format (default: %(default)s)"
-    )
-    export.add_argument("--output", metavar="FILE", help="new file to export the audit records to")
-    export.set_defaults(run=export_audit_log)
-
-
-def _add_audit_filter_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--action", dest="only", metavar="PREFIX", help="audited action's prefix")
-    parser.add_argument("--actor", metavar="PREFIX", help="filter audit records by actor prefix")
-    parser.add_argument(
-        "--outcome", choices=("started", "success", "denied", "failure"), help="audited outcome"
-    )
-    parser.add_argument(
-        "--since",
-        type=parse_time,
-        metavar="TIME",
-        help="start time: 2026-01-31, 2026-01-31T12:00:00Z, or 24h for the last day",
-    )
-    parser.add_argument("--until", type=parse_time, metavar="TIME", help="only records before TIME")
-
-
-def _add_after_sequence_option(parser: argparse.ArgumentParser) -> None:
-    """Add ``--after SEQ``, which selects the audit records after a sequence number."""
-    parser.add_argument(
-        "--after",
-        type=int,
-        default=0,
-        metavar="SEQ",
-        help="only audit records after this sequence number",
-    )
 
 
 def verify_audit_log(args: argparse.Namespace) -> int:
@@ -196,23 +58,20 @@ def verify_audit_log(args: argparse.Namespace) -> int:
     anchors = audit_anchors.load_anchors(args, node)
     with rights.as_reader(directory):
         result = verify(directory, head, after=args.after, filtered=args.filtered, anchors=anchors)
-    if args.json:
-        print(as_json(result.document()))
-    else:
-        for problem in result.problems:
-            print(problem)
-        verdict = "No tampering found." if result.ok else audit_anchors.failure_summary(result)
-        span = f" {result.first_seq} to {result.last_seq}" if result.records else ""
-        print(f"{result.records} records{span} in {result.files} files. {verdict}")
-        if result.pruned_through:
-            print(
-                f"Records 1 to {result.pruned_through} were pruned by age, as recorded in the log; verified from record {result.first_seq}."
-            )
-        if anchored := audit_anchors.anchor_summary(result):
-            print(anchored)
-        if result.last_hash:
-            print(f"Hash of record {result.last_seq}: {result.last_hash}")
+    print_result(args, result.document(), _format_verification(result))
     return 0 if result.ok else 1
+
+
+def _format_verification(result: AuditVerification) -> Iterator[str]:
+    yield from map(str, result.problems)
+    verdict = "No tampering found." if result.ok else audit_anchors.failure_summary(result)
+    span = f" {result.first_seq} to {result.last_seq}" if result.records else ""
+    yield f"{result.records} records{span} in {result.files} files. {verdict}"
+    if result.pruned_through:
+        yield f"Records 1 to {result.pruned_through} were pruned by age, as recorded in the log; verified from record {result.first_seq}."
+    yield from audit_anchors.anchor_summary(result)
+    if result.last_hash:
+        yield f"Hash of record {result.last_seq}: {result.last_hash}"
 
 
 def show_audit_log(args: argparse.Namespace) -> int:
@@ -223,7 +82,7 @@ def show_audit_log(args: argparse.Namespace) -> int:
         response = {"records": _read_latest_audit_records(args)}
     shown = [{**record, "actor": _actor_and_user(record)} for record in response["records"]]
     rows = [[record.get(column) for column in columns] for record in shown]
-    return report(args, response, table(columns, rows, optional=("source",)))
+    return print_result(args, response, table(columns, rows, optional=("source",)))
 
 
 def _read_latest_audit_records(args: argparse.Namespace) -> list[dict[str, Any]]:
@@ -248,14 +107,14 @@ def _fetch_cluster_audit_records(args: argparse.Namespace) -> dict[str, Any]:
     query = {**_build_audit_filter(args)._asdict(), "search": args.search}
     del query["after"]
     records: list[dict[str, Any]] = []
-    missing: dict[str, Any] = {}
+    missing: dict[str, responses.MissingNode] = {}
     damaged: set[str] = set()
 
     def fetch_next_audit_page() -> Any:
         limit = min(MAX_PAGE_RECORDS, count - len(records))
         return read_cluster(follower.client, "audit", {**query, "limit": limit})
 
-    page = fetch_next_audit_page()
+    page: responses.ClusterAudit = fetch_next_audit_page()
     while True:
         records += page["records"]
         missing |= {node["node_id"]: node for node in page["missing_nodes"]}
@@ -284,7 +143,7 @@ def export_audit_log(args: argparse.Namespace) -> int:
         with new_file(args.output) as file:
             count, damaged = _write_records(node.directory.audit, args, file.write)
         document = {"records": count, "damaged": damaged, "file": args.output}
-        report(args, document, f"Exported {count} records to {args.output}.")
+        print_result(args, document, f"Exported {count} records to {args.output}.")
     else:
         count, damaged = _write_records(node.directory.audit, args, sys.stdout.buffer.write)
         sys.stdout.buffer.flush()
@@ -355,3 +214,109 @@ def _read_audit_log_lines(directory: Path) -> Iterator[bytes]:
     for path in audit_files(directory):
         with disk_errors("read", path), path.open("rb") as file:
             yield from (line[:-1] for line in file if line.endswith(b"\n"))
+
+
+_AFTER = option("--after SEQ", "only audit records after this sequence number", type=int, default=0)
+_FILTERS = together(
+    option("--action PREFIX", "audited action's prefix", dest="only"),
+    option("--actor PREFIX", "filter audit records by actor prefix"),
+    option("--outcome", "audited outcome", choices=("started", "success", "denied", "failure")),
+    option(
+        "--since TIME",
+        "start time: 2026-01-31, 2026-01-31T12:00:00Z, or 24h for the last day",
+        type=parse_time,
+    ),
+    option("--until TIME", "only records before TIME", type=parse_time),
+)
+
+COMMANDS = [
+    Group(
+        "audit - Verify, read and export the audit log",
+        "Verify, read and export this node's audit log. Each record contains the hash of the previous\none, so modified, removed or truncated records are detected.",
+        {
+            "novacron audit verify": "check for tampering",
+            "novacron audit verify --anchors": "also detect tampering by root on this host",
+            "novacron audit show --last 50 --action token": "show recent token operations",
+            "novacron audit export --output audit.jsonl": "",
+        },
+        Command(
+            "verify - Check the audit log for tampering",
+            "Check each record against the previous one, and the last against the head file. Safe while the\nnode is running. Prints the hash of the last record, to store elsewhere and compare later. If\nnodes share a PostgreSQL database, --anchors does that comparison, and detects a completely\nrewritten chain or a log truncated together with its head.",
+            {
+                "novacron audit verify": "this node's log",
+                "novacron audit verify --anchors": "compare with the anchors in the shared database",
+                "novacron audit verify --path /evidence/audit --anchors anchors.json": "verify a copy on a trusted host",
+                "novacron audit verify --after 5120": "skip known corruption",
+                "novacron audit verify --path audit.jsonl": "an exported file, which has no head",
+            },
+            verify_audit_log,
+            _AFTER,
+            option(
+                "--path PATH",
+                "verify an exported file (JSON lines or CSV), or the audit-*.jsonl files in a directory, without a head",
+            ),
+            flag("--filtered", "with --path: allow gaps, because the export was filtered"),
+            option(
+                "--anchors FILE",
+                "also compare the log with its anchors: from FILE, as printed by `novacron audit anchors --json`, or without FILE from the shared database through a running node",
+                nargs="?",
+                const="",
+            ),
+            option(
+                "--node ID",
+                "with --anchors: id of the node that wrote the log (default: the data directory's node)",
+                default="",
+            ),
+            CONNECTION,
+            exit_codes={"0": "all records are intact", "1": "problems were found and listed"},
+        ),
+        *audit_anchors.COMMANDS,
+        Command(
+            "show - Show audit records",
+            "Print the newest records, oldest first. Does not verify them.",
+            {
+                "novacron audit show": "the last 20",
+                "novacron audit show --cluster --search web": "records about web on all nodes",
+                "novacron audit show --actor token:5f0c2b9d41e7a836": "what one token did",
+                "novacron audit show --outcome denied --since 24h": "denied requests in the last day",
+            },
+            show_audit_log,
+            option(
+                "--last N", "audit records to show (default: %(default)s)", type=int, default=20
+            ),
+            _FILTERS,
+            option("--search WORDS", "only records that contain all these words", default=""),
+            flag(
+                "--cluster",
+                "show the records of all nodes through a running node, and report unreachable nodes",
+            ),
+            option("--node NODE", "with --cluster: only this node's records", dest="at_node"),
+            CONNECTION,
+        ),
+        Command(
+            "export - Export audit records",
+            "Write records to standard output or to a new file with mode 0600, as JSON lines (the log's own\nformat), CSV, or CEF for log collectors. `verify --path` can check JSON lines and CSV.",
+            {
+                "novacron audit export --after 5120 | gzip > audit.jsonl.gz": "new records only",
+                "novacron audit export --format csv --since 2026-01-01 --until 2026-02-01 --output january.csv": "a month, for a spreadsheet",
+                "novacron audit export --format cef --since 1h | logger -t novacron": "into syslog",
+            },
+            export_audit_log,
+            _AFTER,
+            _FILTERS,
+            option(
+                "--format", "output format (default: %(default)s)", choices=FORMATS, default="jsonl"
+            ),
+            option("--output FILE", "new file to export the audit records to"),
+            exit_codes={
+                "0": "all records were exported",
+                "1": "corrupt lines were skipped and counted",
+            },
+        ),
+        reach=DATA_DIRECTORY,
+        files={
+            "DATA_DIR/audit/audit-*.jsonl": "the records, one JSON object per line",
+            "DATA_DIR/secrets/audit.head": "number and hash of the last record",
+        },
+    )
+]

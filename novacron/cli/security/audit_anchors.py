@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from novacron.cli.client import add_address_options, client_for
-from novacron.cli.output.tables import as_json, table
-from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action
+from novacron.cli.client import client_for
+from novacron.cli.command import POLLED, Command
+from novacron.cli.options import CONNECTION, option
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import table
+from novacron.cli.stored import ArgumentError, StoredNode
 from novacron.errors import NotFoundError, SecurityError
 from novacron.system import rights
 
 if TYPE_CHECKING:
+    from novacron import responses
     from novacron.security.audit.checkpoints import AuditCheckpoint
     from novacron.security.audit.verification import AuditVerification
 
@@ -25,70 +30,26 @@ class NotAnchoredError(SecurityError, NotFoundError):
 MAX_TABLE_ROWS = 50
 
 
-def add_audit_anchors_command(actions: Subparsers) -> None:
-    """Add `audit anchors`, which lists the saved hashes that reveal audit log tampering."""
-    parser = add_action(
-        actions,
-        "anchors",
-        "List the audit log anchors",
-        "List the anchors known to a running node. An anchor is the number and hash of the last record\nof a node's audit log, saved every few minutes in the shared database. Shows each node's\nlatest anchor or, with --node, that node's last 5,000, newest first.",
-        [
-            ("novacron audit anchors", "each node's latest anchor"),
-            (
-                "novacron audit anchors --node ID --json > anchors.json",
-                "for `novacron audit verify --anchors anchors.json` on another host",
-            ),
-            (
-                "novacron audit anchors --address https://second.example:7400 --token-file TOKEN",
-                "query a trusted node",
-            ),
-        ],
-    )
-    parser.add_argument("--node", metavar="ID", default="", help="this node id's audit anchors")
-    add_address_options(parser)
-    parser.set_defaults(run=list_audit_anchors)
-
-
-def add_anchor_verify_options(verify: argparse.ArgumentParser) -> None:
-    """Add the options for verifying the audit log against its saved checkpoints (anchors)."""
-    verify.add_argument(
-        "--anchors",
-        metavar="FILE",
-        nargs="?",
-        const="",
-        help="also compare the log with its anchors: from FILE, as printed by `novacron audit anchors --json`, or without FILE from the shared database through a running node",
-    )
-    verify.add_argument(
-        "--node",
-        metavar="ID",
-        default="",
-        help="with --anchors: id of the node that wrote the log (default: the data directory's node)",
-    )
-    add_address_options(verify)
-
-
 def list_audit_anchors(args: argparse.Namespace) -> int:
-    """Print the audit log's anchors: checkpoint hashes saved in the shared database."""
     response = _fetch_audit_anchors(args, args.node)
-    if args.json:
-        print(as_json(response))
-        return 0
-    entries = response["anchors"]
-    columns = ("node_id", "seq", "recorded", "hash")
-    rows = [[entry[column] for column in columns] for entry in entries[:MAX_TABLE_ROWS]]
-    print(table(columns, rows))
-    if len(entries) > MAX_TABLE_ROWS:
-        print(f"{len(entries) - MAX_TABLE_ROWS} older anchors not shown; use --json to list all.")
+    return print_result(args, response, _format_anchors(response))
+
+
+def _format_anchors(response: responses.AnchorList) -> Iterator[str]:
+    rows = [
+        [one["node_id"], one["seq"], one["recorded"], one["hash"]] for one in response["anchors"]
+    ]
+    yield table(("node_id", "seq", "recorded", "hash"), rows[:MAX_TABLE_ROWS])
+    if len(rows) > MAX_TABLE_ROWS:
+        yield f"{len(rows) - MAX_TABLE_ROWS} older anchors not shown; use --json to list all."
     if not response["append_only"]:
-        print(
-            "The database allows nodes to modify and delete anchors; see docs/guide/audit.md for the privileges that prevent this."
-        )
-    return 0
+        yield "The database allows nodes to modify and delete anchors; see docs/guide/audit.md for the privileges that prevent this."
 
 
-def _fetch_audit_anchors(args: argparse.Namespace, node_id: str) -> Any:
+def _fetch_audit_anchors(args: argparse.Namespace, node_id: str) -> responses.AnchorList:
     """Fetch the audit log's checkpoint hashes (anchors); NotAnchoredError without a shared DB."""
-    response = client_for(args).get(f"audit/anchors?node_id={quote(node_id, safe='')}")
+    quoted = quote(node_id, safe="")
+    response: responses.AnchorList = client_for(args).get(f"audit/anchors?node_id={quoted}")
     if not response["shared"]:
         raise NotAnchoredError(
             "no anchors are available",
@@ -142,22 +103,30 @@ def failure_summary(result: AuditVerification) -> str:
     return "The log was modified; see docs/runbook/audit-broken.md."
 
 
-def anchor_summary(result: AuditVerification) -> str:
-    """Describe how much of a verified log its anchors cover; empty if none were compared."""
+def anchor_summary(result: AuditVerification) -> Iterator[str]:
+    """Describe how much of a verified log its anchors cover, if any were compared."""
     if result.anchors is None or not result.ok:
-        return ""
-    newest = result.anchors["newest_fitting"]
-    fitting = result.anchors["fitting"]
-    older = result.anchors["before_the_first_record"]
-    lines = [
-        f"{fitting} anchor{' matches' if fitting == 1 else 's match'}; the latest is record {newest['seq']}, saved at {newest['recorded']}. The log is unmodified up to that record."
-    ]
+        return
+    newest, fitting = result.anchors["newest_fitting"], result.anchors["fitting"]
+    yield f"{fitting} anchor{' matches' if fitting == 1 else 's match'}; the latest is record {newest['seq']}, saved at {newest['recorded']}. The log is unmodified up to that record."
     if result.last_seq is not None and result.last_seq > newest["seq"]:
-        lines.append(
-            f"Records from {newest['seq'] + 1} on are not anchored yet; only the hash chain protects them."
-        )
-    if older:
-        lines.append(
-            f"{older} anchors are older than the log's first record, and were not compared."
-        )
-    return "\n".join(lines)
+        yield f"Records from {newest['seq'] + 1} on are not anchored yet; only the hash chain protects them."
+    if older := result.anchors["before_the_first_record"]:
+        yield f"{older} anchors are older than the log's first record, and were not compared."
+
+
+COMMANDS = [
+    Command(
+        "anchors - List the audit log anchors",
+        "List the anchors known to a running node. An anchor is the number and hash of the last record\nof a node's audit log, saved every few minutes in the shared database. Shows each node's\nlatest anchor or, with --node, that node's last 5,000, newest first.",
+        {
+            "novacron audit anchors": "each node's latest anchor",
+            "novacron audit anchors --node ID --json > anchors.json": "for `novacron audit verify --anchors anchors.json` on another host",
+            "novacron audit anchors --address https://second.example:7400 --token-file TOKEN": "query a trusted node",
+        },
+        list_audit_anchors,
+        option("--node ID", "this node id's audit anchors", default=""),
+        CONNECTION,
+        watch=POLLED,
+    )
+]

@@ -9,113 +9,22 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron.cli.actions import add_group
-from novacron.cli.output.tables import as_json, pairs, table
-from novacron.cli.stored import (
-    ArgumentError,
-    NoNodeError,
-    StoredNode,
-    Subparsers,
-    add_action,
-    report,
-)
+from novacron.cli.command import DATA_DIRECTORY, Command, Group
+from novacron.cli.options import argument, flag, option
+from novacron.cli.output.result import print_result
+from novacron.cli.output.tables import pairs, table
+from novacron.cli.stored import ArgumentError, NoNodeError, StoredNode
 from novacron.errors import SecurityError
 from novacron.files import documents
 
 if TYPE_CHECKING:
     from cryptography import x509
 
+    from novacron import responses
     from novacron.security.pki.issuer import CertificateGrant
     from novacron.security.pki.own_material import OwnMaterial
 
 _DAY_SECONDS = 86400.0
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron certificate`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "certificate",
-        "Show, renew, list and revoke node certificates",
-        "Manage the certificate that this node uses for peer connections and its API. Renewal is\nautomatic; these commands are for inspection and emergencies.",
-        [
-            ("novacron certificate show", "show names, validity and problems"),
-            ("novacron certificate renew", ""),
-        ],
-        {
-            "DATA_DIR/pki/node.pem": "the node's key and certificate",
-            "DATA_DIR/pki/ca.pem": "the CA certificate",
-            "DATA_DIR/pki/ca.key": "the CA's key, encrypted with the keyring",
-        },
-    )
-
-    show = add_action(
-        actions,
-        "show",
-        "Show and check the node's certificate",
-        "Show the certificate, and check its chain, name, key and dates.",
-        [
-            ("novacron certificate show", ""),
-            (
-                "novacron certificate show --pem > node.pem",
-                "export the certificate without its key",
-            ),
-        ],
-        {"0": "the certificate is valid", "1": "problems were found and listed"},
-    )
-    show.add_argument("--pem", action="store_true", help="print the certificate as PEM")
-    show.set_defaults(run=show_node_certificate)
-
-    renew = add_action(
-        actions,
-        "renew",
-        "Renew the node's certificate",
-        "Issue a new key and certificate from the node's own CA. A running node uses them for new\nconnections within a minute. A non-voter that joined another node's CA must be running,\nbecause a peer issues its certificate.",
-        [("novacron certificate renew", "for example after correcting the clock")],
-    )
-    renew.set_defaults(run=renew_certificate)
-
-    listing = add_action(
-        actions,
-        "list",
-        "List the certificates issued to other nodes",
-        "List the certificates that this node's CA has issued to joined nodes, with their state: valid,\nexpired, revoked or replaced. Replaced means issued by a CA that `pki rotate finish` retired;\nthat node must join again.",
-        [("novacron certificate list --json", "")],
-    )
-    listing.set_defaults(run=list_issued_certificates)
-
-    revoke = add_action(
-        actions,
-        "revoke",
-        "Revoke a node's certificates cluster-wide",
-        "Revoke all valid certificates of a node, or one certificate by serial. Run this on a voter or the\nfirst node. A running node closes the affected connections immediately and passes the CRL on;\nan offline node receives it when it reconnects. This cannot be undone: a revoked node must\njoin again.",
-        [
-            (
-                "novacron certificate revoke 7d0c0c57 --reason key-compromise",
-                "revoke a stolen node",
-            ),
-            ("novacron certificate revoke 4f1e…", "one certificate, by its serial in `list`"),
-        ],
-    )
-    revoke.add_argument(
-        "target",
-        metavar="NODE|SERIAL",
-        help="node id, id prefix or host name, or a certificate serial",
-    )
-    revoke.add_argument(
-        "--reason",
-        choices=(
-            "unspecified",
-            "key-compromise",
-            "superseded",
-            "cessation-of-operation",
-            "privilege-withdrawn",
-        ),
-        default="unspecified",
-        metavar="REASON",
-        help="revocation reason (RFC 5280): %(choices)s",
-    )
-    revoke.set_defaults(run=revoke_certificates)
 
 
 def show_node_certificate(args: argparse.Namespace) -> int:
@@ -170,7 +79,7 @@ def show_node_certificate(args: argparse.Namespace) -> int:
         "days_left": round((not_after - now) / _DAY_SECONDS, 1),
         "problems": problems,
     }
-    print(as_json(found) if args.json else pairs(found))
+    print_result(args, found, pairs(found))
     return 1 if problems else 0
 
 
@@ -185,14 +94,14 @@ def renew_certificate(args: argparse.Namespace) -> int:
             key="security.certificate",
         )
     if (node.directory.pki / "joined.json").exists():
-        found = _renew_joined_node_certificate(args, node)
+        found: responses.RenewedCertificate = _renew_joined_node_certificate(args, node)
     else:
         source = own_material(node)
         node.audit("certificate.renew", "certificate")
         material = source.material(force=True)
         found = {"serial": material.serial, "not_after": documents.format_time(material.not_after)}
     text = f"New certificate {found['serial']}, valid until {found['not_after']}."
-    return report(args, found, text)
+    return print_result(args, found, text)
 
 
 def _certificate_host_names(node: StoredNode) -> tuple[str, ...]:
@@ -269,7 +178,9 @@ def list_issued_certificates(args: argparse.Namespace) -> int:
     found = [entry.describe(now, former) for entry in entries]
     columns = ("node_id", "serial", "state", "not_after", "names")
     rows = [[entry[column] for column in columns] for entry in found]
-    return report(args, {"certificates": found}, table(columns, rows, optional=("serial", "names")))
+    return print_result(
+        args, {"certificates": found}, table(columns, rows, optional=("serial", "names"))
+    )
 
 
 def revoke_certificates(args: argparse.Namespace) -> int:
@@ -279,7 +190,7 @@ def revoke_certificates(args: argparse.Namespace) -> int:
     serials = issuer.revoke(args.target, args.reason)
     text = f"Revoked {', '.join(serials) if serials else 'nothing: the node has no certificate'}.\n"
     text += "A running node closes their connections within two seconds and notifies its peers."
-    return report(args, {"revoked": serials}, text)
+    return print_result(args, {"revoked": serials}, text)
 
 
 def _certificate_fingerprint(certificate: x509.Certificate) -> str:
@@ -298,3 +209,70 @@ def read_certificate_file(path: Path) -> bytes:
             remedy="start the node once, or correct the path",
             key="security.certificate",
         ) from exc
+
+
+COMMANDS = [
+    Group(
+        "certificate - Show, renew, list and revoke node certificates",
+        "Manage the certificate that this node uses for peer connections and its API. Renewal is\nautomatic; these commands are for inspection and emergencies.",
+        {
+            "novacron certificate show": "show names, validity and problems",
+            "novacron certificate renew": "",
+        },
+        Command(
+            "show - Show and check the node's certificate",
+            "Show the certificate, and check its chain, name, key and dates.",
+            {
+                "novacron certificate show": "",
+                "novacron certificate show --pem > node.pem": "export the certificate without its key",
+            },
+            show_node_certificate,
+            flag("--pem", "print the certificate as PEM"),
+            exit_codes={"0": "the certificate is valid", "1": "problems were found and listed"},
+        ),
+        Command(
+            "renew - Renew the node's certificate",
+            "Issue a new key and certificate from the node's own CA. A running node uses them for new\nconnections within a minute. A non-voter that joined another node's CA must be running,\nbecause a peer issues its certificate.",
+            {"novacron certificate renew": "for example after correcting the clock"},
+            renew_certificate,
+        ),
+        Command(
+            "list - List the certificates issued to other nodes",
+            "List the certificates that this node's CA has issued to joined nodes, with their state: valid,\nexpired, revoked or replaced. Replaced means issued by a CA that `pki rotate finish` retired;\nthat node must join again.",
+            {"novacron certificate list --json": ""},
+            list_issued_certificates,
+        ),
+        Command(
+            "revoke - Revoke a node's certificates cluster-wide",
+            "Revoke all valid certificates of a node, or one certificate by serial. Run this on a voter or the\nfirst node. A running node closes the affected connections immediately and passes the CRL on;\nan offline node receives it when it reconnects. This cannot be undone: a revoked node must\njoin again.",
+            {
+                "novacron certificate revoke 7d0c0c57 --reason key-compromise": "revoke a stolen node",
+                "novacron certificate revoke 4f1e…": "one certificate, by its serial in `list`",
+            },
+            revoke_certificates,
+            argument(
+                "NODE|SERIAL",
+                "node id, id prefix or host name, or a certificate serial",
+                dest="target",
+            ),
+            option(
+                "--reason REASON",
+                "revocation reason (RFC 5280): %(choices)s",
+                choices=(
+                    "unspecified",
+                    "key-compromise",
+                    "superseded",
+                    "cessation-of-operation",
+                    "privilege-withdrawn",
+                ),
+                default="unspecified",
+            ),
+        ),
+        reach=DATA_DIRECTORY,
+        files={
+            "DATA_DIR/pki/node.pem": "the node's key and certificate",
+            "DATA_DIR/pki/ca.pem": "the CA certificate",
+            "DATA_DIR/pki/ca.key": "the CA's key, encrypted with the keyring",
+        },
+    )
+]

@@ -7,56 +7,17 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron.cli.manual import manual
+from novacron.cli.command import DATA_DIRECTORY, Command, Group
+from novacron.cli.options import option
+from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import pairs
-from novacron.cli.security.rotation import register as register_rotation
-from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
+from novacron.cli.security import rotation
+from novacron.cli.stored import ArgumentError, StoredNode
 from novacron.files import documents
 
 if TYPE_CHECKING:
     from novacron.config.schema import Settings
     from novacron.data_directory import DataDirectory
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron pki`` command and its actions to the parser."""
-    parser = subparsers.add_parser(
-        "pki",
-        help="Create, show and rotate the cluster's CA",
-        description="Create, show and rotate the cluster's certificate authority (CA). The first node and the voters\nhold its key, and other nodes join with tokens created there. Every node creates its own CA at\nits first boot, so any node can start a cluster.",
-        epilog=manual(
-            examples=[
-                ("novacron pki init --name berlin", "before the first boot of the first node"),
-                ("novacron pki show", "show the CA hash that join tokens end with"),
-                ("novacron pki rotate begin", "replace the CA key without a restart"),
-            ],
-            files={
-                "DATA_DIR/pki/ca.key": "the CA's key, encrypted with the keyring; back it up together with secrets/",
-                "DATA_DIR/pki/ca.pem": "the CA certificate",
-                "DATA_DIR/pki/issued.json": "certificates issued to other nodes",
-                "DATA_DIR/pki/crl.pem": "the certificate revocation list",
-            },
-        ),
-    )
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    init = add_action(
-        actions,
-        "init",
-        "Create the CA if it does not exist",
-        "Create the CA and its keys on a node that has not booted yet. An existing CA is kept, so the\ncommand is safe to repeat.",
-        [("novacron pki init --name berlin", "put a readable name in the CA certificate")],
-    )
-    init.add_argument("--name", metavar="NAME", help="the cluster's name, 1 to 40 characters")
-    init.set_defaults(run=create_ca_if_missing)
-    show = add_action(
-        actions,
-        "show",
-        "Show the CA that this node trusts",
-        "Show the CA that this node trusts, whether its own or another node's.",
-        [("novacron pki show --json", "")],
-    )
-    show.set_defaults(run=show_trusted_ca)
-    register_rotation(actions)
 
 
 def create_ca_if_missing(args: argparse.Namespace) -> int:
@@ -76,13 +37,13 @@ def create_ca_if_missing(args: argparse.Namespace) -> int:
     created = init_first_node(directory, settings, name or "")
     description = _describe_ca(directory, settings)
     text = "Created the CA." if created else "The CA already exists."
-    return report(args, {"made": created, **description}, f"{text}\n{pairs(description)}")
+    return print_result(args, {"made": created, **description}, f"{text}\n{pairs(description)}")
 
 
 def show_trusted_ca(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=False)
     description = _describe_ca(node.directory, node.settings)
-    return report(args, description, pairs(description))
+    return print_result(args, description, pairs(description))
 
 
 def _describe_ca(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
@@ -129,3 +90,37 @@ def _read_crl_version_number(directory: DataDirectory, roots: Any) -> int:
         return verify_crl((directory.pki / "crl.pem").read_bytes(), roots).number
     except (OSError, SecurityError):
         return 0
+
+
+COMMANDS = [
+    Group(
+        "pki - Create, show and rotate the cluster's CA",
+        "Create, show and rotate the cluster's certificate authority (CA). The first node and the voters\nhold its key, and other nodes join with tokens created there. Every node creates its own CA at\nits first boot, so any node can start a cluster.",
+        {
+            "novacron pki init --name berlin": "before the first boot of the first node",
+            "novacron pki show": "show the CA hash that join tokens end with",
+            "novacron pki rotate begin": "replace the CA key without a restart",
+        },
+        Command(
+            "init - Create the CA if it does not exist",
+            "Create the CA and its keys on a node that has not booted yet. An existing CA is kept, so the\ncommand is safe to repeat.",
+            {"novacron pki init --name berlin": "put a readable name in the CA certificate"},
+            create_ca_if_missing,
+            option("--name NAME", "the cluster's name, 1 to 40 characters"),
+        ),
+        Command(
+            "show - Show the CA that this node trusts",
+            "Show the CA that this node trusts, whether its own or another node's.",
+            {"novacron pki show --json": ""},
+            show_trusted_ca,
+        ),
+        *rotation.COMMANDS,
+        reach=DATA_DIRECTORY,
+        files={
+            "DATA_DIR/pki/ca.key": "the CA's key, encrypted with the keyring; back it up together with secrets/",
+            "DATA_DIR/pki/ca.pem": "the CA certificate",
+            "DATA_DIR/pki/issued.json": "certificates issued to other nodes",
+            "DATA_DIR/pki/crl.pem": "the certificate revocation list",
+        },
+    )
+]

@@ -7,165 +7,26 @@ import contextlib
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
-from novacron.cli.actions import add_group
-from novacron.cli.client import NodeUnreachableError, add_address_options, client_for
+from novacron.cli.client import NodeUnreachableError, client_for
+from novacron.cli.command import DATA_DIRECTORY, Command, Group
 from novacron.cli.endpoint import running_address
+from novacron.cli.options import CONNECTION, argument, flag, option, together
+from novacron.cli.output.result import print_result, print_warning
 from novacron.cli.output.tables import table
-from novacron.cli.stored import (
-    ArgumentError,
-    StoredNode,
-    Subparsers,
-    add_action,
-    new_file,
-    parse_duration,
-    report,
-)
+from novacron.cli.stored import ArgumentError, StoredNode, new_file, parse_duration
 from novacron.errors import ApiError
 from novacron.parsing.address import host_of, is_loopback
 
+if TYPE_CHECKING:
+    from novacron import responses
+
+
 _PUBLISH_TIMEOUT_SECONDS = 5.0
 _RESERVED_BYTES = 512  # The longest token, a join token, has 136 bytes.
-
-
-def register(subparsers: Subparsers) -> None:
-    """Add the ``novacron token`` command and its actions to the parser."""
-    actions = add_group(
-        subparsers,
-        "token",
-        "Create, list, rotate and revoke API tokens",
-        "Create, list, rotate and revoke API tokens. Works on the data directory, whether or not the node\nis running; a running node applies changes from the next request. With --cluster, manages the\ntokens that all nodes accept, through a running node.",
-        [
-            (
-                "novacron token create prometheus --role viewer --ttl 90d",
-                "read-only for 90 days; printed only once",
-            ),
-            ("novacron token list", "list all tokens, without secrets"),
-            (
-                "novacron token rotate 5f0c2b9d41e7a836 --grace 1h",
-                "a new secret; the old one works for another hour",
-            ),
-            ("novacron token revoke 5f0c2b9d41e7a836", "effective from the next request"),
-            ("novacron token create ci --role operator --cluster", "valid on all nodes"),
-        ],
-        {
-            "DATA_DIR/secrets/tokens.json": "hashes of the tokens",
-            "DATA_DIR/secrets/join-tokens.json": "hashes of the join tokens",
-        },
-    )
-
-    create = add_action(
-        actions,
-        "create",
-        "Create a token",
-        "Create a token and print it. The node stores only a hash, so it cannot be shown again.",
-        [
-            (
-                "novacron token create backup --role operator --ttl 12h --output backup.token",
-                "into a file that only you can read",
-            ),
-            ("novacron token create --role node --ttl 10m", "for `novacron join` on another host"),
-            (
-                "novacron token create acme --role operator --resource tenant:acme --resource directory:/srv/acme",
-                "limited to one tenant's files in one directory",
-            ),
-        ],
-    )
-    create.add_argument(
-        "name",
-        metavar="NAME",
-        nargs="?",
-        help="token name, 1 to 64 characters; optional with --role node",
-    )
-    create.add_argument(
-        "--role",
-        choices=("viewer", "operator", "admin", "node"),
-        required=True,
-        help="viewer: read; operator: also change; admin: also manage tokens and keys; node: single-use token for another node to join this node's CA",
-    )
-    create.add_argument(
-        "--ttl",
-        type=parse_duration,
-        metavar="TIME",
-        help="token lifetime: 90s, 30m, 12h, 30d (default: until revoked; 10m with --role node)",
-    )
-    create.add_argument(
-        "--node-id",
-        metavar="UUID",
-        help="with --role node: admit only this node id, even if it is already in use",
-    )
-    create.add_argument(
-        "--resource",
-        action="append",
-        metavar="KIND:NAME",
-        help="restrict the token to tenant:NAME or directory:/PATH; a trailing * matches a prefix (repeatable; default: no restriction)",
-    )
-    create.set_defaults(run=create_api_or_join_token)
-
-    listing = add_action(
-        actions,
-        "list",
-        "List tokens",
-        "List all tokens, including those that expired or were revoked in the last 30 days.",
-        [("novacron token list --json", "")],
-    )
-    listing.set_defaults(run=list_api_tokens)
-
-    rotate = add_action(
-        actions,
-        "rotate",
-        "Replace a token's secret",
-        "Give a token a new secret and print it. The old secret keeps working during the grace period, so\nclients can switch without downtime. The id, name, role and resources are kept. If the token is\nthe one in secrets/admin.token, that file is updated.",
-        [
-            (
-                "novacron token rotate 5f0c2b9d41e7a836 --grace 1d --ttl 90d",
-                "also extend its lifetime",
-            ),
-            ("novacron token rotate 5f0c2b9d41e7a836 --grace 0", "after the old secret has leaked"),
-        ],
-    )
-    rotate.add_argument("id", metavar="ID", help="token id, not its secret")
-    rotate.add_argument(
-        "--grace",
-        type=_parse_grace_period,
-        default=3600.0,
-        metavar="TIME",
-        help="how long the old secret is still accepted: 0, 90s, 30m, 12h, up to 30d (default: 1h)",
-    )
-    rotate.add_argument(
-        "--ttl",
-        type=parse_duration,
-        metavar="TIME",
-        help="new token lifetime, counted from now (default: unchanged)",
-    )
-    rotate.set_defaults(run=rotate_token_secret)
-
-    revoke = add_action(
-        actions,
-        "revoke",
-        "Revoke a token",
-        "Revoke a token, effective from the next request. Safe to repeat.",
-        [("novacron token revoke 5f0c2b9d41e7a836", "by the id that `list` shows")],
-    )
-    revoke.add_argument("id", metavar="ID", help="token id, not its secret")
-    revoke.set_defaults(run=revoke_token)
-
-    for action in (create, rotate):
-        action.add_argument(
-            "--output",
-            metavar="FILE",
-            help="write the secret to a new file with mode 0600 instead of printing it",
-        )
-    for action in (create, listing, rotate, revoke):
-        action.add_argument(
-            "--cluster",
-            action="store_true",
-            help="manage cluster-wide tokens; without PostgreSQL, change them on a voter",
-        )
-        add_address_options(action)
 
 
 def create_api_or_join_token(args: argparse.Namespace) -> int:
@@ -179,7 +40,7 @@ def create_api_or_join_token(args: argparse.Namespace) -> int:
         write = output.enter_context(_secret_writer(args.output))
         if args.cluster:
             client, request = client_for(args), {**details, "ttl": args.ttl, "scope": "cluster"}
-            created = client.post("tokens", request, "create the token")
+            created: responses.CreatedToken = client.post("tokens", request, "create the token")
             id, secret = created["id"], created["secret"]
             undo.callback(
                 client.delete, _token_api_path(id), "revoke the token that could not be written"
@@ -206,15 +67,15 @@ def create_api_or_join_token(args: argparse.Namespace) -> int:
         write(secret)
         output.close()
         undo.pop_all()
-    for warning in () if args.json else details.get("warnings", ()):
-        print(f"novacron: {warning}", file=sys.stderr)
+    print_warning(args, (f"novacron: {warning}" for warning in details.get("warnings", ())))
     return _print_new_token(args, {"id": id, **details}, secret, f"Token {id}")
 
 
 def list_api_tokens(args: argparse.Namespace) -> int:
     columns = ["id", "name", "role", "resources", "state", "created", "expires"]
+    found: Sequence[Mapping[str, object]]
     if args.cluster:
-        response = client_for(args).get("tokens")
+        response: responses.TokenList = client_for(args).get("tokens")
         if "cluster_unavailable" in response:
             raise NodeUnreachableError(
                 "cannot list the cluster's tokens",
@@ -227,7 +88,9 @@ def list_api_tokens(args: argparse.Namespace) -> int:
         node = StoredNode(args, change=False)
         found = node.tokens().list() + node.join_tokens().list()
     rows = [[entry[column] for column in columns] for entry in found]
-    return report(args, {"tokens": found}, table(columns, rows, optional=("created", "resources")))
+    return print_result(
+        args, {"tokens": found}, table(columns, rows, optional=("created", "resources"))
+    )
 
 
 def rotate_token_secret(args: argparse.Namespace) -> int:
@@ -235,7 +98,10 @@ def rotate_token_secret(args: argparse.Namespace) -> int:
         if args.cluster:
             route = _token_api_path(args.id) + "/rotate"
             request = {"grace": args.grace, "ttl": args.ttl}
-            secret = client_for(args).post(route, request, "rotate the token")["secret"]
+            rotated: responses.RotatedToken = client_for(args).post(
+                route, request, "rotate the token"
+            )
+            secret = rotated["secret"]
         else:
             node = StoredNode(args, change=True)
             node.audit("token.rotate", f"token:{args.id[:32]}", grace=args.grace)
@@ -259,7 +125,7 @@ def revoke_token(args: argparse.Namespace) -> int:
                 "novacron: the other voters have not been notified; revoke the token there too",
                 file=sys.stderr,
             )
-    return report(args, {"revoked": args.id}, f"Revoked token {args.id}.")
+    return print_result(args, {"revoked": args.id}, f"Revoked token {args.id}.")
 
 
 def _check_token_create_options(args: argparse.Namespace) -> None:
@@ -348,5 +214,107 @@ def _print_new_token(
     args: argparse.Namespace, details: dict[str, Any], secret: str, name: str
 ) -> int:
     if args.output:
-        return report(args, details, f"{name} was written to {args.output}.")
-    return report(args, {**details, "token": secret}, secret)
+        return print_result(args, details, f"{name} was written to {args.output}.")
+    return print_result(args, {**details, "token": secret}, secret)
+
+
+_ID = argument("ID", "token id, not its secret")
+_OUTPUT = option(
+    "--output FILE", "write the secret to a new file with mode 0600 instead of printing it"
+)
+_CLUSTER = together(
+    flag("--cluster", "manage cluster-wide tokens; without PostgreSQL, change them on a voter"),
+    CONNECTION,
+)
+
+COMMANDS = [
+    Group(
+        "token - Create, list, rotate and revoke API tokens",
+        "Create, list, rotate and revoke API tokens. Works on the data directory, whether or not the node\nis running; a running node applies changes from the next request. With --cluster, manages the\ntokens that all nodes accept, through a running node.",
+        {
+            "novacron token create prometheus --role viewer --ttl 90d": "read-only for 90 days; printed only once",
+            "novacron token list": "list all tokens, without secrets",
+            "novacron token rotate 5f0c2b9d41e7a836 --grace 1h": "a new secret; the old one works for another hour",
+            "novacron token revoke 5f0c2b9d41e7a836": "effective from the next request",
+            "novacron token create ci --role operator --cluster": "valid on all nodes",
+        },
+        Command(
+            "create - Create a token",
+            "Create a token and print it. The node stores only a hash, so it cannot be shown again.",
+            {
+                "novacron token create backup --role operator --ttl 12h --output backup.token": "into a file that only you can read",
+                "novacron token create --role node --ttl 10m": "for `novacron join` on another host",
+                "novacron token create acme --role operator --resource tenant:acme --resource directory:/srv/acme": "limited to one tenant's files in one directory",
+            },
+            create_api_or_join_token,
+            argument(
+                "NAME", "token name, 1 to 64 characters; optional with --role node", nargs="?"
+            ),
+            option(
+                "--role",
+                "viewer: read; operator: also change; admin: also manage tokens and keys; node: single-use token for another node to join this node's CA",
+                choices=("viewer", "operator", "admin", "node"),
+                required=True,
+            ),
+            option(
+                "--ttl TIME",
+                "token lifetime: 90s, 30m, 12h, 30d (default: until revoked; 10m with --role node)",
+                type=parse_duration,
+            ),
+            option(
+                "--node-id UUID",
+                "with --role node: admit only this node id, even if it is already in use",
+            ),
+            option(
+                "--resource KIND:NAME",
+                "restrict the token to tenant:NAME or directory:/PATH; a trailing * matches a prefix (repeatable; default: no restriction)",
+                action="append",
+            ),
+            _OUTPUT,
+            _CLUSTER,
+        ),
+        Command(
+            "list - List tokens",
+            "List all tokens, including those that expired or were revoked in the last 30 days.",
+            {"novacron token list --json": ""},
+            list_api_tokens,
+            _CLUSTER,
+        ),
+        Command(
+            "rotate - Replace a token's secret",
+            "Give a token a new secret and print it. The old secret keeps working during the grace period, so\nclients can switch without downtime. The id, name, role and resources are kept. If the token is\nthe one in secrets/admin.token, that file is updated.",
+            {
+                "novacron token rotate 5f0c2b9d41e7a836 --grace 1d --ttl 90d": "also extend its lifetime",
+                "novacron token rotate 5f0c2b9d41e7a836 --grace 0": "after the old secret has leaked",
+            },
+            rotate_token_secret,
+            _ID,
+            option(
+                "--grace TIME",
+                "how long the old secret is still accepted: 0, 90s, 30m, 12h, up to 30d (default: 1h)",
+                type=_parse_grace_period,
+                default=3600.0,
+            ),
+            option(
+                "--ttl TIME",
+                "new token lifetime, counted from now (default: unchanged)",
+                type=parse_duration,
+            ),
+            _OUTPUT,
+            _CLUSTER,
+        ),
+        Command(
+            "revoke - Revoke a token",
+            "Revoke a token, effective from the next request. Safe to repeat.",
+            {"novacron token revoke 5f0c2b9d41e7a836": "by the id that `list` shows"},
+            revoke_token,
+            _ID,
+            _CLUSTER,
+        ),
+        reach=DATA_DIRECTORY,
+        files={
+            "DATA_DIR/secrets/tokens.json": "hashes of the tokens",
+            "DATA_DIR/secrets/join-tokens.json": "hashes of the join tokens",
+        },
+    )
+]

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from novacron.errors import NovaCronError
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 Status = Literal["ok", "skipped", "warning", "failed"]
 BY_SEVERITY: Final[tuple[Status, ...]] = ("ok", "skipped", "warning", "failed")
@@ -68,14 +71,25 @@ def drop_in(unit: str, name: str, setting: str) -> tuple[str, ...]:
     )
 
 
-def report(node: str, findings: Sequence[tuple[str, Finding]]) -> dict[str, Any]:
+def report(node: str, findings: Sequence[tuple[str, Finding]]) -> responses.DoctorReport:
     """Build the ``node.doctor`` response from each check's name and finding."""
     statuses = {finding.status for _, finding in findings}
     return {
         "node": node,
-        "status": next((one for one in ("failed", "warning") if one in statuses), "ok"),
+        "status": "failed"
+        if "failed" in statuses
+        else "warning"
+        if "warning" in statuses
+        else "ok",
         "findings": [
-            {"check": check, **finding._asdict(), "commands": list(finding.commands)}
+            {
+                "check": check,
+                "status": finding.status,
+                "code": finding.code,
+                "summary": finding.summary,
+                "remedy": finding.remedy,
+                "commands": list(finding.commands),
+            }
             for check, finding in findings
         ],
     }

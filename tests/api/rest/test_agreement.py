@@ -160,5 +160,6 @@ def test_the_openapi_document_describes_every_response_type() -> None:
     schemas = DOCUMENT["components"]["schemas"]
     kinds = {kind for kind in vars(responses).values() if is_typeddict(kind)}
     bases = {base.__name__ for base in (responses.ListedSettings, responses.OtherSettings)}
+    kinds -= {kind for kind in kinds if kind.__module__ == responses.task_results.__name__}
     for kind in (kind for kind in kinds if kind.__name__ not in bases):
         assert schemas[kind.__name__]["description"]

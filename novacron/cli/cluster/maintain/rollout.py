@@ -10,18 +10,18 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING, cast
 
-from novacron.cli.actions import quote_segment
+from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.cluster.maintain import host_command
 from novacron.cli.cluster.maintain.checks import (
     ClusterChecks,
     Host,
-    Json,
     ReplicaWatch,
     degraded_components,
     refuse_foreign_claim,
@@ -35,9 +35,14 @@ from novacron.cli.cluster.maintain.errors import (
 from novacron.cli.cluster.maintain.progress import HostProgress, Progress, ProgressFile
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.progress_bar import ProgressDisplay
+from novacron.cli.output.result import is_quiet, prints_json
 from novacron.cli.output.tables import cell
 from novacron.cli.task_progress import TaskRunner, task_error
 from novacron.errors import ApiError
+
+if TYPE_CHECKING:
+    from novacron import responses
+
 
 POLL_SECONDS = 2.0
 CHECK_SECONDS = 30.0
@@ -54,14 +59,14 @@ Check = Callable[[], str]
 
 def say(args: argparse.Namespace, text: str) -> None:
     """Print a line of progress; with --json, standard output is left to the result."""
-    if not args.quiet:
-        print(cell(text), file=sys.stderr if args.json else sys.stdout, flush=True)
+    if not is_quiet(args):
+        print(cell(text), file=sys.stderr if prints_json(args) else sys.stdout, flush=True)
 
 
 def wait_for(args: argparse.Namespace, check: Check, seconds: float) -> str:
     """Repeat *check* until it finds no obstacle; return the last one if the time runs out."""
     deadline = time.monotonic() + min(seconds, args.timeout)
-    with ProgressDisplay(silent=args.quiet) as display:
+    with ProgressDisplay(silent=is_quiet(args)) as display:
         while True:
             try:
                 why = check()
@@ -152,8 +157,7 @@ class HostMaintenance:
     def _withdraw_claim(self) -> None:
         """Give the host up, so that two runs that have met do not block each other for good."""
         with suppress(ApiError):
-            capacity = self._cluster.get(self._host.path("node/capacity"))
-            if capacity["reason"] == self._progress.claim:
+            if self._read_capacity()["reason"] == self._progress.claim:
                 self._end_claim()
             self._progress.host = None
             self._file.save(self._progress)
@@ -163,7 +167,7 @@ class HostMaintenance:
         host, claim = self._host, self._progress.claim
         if why := self._cluster.why_cluster_cannot_spare(host, claim):
             return why
-        if self._cluster.get(host.path("node/capacity"))["reason"] != claim:
+        if self._read_capacity()["reason"] != claim:
             raise MaintenanceConflictError(
                 f"cannot maintain {host.name}",
                 why="someone has changed its cordon meanwhile",
@@ -176,7 +180,8 @@ class HostMaintenance:
         state.vms = sorted({*state.vms, *(vm["id"] for vm in cluster.vms_on(host))})
         self._save()
         self._say("draining")
-        moved = self._run_task(host.path("node/drain"), {"reason": self._progress.claim})["moved"]
+        task = self._run_task(host.path("node/drain"), {"reason": self._progress.claim})
+        moved = cast("responses.DrainResult", task["result"])["moved"]
         self._say(f"drained: migrated {', '.join(moved)}" if moved else "drained: it had no VMs")
 
         def why_not_empty() -> str:
@@ -189,11 +194,12 @@ class HostMaintenance:
     def _run_command(self) -> None:
         host, state = self._host, self._state
         command = host_command.command_for(self._args.host_command, host.name)
-        state.host_boot_id = self._cluster.get(host.path("status")).get("host_boot_id")
+        before: responses.NodeStatus = self._cluster.get(host.path("status"))
+        state.host_boot_id = before.get("host_boot_id")
         state.step, state.command_started_at = "command", time.time()
         self._save()
         self._say(f"running {command}")
-        status = host_command.run_command(command, keep_stdout_clean=self._args.json)
+        status = host_command.run_command(command, keep_stdout_clean=prints_json(self._args))
         dropped = self._args.reboot and status in host_command.CONNECTION_DROPPED
         if status == 0 or (dropped and self._goes_down()):
             state.step = "wait"
@@ -224,7 +230,9 @@ class HostMaintenance:
             self._require("did not reboot", partial(cluster.why_not_rebooted, host, state))
         self._say("waiting for the node and its replicas")
         self._require("did not come back", partial(cluster.why_not_back, host, state))
-        replicas = ReplicaWatch(cluster, lambda vm: vm["replica"]["node"] == host.name)
+        replicas = ReplicaWatch(
+            cluster, lambda vm: (held := vm["replica"]) is not None and held["node"] == host.name
+        )
         self._require("has replicas that did not catch up", replicas.why_behind)
 
     def _undrain(self) -> None:
@@ -269,9 +277,15 @@ class HostMaintenance:
             lambda: replicas.why_behind() or self._cluster.why_unprotected(self._state.protected),
         )
 
-    def _read_operators_cordon(self, if_uncordoned: Json | None) -> dict[str, object] | None:
+    def _read_capacity(self) -> responses.Capacity:
+        capacity: responses.Capacity = self._cluster.get(self._host.path("node/capacity"))
+        return capacity
+
+    def _read_operators_cordon(
+        self, if_uncordoned: Mapping[str, object] | None
+    ) -> dict[str, object] | None:
         """Return the cordon to leave behind: the operator may have changed it since the claim."""
-        capacity = self._cluster.get(self._host.path("node/capacity"))
+        capacity = self._read_capacity()
         refuse_foreign_claim(self._host.name, capacity["reason"], self._progress.claim)
         if not capacity["cordoned"]:
             return None if if_uncordoned is None else dict(if_uncordoned)
@@ -287,12 +301,12 @@ class HostMaintenance:
         else:
             self._cluster.post(self._host.path("node/cordon"), cordon)
 
-    def _run_task(self, path: str, body: Json | None = None) -> Json:
+    def _run_task(self, path: str, body: Mapping[str, object] | None = None) -> responses.Task:
         with TaskRunner(self._args) as runner:
             task = runner.wait_for(runner.client.post(path, body)["task"])
         if task["state"] != "done":
             raise task_error(task)
-        return task["result"] or {}
+        return task
 
     def _require_allowed(self, check: Check) -> None:
         if why := wait_for(self._args, check, CHECK_SECONDS):

@@ -8,29 +8,30 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 from novacron.cli.client import client_for
 from novacron.cli.client_errors import NodeDeniedError, ResourceMissingError
-from novacron.cli.cluster.maintain.checks import (
-    ClusterChecks,
-    Host,
-    Json,
-    ReplicaWatch,
-    why_plan_fails,
-)
+from novacron.cli.cluster.maintain.checks import ClusterChecks, Host, ReplicaWatch, why_plan_fails
 from novacron.cli.cluster.maintain.errors import RESUME, HostNameError, MaintenanceConflictError
 from novacron.cli.cluster.maintain.host_command import command_for, names_host
 from novacron.cli.cluster.maintain.progress import Progress, ProgressFile, new_progress
 from novacron.cli.cluster.maintain.rollout import CHECK_SECONDS, HostMaintenance, say, wait_for
 from novacron.cli.cluster_wide import warn
 from novacron.cli.context_file import LOCAL
-from novacron.cli.output.tables import as_json
+from novacron.cli.output.result import print_result, prints_json
+from novacron.cli.output.tables import cell
 from novacron.cli.task_progress import EXIT_FAILED
 from novacron.cli.times import format_time
 from novacron.cluster.state.tolerance import MIN_VOTERS
+from novacron.component import JsonObject
 from novacron.environment.host_boot import host_boot_id
 from novacron.environment.host_files import HostFiles
 from novacron.errors import ApiError
+
+if TYPE_CHECKING:
+    from novacron import responses
+
 
 MIN_ID_PREFIX = 4
 
@@ -39,7 +40,8 @@ class ClusterMaintenance:
     def __init__(self, args: argparse.Namespace) -> None:
         self._args = args
         self._cluster = ClusterChecks(partial(client_for, args))
-        nodes = self._cluster.get("cluster/nodes")["nodes"]
+        listed: responses.ClusterNodes = self._cluster.get("cluster/nodes")
+        nodes = listed["nodes"]
         self._hosts = [Host(node["node_id"], node["name"] or "") for node in nodes]
         self._connected = self._hosts[0]  # A node lists itself first.
         self._uncordoned = {
@@ -50,7 +52,7 @@ class ClusterMaintenance:
         for host, node in zip(self._hosts, nodes, strict=True):
             if node["status"] == "up":
                 with suppress(ApiError):  # The checks report a node that does not answer.
-                    status = self._cluster.get(host.path("status"))
+                    status: responses.NodeStatus = self._cluster.get(host.path("status"))
                     self._boot_ids[host] = status.get("host_boot_id")
         self._file = ProgressFile([host.id for host in self._hosts])
 
@@ -74,11 +76,9 @@ class ClusterMaintenance:
                     self._file.remove()
             self._file.remove()
         names = [host.name for id in progress.done for host in self._hosts if host.id == id]
-        if self._args.json:
-            print(as_json({"maintained": names}))
-        else:
-            say(self._args, f"maintained {', '.join(names)}")
-        return 0
+        return print_result(
+            self._args, {"maintained": names}, cell(f"maintained {', '.join(names)}")
+        )
 
     def show_plan(self) -> int:
         progress = self._load_progress()
@@ -89,18 +89,16 @@ class ClusterMaintenance:
         # A round that is under way is no obstacle.
         behind = wait_for(self._args, replicas.why_behind, CHECK_SECONDS)
         plans = [self._plan_host(host, progress, behind) for host in due]
-        if self._args.json:
-            print(as_json({"hosts": plans}))
-        else:
-            for plan in plans:
-                self._print_plan(plan)
+        print_result(self._args, {"hosts": plans}, ())
+        for plan in () if prints_json(self._args) else plans:
+            self._print_plan(plan)
         return EXIT_FAILED if any(plan["obstacles"] for plan in plans) else 0
 
-    def _plan_host(self, host: Host, progress: Progress, replicas_behind: str) -> Json:
+    def _plan_host(self, host: Host, progress: Progress, replicas_behind: str) -> JsonObject:
         obstacles = [self._cluster.why_cluster_cannot_spare(host, progress.claim), replicas_behind]
         moves = []
         try:
-            drain = self._cluster.post(host.path("node/drain/plan"), {})
+            drain: responses.DrainPlan = self._cluster.post(host.path("node/drain/plan"), {})
             moves = [{"vm": one["vm"], "node": one["node"]} for one in drain["moves"]]
             obstacles.append(why_plan_fails(drain))
         except NodeDeniedError:
@@ -114,7 +112,7 @@ class ClusterMaintenance:
             "obstacles": list(filter(None, obstacles)),
         }
 
-    def _print_plan(self, plan: Json) -> None:
+    def _print_plan(self, plan: JsonObject) -> None:
         name = plan["node"]
         if moves := [f"{one['vm']} to {one['node']}" for one in plan["moves"] if one["node"]]:
             say(self._args, f"{name}: would migrate {', '.join(moves)}")
@@ -212,7 +210,8 @@ class ClusterMaintenance:
                 f"warning: the release on {', '.join(older)} does not report its host's boot id; "
                 "the reboot can be confirmed only if the command also upgrades NovaCron"
             )
-        voters = [one for one in self._cluster.get("cluster")["voters"] if one["role"] == "voter"]
+        cluster: responses.ClusterView = self._cluster.get("cluster")
+        voters = [one for one in cluster["voters"] if one["role"] == "voter"]
         for host in due:
             is_voter = any(one["node_id"] == host.id for one in voters)
             if is_voter and len(voters) < MIN_VOTERS and len(self._hosts) > 1:

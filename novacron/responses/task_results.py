@@ -1,0 +1,209 @@
+"""The results of the tasks that commands read: ``task["result"]``, once the task is done.
+
+OpenAPI describes none of them. A key that older nodes omit is ``NotRequired`` here too.
+"""
+
+from typing import Literal, NotRequired, Required, TypedDict
+
+from novacron.responses.backups import VmBackup
+from novacron.responses.cluster_shutdown import NodeLeftOut
+from novacron.responses.placement import RebalancePlan
+from novacron.responses.trash import TrashKind, TrashReason
+from novacron.responses.vms import NicView, PlannedHandover, VmSummary
+
+
+class TrashSummary(TypedDict):
+    id: str
+    kind: TrashKind
+    reason: TrashReason
+    vm: str | None
+    vm_id: str | None
+    disks: list[str]
+    files: list[str]
+    created_at: float
+    expires_at: float
+
+
+class TaskNotes(TypedDict, total=False):
+    """What the result of any task may add."""
+
+    warning: str
+    trash: list[TrashSummary]
+    removed_disks: list[str]
+    before_start: list[str]  # what a restored or imported VM lacks on its host
+    not_carried_over: list[str]
+
+
+class VmResult(TaskNotes):
+    """Of most tasks that change a VM."""
+
+    id: str
+    name: str
+
+
+class NewVmResult(TaskNotes):
+    """Of vm.create, vm.clone, the imports and backup.restore."""
+
+    vm: VmSummary
+    frozen: NotRequired[bool]
+    backup: NotRequired[VmBackup]
+
+
+class DiskResult(VmResult):
+    disk: str
+
+
+class NicResult(VmResult):
+    nic: NicView
+
+
+class FirmwareResult(VmResult):
+    firmware: Literal["bios", "uefi"]
+    secure_boot: bool
+    chipset: Literal["i440fx", "q35"]
+
+
+class SnapshotRestoreResult(VmResult):
+    snapshot: str | None
+
+
+class FileRestoreResult(TypedDict):
+    pool: str
+    files: list[str]
+
+
+class ReplicaCloneResult(VmResult):
+    copied_at: float
+
+
+class RecoveryResult(VmResult):
+    node: str
+    running: bool
+    copied_at: float | None
+
+
+class MigrationPromise(TypedDict):
+    deadline_at: float | None
+    floor_bps: int
+    promised: bool
+    seconds_low: float | None
+    seconds_high: float | None
+    wire_bytes: int
+    early_seconds: float | None
+    rate_bps: int
+
+
+class MigrationFigures(TypedDict, total=False):
+    sent_bytes: int
+    pages: dict[str, int]
+    downtime_seconds: float
+    memory_seconds: float
+    seconds: float
+    promise: MigrationPromise
+
+
+class MigrationResult(VmResult, MigrationFigures):
+    node: str
+
+
+class DrainResult(TaskNotes):
+    moved: list[str]
+    gateways: NotRequired[list[PlannedHandover]]
+
+
+class UndrainResult(TypedDict, total=False):
+    returned: list[str]
+    stayed: list[str]
+
+
+class RebalanceResult(RebalancePlan):
+    failed: NotRequired[list[str]]
+
+
+class GuestShutdown(TypedDict):
+    name: str
+    node: str
+    result: str
+    why: str
+
+
+class ShutdownResult(TypedDict):
+    vms: list[GuestShutdown]
+    nodes: list[str]
+    unreachable: list[NodeLeftOut]
+    failed: list[str]
+
+
+class BackupResult(TaskNotes):
+    """Of every task that works on one backup."""
+
+    backup: VmBackup
+
+
+class BackupCreationResult(BackupResult):
+    read_bytes: int
+    full_reads: dict[str, str]  # why a disk was read in full, by its name
+
+
+class BackupReplaceResult(BackupResult, SnapshotRestoreResult):
+    pass
+
+
+class BackupAttachResult(BackupResult):
+    name: str
+    serial: str
+
+
+class VerificationResult(TypedDict, total=False):
+    backup: VmBackup
+    boot_seconds: float
+    backups: int  # instead of the others, for a whole target
+
+
+class PruneResult(TypedDict):
+    free_bytes: int | None
+
+
+class BackupLock(TypedDict):
+    id: str
+    host: str
+    pid: int
+    renewed_at: float
+    exclusive: bool
+    node: str | None
+    state: str
+    holder: str
+    remedy: str
+
+
+class UnlockResult(TypedDict):
+    removed: list[BackupLock]
+    kept: list[BackupLock]
+
+
+class RestoredVm(TypedDict):
+    name: str
+    node: str
+    backup: VmBackup
+    cluster: str | None
+    deleted: bool
+    before_start: list[str]
+
+
+class RestoreAllResult(TaskNotes, total=False):
+    dry_run: bool
+    vms: list[RestoredVm]
+    restored: Required[list[str]]
+    existing: Required[list[str]]
+    left_out: list[str]
+    networks: list[str]
+    schedules: list[str]
+    notes: list[str]
+
+
+class TrainingResult(TypedDict):
+    model: str
+    version: str
+    figures: dict[str, float]
+    better: bool
+    promoted: bool
