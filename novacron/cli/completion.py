@@ -8,16 +8,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from novacron.cli.command import (
-    CONNECTED_NODE,
-    NO_NODE,
-    Command,
-)
+from novacron.cli.command import CONNECTED_NODE, NO_NODE, Command
 from novacron.cli.manual import Parser, command_list
-from novacron.cli.options import (
-    argument,
-    together,
-)
+from novacron.cli.options import argument, together
 
 if TYPE_CHECKING:
     from argcomplete.completers import BaseCompleter

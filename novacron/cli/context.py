@@ -9,11 +9,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from novacron.cli.client import context_client
-from novacron.cli.command import (
-    NO_NODE,
-    Command,
-    Group,
-)
+from novacron.cli.command import NO_NODE, Command, Group
 from novacron.cli.context_file import (
     LOCAL,
     VARIABLE,
@@ -22,14 +18,8 @@ from novacron.cli.context_file import (
     Contexts,
     default_context,
 )
-from novacron.cli.options import (
-    argument,
-    flag,
-    option,
-)
-from novacron.cli.output.result import (
-    print_result,
-)
+from novacron.cli.options import argument, flag, option
+from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
 from novacron.egress import proxies
 

@@ -5,10 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from novacron.cli.command import (
-    NO_NODE,
-    Command,
-)
+from novacron.cli.command import NO_NODE, Command
 from novacron.cli.manual import (
     Rows,
     command_groups,
@@ -17,9 +14,7 @@ from novacron.cli.manual import (
     format_section,
     subcommand_parsers,
 )
-from novacron.cli.options import (
-    argument,
-)
+from novacron.cli.options import argument
 from novacron.cli.parser import build_parser
 from novacron.cli.reference import COMMON_OPTIONS_NOTE, common_options
 

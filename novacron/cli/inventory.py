@@ -11,18 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 from novacron.cli.client import client_for
 from novacron.cli.cluster_wide import warn
-from novacron.cli.command import (
-    CONNECTED_NODE,
-    Command,
-)
-from novacron.cli.options import (
-    flag,
-    one_of,
-    option,
-)
-from novacron.cli.output.result import (
-    prints_json,
-)
+from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.options import flag, one_of, option
+from novacron.cli.output.result import prints_json
 from novacron.cli.output.tables import as_json
 from novacron.cli.vm.access import ssh_options
 from novacron.cli.vm.show import TAG_FILTER, with_tags

@@ -179,8 +179,10 @@ def test_the_check_of_routes_finds_each_mismatch(run: Call | Start, wrong: list[
 
 
 def literal_route(node: ast.AST | None) -> str | None:
-    """Return the route of a client's call, if the source spells out its path."""
+    """Return a written route, or that of a client's call if the source spells out its path."""
     match node:
+        case ast.Constant(value=str(text)) if re.fullmatch(r"(GET|POST|PATCH|DELETE) /\S+", text):
+            return without_names(text)
         case ast.Call(func=ast.Attribute(value=client, attr=method), args=[path, *_]) if (
             method in HTTP_METHODS
             and re.search(r"(client|follower|client_for\(.*\))$", ast.unparse(client))
@@ -227,8 +229,9 @@ def test_the_calls_in_functions_reach_operations_and_are_typed_as_their_response
         "client.get('puddles')",
         "found: responses.Pool = client_for(args).get(f'pools?{query}')",
         "found: Mapping[str, Any] = runner.client.get('pools')",
+        "Start('DELETE /puddles/{name}', 'done')(args)",
         "found: responses.Pool = client.post(f'pools/{name}/accept', None)",
         "found: responses.TrashList = client.get('cluster/trash')",
     ]
-    assert wrong_calls(ast.parse("\n".join(planted))) == [1, 2, 3]
+    assert wrong_calls(ast.parse("\n".join(planted))) == [1, 2, 3, 4]
     assert offences(wrong_calls, set()) == []

@@ -9,20 +9,9 @@ from typing import TYPE_CHECKING
 
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
-from novacron.cli.command import (
-    Command,
-)
-from novacron.cli.options import (
-    YES,
-    argument,
-    flag,
-)
-from novacron.cli.output.result import (
-    can_ask,
-    confirmed,
-    print_note,
-    print_result,
-)
+from novacron.cli.command import Command
+from novacron.cli.options import YES, argument, flag
+from novacron.cli.output.result import can_ask, confirmed, print_note, print_result
 from novacron.cli.output.tables import cell, table
 from novacron.errors import VmConflictError
 

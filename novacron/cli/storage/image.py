@@ -12,21 +12,10 @@ from typing import TYPE_CHECKING, Any, TypeGuard
 
 from novacron.cli.calls import Call, Columns, quote_segment, try_each
 from novacron.cli.client import NodeClient, ResourceMissingError, client_for
-from novacron.cli.command import (
-    Command,
-    Group,
-)
-from novacron.cli.options import (
-    QUIET,
-    TASK,
-    argument,
-    option,
-)
+from novacron.cli.command import Command, Group
+from novacron.cli.options import QUIET, TASK, argument, option
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.result import (
-    print_note,
-    print_result,
-)
+from novacron.cli.output.result import print_note, print_result
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.storage.upload import looks_like_file, upload_image
 from novacron.cli.stored import ArgumentError

@@ -7,20 +7,10 @@ from typing import TYPE_CHECKING
 
 from novacron.cli.calls import Call
 from novacron.cli.client import client_for
-from novacron.cli.command import (
-    Command,
-    Group,
-)
-from novacron.cli.options import (
-    argument,
-    flag,
-    one_of,
-    option,
-)
+from novacron.cli.command import Command, Group
+from novacron.cli.options import argument, flag, one_of, option
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.result import (
-    print_result,
-)
+from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.storage import give_up
 from novacron.cli.stored import ArgumentError

@@ -6,14 +6,8 @@ import argparse
 from typing import TYPE_CHECKING
 
 from novacron.cli.calls import Call, Columns, Start
-from novacron.cli.command import (
-    Command,
-    Group,
-)
-from novacron.cli.options import (
-    QUIET,
-    argument,
-)
+from novacron.cli.command import Command, Group
+from novacron.cli.options import QUIET, argument
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell
 from novacron.cli.times import format_relative, format_time

@@ -8,21 +8,10 @@ from typing import TYPE_CHECKING
 from novacron.cli.calls import Start, quote_segment
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.cluster_wide import missing_notes, warn_missing_nodes
-from novacron.cli.command import (
-    Command,
-    Group,
-)
-from novacron.cli.options import (
-    TASK,
-    argument,
-    flag,
-    option,
-)
+from novacron.cli.command import Command, Group
+from novacron.cli.options import TASK, argument, flag, option
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.result import (
-    print_note,
-    print_result,
-)
+from novacron.cli.output.result import print_note, print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import (
