@@ -66,4 +66,4 @@ class Node(Group):
 
         Starts and removes a small test VM. Failed checks are reported as findings, not errors.
         """
-        return await (await self._use(HostDoctor)).run_host_checks(request.timeout_seconds)  # type: ignore[return-value]
+        return await (await self._use(HostDoctor)).run_host_checks(request.timeout_seconds)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 
@@ -46,7 +47,7 @@ def show_event_log(args: argparse.Namespace) -> int:
             )
         for event in response["events"]:
             if event["time"] >= args.since:
-                print_record(args, event, _format_event_line(event))
+                print_record(args, event, partial(_format_event_line, event))
         if not args.follow:
             return exits.FAILED if lost else exits.OK
         sys.stdout.flush()

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron import __version__
-from novacron.component import JsonObject
 from novacron.environment.host_files import HostFiles as Host
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor import bridges, etcd, host, kvm, launcher, pci, pools, versions
@@ -41,7 +40,7 @@ from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
-    pass
+    from novacron import responses
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -80,7 +79,7 @@ class Doctor:
 
     async def run_host_checks(
         self, timeout_seconds: float, more: Mapping[str, Check] | None = None
-    ) -> JsonObject:
+    ) -> responses.DoctorReport:
         unit = host.own_unit(Host())
         findings = await run_checks(
             {**self._applicable_checks(unit), **(more or {})}, timeout_seconds
