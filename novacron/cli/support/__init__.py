@@ -7,42 +7,10 @@ import os
 import time
 from pathlib import Path
 
-from novacron.cli.actions import add_group as add_group
-from novacron.cli.actions import add_node_action as add_node_action
-from novacron.cli.actions import add_shared_options as add_shared_options
-from novacron.cli.calls import Call as Call
-from novacron.cli.calls import Columns as Columns
-from novacron.cli.calls import Start as Start
-from novacron.cli.calls import quote_segment as quote_segment
-from novacron.cli.calls import try_each as try_each
-from novacron.cli.command import ANY_NODE as ANY_NODE
 from novacron.cli.command import CONNECTED_NODE, Command, Group
-from novacron.cli.command import DATA_DIRECTORY as DATA_DIRECTORY
-from novacron.cli.command import NO_NODE as NO_NODE
-from novacron.cli.command import POLLED as POLLED
-from novacron.cli.options import CONNECTION as CONNECTION
-from novacron.cli.options import JSON as JSON
-from novacron.cli.options import QUIET as QUIET
-from novacron.cli.options import TASK as TASK
-from novacron.cli.options import YES as YES
-from novacron.cli.options import argument as argument
-from novacron.cli.options import defaults as defaults
-from novacron.cli.options import flag as flag
-from novacron.cli.options import one_of as one_of
 from novacron.cli.options import option
-from novacron.cli.options import section as section
-from novacron.cli.options import together as together
-from novacron.cli.output.result import can_ask as can_ask
-from novacron.cli.output.result import confirmed as confirmed
-from novacron.cli.output.result import is_silent as is_silent
-from novacron.cli.output.result import print_note as print_note
-from novacron.cli.output.result import print_record as print_record
 from novacron.cli.output.result import print_result
-from novacron.cli.output.result import print_warning as print_warning
-from novacron.cli.output.result import prints_json as prints_json
-from novacron.cli.output.tables import as_json as as_json
 from novacron.cli.output.tables import cell
-from novacron.cli.stored import Subparsers as Subparsers
 from novacron.parsing.text import format_size
 from novacron.system import rights
 

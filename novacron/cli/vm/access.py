@@ -162,7 +162,7 @@ def _resolve_ssh_target(client: NodeClient, text: str) -> tuple[str, responses.V
     except ApiError:
         if not user:
             raise
-        cluster: responses.ClusterNodes = client.get("nodes")
+        cluster: responses.NodeList = client.get("nodes")
         if not any(node["name"] == name for node in cluster["nodes"]):
             raise
     return "", fetch_vm(client, text)

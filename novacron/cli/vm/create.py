@@ -150,7 +150,7 @@ def _format_created(runner: TaskRunner, task: responses.Task) -> str:
 
 
 def _count_nodes(runner: TaskRunner) -> int:
-    cluster: responses.ClusterNodes = runner.follower.get("nodes")
+    cluster: responses.NodeList = runner.follower.get("nodes")
     return len(cluster["nodes"])
 
 
