@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from typing import TYPE_CHECKING
 
-from novacron.component import JsonObject
 from novacron.files.disk_reserve import DiskReserve
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.containment import contained
@@ -21,6 +21,9 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.storage.pool_losses import find_losses
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class DoctorServices(FeatureServices):
@@ -42,7 +45,7 @@ class DoctorServices(FeatureServices):
         with contained("remove leftovers of the doctor's tests"):
             await self._doctor.remove_leftovers()
 
-    async def run_host_checks(self, timeout_seconds: float) -> JsonObject:
+    async def run_host_checks(self, timeout_seconds: float) -> responses.DoctorReport:
         # The check "node" reports a component that is down.
         if self._networks is not None:
             await self._networks.use_if_up()
