@@ -45,37 +45,6 @@ _OUTCOME_HINTS = (
 )
 
 
-def add_node_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options for the node's address and credentials, and ``--json``."""
-    add_address_options(parser)
-    parser.add_argument("--json", action="store_true", help="print the result as JSON")
-
-
-def add_address_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options for the node's address and credentials."""
-    group = parser.add_argument_group("connection")
-    group.add_argument(
-        "--context",
-        metavar="CONTEXT",
-        help="cluster to connect to, as listed by `novacron context`",
-    )
-    group.add_argument(
-        "--address",
-        metavar="HOST:PORT",
-        help="REST API address (default port 7400) or URL, such as https://example.org/novacron (default: the local node)",
-    )
-    group.add_argument(
-        "--token-file",
-        metavar="FILE",
-        help="API token file (default: secrets/admin.token in the data directory)",
-    )
-    group.add_argument(
-        "--ca-file",
-        metavar="FILE",
-        help="CA certificate (PEM) to verify the node with (default: pki/ca.pem)",
-    )
-
-
 class NodeClient(ApiEndpoint):
     """A client for one node's REST API. Each call uses a new connection."""
 

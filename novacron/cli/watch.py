@@ -10,11 +10,17 @@ import shutil
 import sys
 import time
 from contextlib import redirect_stdout, suppress
+from typing import TYPE_CHECKING
 
 from novacron.cli.client import client_for
+from novacron.cli.command import Run
 from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
+from novacron.cli.output.result import prints_json
 from novacron.cli.output.tables import cell
 from novacron.errors import ApiError
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 REFRESH_INTERVAL_SECONDS = 1.0  # For commands that no event wakes up.
 LONG_POLL_SECONDS = 2.0  # Short, because changes on other nodes produce no local event.
@@ -42,7 +48,7 @@ class _CapturedOutput(io.StringIO):
         return self._terminal
 
 
-def watch(args: argparse.Namespace) -> int:
+def watch(args: argparse.Namespace, run: Run) -> int:
     """Rerun a command forever: redraw it on a terminal, otherwise print it when it changes.
 
     A command whose output contains times sets ``args.essence`` to what counts as a change. With
@@ -62,7 +68,7 @@ def watch(args: argparse.Namespace) -> int:
     def run_and_capture_output() -> str:
         """Run the watched CLI command once and return what it printed."""
         with redirect_stdout(_CapturedOutput(terminal)) as output:
-            args.show(args)
+            run(args)
         return output.getvalue()
 
     follower = RetryingClient(args, print_connection_notice)
@@ -70,11 +76,11 @@ def watch(args: argparse.Namespace) -> int:
     shown, seen = follower.first_call(run_and_capture_output), None
     while True:
         essence = getattr(args, "essence", shown)
-        if terminal and not (args.json or history):
+        if terminal and not (prints_json(args) or history):
             text, drawn = redraw(shown, drawn, shutil.get_terminal_size())
         elif essence == last:
             text = ""
-        elif args.json:
+        elif prints_json(args):
             text = json.dumps(json.loads(shown)) + "\n"
         else:
             text = f"{time.strftime('%H:%M:%S')}\n{shown}\n" if history else shown
@@ -95,6 +101,7 @@ def _wait_for_change(args: argparse.Namespace, seen: int | None) -> int | None:
         )
         # The node may have VMs disabled; if it is unreachable, the next refresh reports that.
         with suppress(ApiError):
-            return int(client_for(args).get(f"events?{query}")["next"])
+            events: responses.EventList = client_for(args).get(f"events?{query}")
+            return events["next"]
     time.sleep(REFRESH_INTERVAL_SECONDS)
     return None
