@@ -9,12 +9,14 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from novacron.component import JsonObject
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.replication.replica_store import ReplicaStore
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 log = logging.getLogger("novacron.replication")
 
@@ -22,7 +24,7 @@ POLL_INTERVAL_SECONDS: Final = 10.0
 
 
 def is_superseded(
-    copied_at: float, reports: Sequence[JsonObject | None], other_nodes: Collection[str]
+    copied_at: float, reports: Sequence[responses.ReplicaView | None], other_nodes: Collection[str]
 ) -> bool:
     """Return whether each node that has the VM *reports* a newer, working replica elsewhere."""
     return bool(reports) and all(
