@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 _LEADING_OPTIONS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
 """Prefixes of the configuration options, which may also precede the command."""
 
-EXIT_INTERRUPTED = 130  # 128 + SIGINT, by shell convention.
-
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command line *argv* (default: ``sys.argv[1:]``) and return the exit status."""
@@ -80,7 +78,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         if sys.stderr.isatty():
             print(file=sys.stderr)  # End the line after the terminal's ^C.
-        return EXIT_INTERRUPTED
+        return exits.INTERRUPTED
 
 
 def _dispatch_cli_command(

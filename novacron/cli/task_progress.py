@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Self
 
-from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.client import NodeClient
 from novacron.cli.client_errors import (
     NodeNotRunningError,
@@ -23,6 +22,7 @@ from novacron.cli.output.result import is_silent, print_note, print_result, prin
 from novacron.cli.output.tables import cell
 from novacron.cli.times import format_time
 from novacron.errors import ApiError, UnavailableError
+from novacron.system import exits
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -117,7 +117,7 @@ class TaskRunner:
             for task in tasks:
                 if task["state"] not in ENDED:
                     print(task_still_running_hint(task), file=sys.stderr)
-            return EXIT_INTERRUPTED
+            return exits.INTERRUPTED
         print_result(self._args, {"tasks": tasks} if several else tasks[0], ())
         failed = any(task["state"] in ENDED and not succeeded(task) for task in tasks)
         return EXIT_FAILED if failed or refused else 0

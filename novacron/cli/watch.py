@@ -9,11 +9,11 @@ import os
 import shutil
 import sys
 import time
+from collections.abc import Callable
 from contextlib import redirect_stdout, suppress
 from typing import TYPE_CHECKING
 
 from novacron.cli.client import client_for
-from novacron.cli.command import Run
 from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
 from novacron.cli.output.result import prints_json
 from novacron.cli.output.tables import cell
@@ -48,7 +48,7 @@ class _CapturedOutput(io.StringIO):
         return self._terminal
 
 
-def watch(args: argparse.Namespace, run: Run) -> int:
+def watch(args: argparse.Namespace, run: Callable[[argparse.Namespace], int]) -> int:
     """Rerun a command forever: redraw it on a terminal, otherwise print it when it changes.
 
     A command whose output contains times sets ``args.essence`` to what counts as a change. With

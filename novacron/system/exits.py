@@ -9,3 +9,4 @@ FAILED: Final = 1  # the boot failed and was rolled back, or the node could not 
 USAGE: Final = 2
 DEGRADED: Final = 3  # only with --exit-when-ready
 CONFIG: Final = 78  # EX_CONFIG of sysexits.h, which systemd knows as well
+INTERRUPTED: Final = 130  # only a command: 128 + SIGINT, by shell convention

@@ -8,7 +8,6 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
 
-from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.client_errors import NodeNotRunningError, NodeUnreachableError
 from novacron.cli.command import CONNECTED_NODE, Command
@@ -24,6 +23,7 @@ from novacron.cli.task_progress import (
     task_error,
 )
 from novacron.errors import ApiError, VmConflictError
+from novacron.system import exits
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -55,7 +55,7 @@ def shut_down_cluster(args: argparse.Namespace) -> int:
             id = task["id"][:SHORT_ID_LENGTH]
             hint = f"follow it with `novacron task watch {id}`, or go back with `novacron cluster shutdown --cancel`"
             print(f"novacron: the shutdown continues; {hint}", file=sys.stderr)
-            return EXIT_INTERRUPTED
+            return exits.INTERRUPTED
         return _report(args, runner.client, task)
 
 

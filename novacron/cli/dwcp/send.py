@@ -10,7 +10,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.admin.staging import FileStaging, refuse_existing
 from novacron.cli.client_errors import (
     NodeNotRunningError,
@@ -39,7 +38,7 @@ from novacron.cli.output.result import is_quiet, is_silent, print_result, prints
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import parse_duration
 from novacron.errors import ApiError, ConflictError, NovaCronError, UnavailableError
-from novacron.system import locales, rights
+from novacron.system import exits, locales, rights
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -169,7 +168,7 @@ def _start_and_follow_transfer(
             "novacron: interrupted before the node returned a transfer id; check with `novacron transfers` whether the transfer started",
             file=sys.stderr,
         )
-        return EXIT_INTERRUPTED
+        return exits.INTERRUPTED
     if args.detach:
         return 0 if is_quiet(args) else print_result(args, view, view["id"])
     try:
@@ -197,12 +196,12 @@ def _cancel_transfer(follower: RetryingClient, id: str) -> int:
 
         print_error(error)
         print(f"novacron: transfer {id} may still be running", file=sys.stderr)
-        return EXIT_INTERRUPTED
+        return exits.INTERRUPTED
     print(
         f"novacron: cancelled transfer {id}. Use --detach to run a transfer in the background, and `novacron transfers watch` to follow it.",
         file=sys.stderr,
     )
-    return EXIT_INTERRUPTED
+    return exits.INTERRUPTED
 
 
 def _report_transfer_result(view: responses.Transfer, args: argparse.Namespace) -> int:

@@ -9,10 +9,9 @@ import sys
 
 import pytest
 
-from novacron.cli import EXIT_INTERRUPTED
 from novacron.data_directory import DataDirectory
 from novacron.files.lock import DataDirectoryUnusableError, check_owner
-from novacron.system import installation
+from novacron.system import exits, installation
 from tests.cli.admin.host import MEMBER, NODE, Host
 
 
@@ -73,7 +72,7 @@ def test_options_before_the_command_change_no_rights(host: Host, who: str) -> No
 
 
 def test_an_interrupt_reaches_a_command_in_the_service(host: Host) -> None:
-    assert host.run("member", "logs", "--follow", interrupt=True).status == EXIT_INTERRUPTED
+    assert host.run("member", "logs", "--follow", interrupt=True).status == exits.INTERRUPTED
 
 
 def test_root_boots_no_node_on_another_users_data(host: Host) -> None:
