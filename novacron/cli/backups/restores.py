@@ -70,7 +70,7 @@ def restore_backup(args: argparse.Namespace) -> int:
             "name one VM in place of --all" if args.all else "use --name NEW in place of --replace"
         )
         raise ArgumentError("--live restores one new VM", remedy=instead)
-    if not args.all and (args.skip_deleted or args.cluster or args.dry_run):
+    if not args.all and (args.skip_deleted or args.cluster_id or args.dry_run):
         raise ArgumentError("--skip-deleted, --cluster and --dry-run need --all")
     if args.replace and args.pool:
         raise ArgumentError("--replace keeps the VM's pools", remedy="leave out --pool")
@@ -87,9 +87,12 @@ def restore_backup(args: argparse.Namespace) -> int:
         return _run_task(args, "backups/restore", describe, args.name or args.source)
     if args.all:
         # Only what is given, so that a node of an earlier release accepts the rest.
-        options = {
-            key: getattr(args, key) or None for key in ("skip_deleted", "cluster", "dry_run")
+        given = {
+            "skip_deleted": args.skip_deleted,
+            "cluster": args.cluster_id,
+            "dry_run": args.dry_run,
         }
+        options = {key: value or None for key, value in given.items()}
         return _run_task(args, "restore-all", describe, "", pool=args.pool, **options)
     return _run_task(
         args, "restore", describe, name=args.name, pool=args.pool, live=args.live or None
@@ -160,6 +163,7 @@ COMMANDS = [
             "--cluster ID",
             "with --all: only this one of the clusters that share the target",
             type=_parse_cluster,
+            dest="cluster_id",
         ),
         flag("--dry-run", "with --all: show the plan, and change nothing"),
         TASK,
