@@ -31,6 +31,7 @@ log = logging.getLogger("novacron.failover")
 POWER_TASKS: Final = frozenset({"vm.start", "vm.stop", "vm.restart"})
 """Task kinds that do not change a VM's spec."""
 KILL_WAIT_SECONDS: Final = 5.0
+BUSY_POLL_SECONDS: Final = 0.25
 FROZEN_REASON: Final = "this node cannot reach a quorum, and another node may be running the VM"
 NEWER_SPEC_LABEL: Final = "novacron.newer-spec"
 """A host label that no host has. Releases without spec versions refuse a VM that requires it."""
@@ -214,6 +215,14 @@ class HostedVms:
         await self._hooks.takeovers.require().adopt(id, description, lost)
 
     async def start_if_desired(self, id: str) -> None:
+        while True:
+            async with self._starts:
+                # A task relies on the state in which it found the VM, and may migrate or delete it.
+                if not self.is_busy(id):
+                    return await self._start_unless_stopped(id)
+            await trio.sleep(BUSY_POLL_SECONDS)
+
+    async def _start_unless_stopped(self, id: str) -> None:
         vm = self._inventory.vms.get(id)
         if vm is None or vm.wanted != "running" or self.is_running(id):
             return
@@ -222,8 +231,7 @@ class HostedVms:
             with (
                 self._power.retrying_start(id) if vm.replicate_seconds else contextlib.nullcontext()
             ):
-                async with self._starts:
-                    await self._power.start(vm)
+                await self._power.start(vm)
         except NovaCronError as exc:
             if not vm.replicate_seconds:
                 raise

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from novacron.errors import NovaCronError
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.orchestration.peers import Peers
+from novacron.orchestration.replication.messages import FIND, ReplicaRef
 from novacron.orchestration.replication.replica_store import ReplicaStore
 
 if TYPE_CHECKING:
@@ -23,34 +26,39 @@ log = logging.getLogger("novacron.replication")
 POLL_INTERVAL_SECONDS: Final = 10.0
 
 
-def is_superseded(
-    copied_at: float, reports: Sequence[responses.ReplicaView | None], other_nodes: Collection[str]
-) -> bool:
-    """Return whether each node that has the VM *reports* a newer, working replica elsewhere."""
-    return bool(reports) and all(
-        one
-        and one["node"] in other_nodes
-        and not one["why"]
-        and (one["copied_at"] or 0) > copied_at
+def newer_holder(copied_at: float, reports: Sequence[responses.ReplicaView | None]) -> str:
+    """Return the node with a newer, working replica, if all nodes that have the VM report it."""
+    holders = {
+        one["node"] if one and not one["why"] and (one["copied_at"] or 0) > copied_at else None
         for one in reports
-    )
+    }
+    return (holders.pop() or "") if len(holders) == 1 else ""
 
 
 class LeftoverReplicas:
-    def __init__(self, store: ReplicaStore, neighbours: Neighbours) -> None:
+    def __init__(self, store: ReplicaStore, neighbours: Neighbours, peers: Peers) -> None:
         self._store = store
         self._neighbours = neighbours
+        self._peers = peers
         self.controller = Controller("remove leftover replicas", self._reconcile)
 
     async def _reconcile(self, _: str) -> float | None:
         responding = [one for one in self._neighbours.cached() if one.state == "answers"]
-        names = {one.node.name for one in responding}
+        ids = {one.node.name: one.node.id for one in responding}
         reports = defaultdict(list)
         for vm in (vm for one in responding for vm in one.vms):
             reports[vm["id"]].append(vm.get("replica"))
         for replica in self._store.unclaimed():
-            if is_superseded(replica.round.at if replica.round else 0, reports[replica.id], names):
+            holder = newer_holder(replica.round.at if replica.round else 0, reports[replica.id])
+            # The VM's node learns that its holder has lost a replica only in the next round.
+            if holder in ids and await self._holds(ids[holder], replica.id):
                 await self._store.remove_unclaimed(replica.id)
                 name = replica.round.machine.name if replica.round else replica.id
-                log.info("removing a replica: another node has a newer one", extra={"vm": name})
+                log.info("removing a replica: %s has a newer one", holder, extra={"vm": name})
         return POLL_INTERVAL_SECONDS if self._store.unclaimed() else None
+
+    async def _holds(self, node: str, id: str) -> bool:
+        try:
+            return (await FIND.call(self._peers, node, ReplicaRef(id=id))).held
+        except NovaCronError:
+            return False

@@ -32,7 +32,7 @@ class ReplicationServices(FeatureServices):
         )
         self.replication = Replication(host, context, nodes, self.store, vms.replica_status)
         self.replicas = Replicas(host, vms.provisioner, self.store, Reservations(context.hooks))
-        self._leftovers = LeftoverReplicas(self.store, nodes.neighbours)
+        self._leftovers = LeftoverReplicas(self.store, nodes.neighbours, context.peers)
 
     async def open(self) -> None:
         self.replication.open()

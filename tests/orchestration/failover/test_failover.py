@@ -8,9 +8,11 @@ import shutil
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
+import trio.testing
 
 from bench.servers.etcd import EtcdCluster
 from novacron.cluster.state.client import StateClient
@@ -195,6 +197,21 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         assert ("trash" in stale.parts, content(stale)[0]) == (True, 2)
         await holder.parts.vms.delete(DeleteVm(vm="db", force=True), "test")
         await until(lambda: not holder.parts.vms.has("db"), "its deletion")
+
+
+async def test_the_start_after_a_takeover_waits_for_a_task_that_changes_the_vm(host):
+    async with host.running() as parts:
+        vm = await create(parts, "db", start=False)
+        await parts.inventory.update(vm.id, wanted="running")
+        hosted, start = parts.fencing.hosted, AsyncMock()
+        parts.power.start = start
+        hosted.promoting.add(vm.id)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(hosted.start_if_desired, vm.id)
+            await trio.testing.wait_all_tasks_blocked()
+            start.assert_not_called()
+            hosted.promoting.clear()
+        start.assert_called_once()
 
 
 async def test_without_the_shared_state_a_machine_stands_still_and_goes_on(

@@ -266,8 +266,14 @@ async def test_a_node_removes_a_replica_that_its_vms_node_has_forgotten(
         await a.replication._status.save(Replicated(id=a.inventory.find_vm("db").id))
         async with hosts[2].running() as c:
             assert (await next_round(a))["node"] == "c"
+            await c.replication.replica_store.remove(a.inventory.find_vm("db").id)
             async with hosts[1].running() as b:
                 await b.neighbours.query_all()
+                store = b.replication.replica_store
+                cleaner = leftovers.LeftoverReplicas(store, b.neighbours, hosts[1].peers)
+                await cleaner._reconcile("")
+                assert held_files(b), "c has lost its replica, so this is the last one"
+                assert (await next_round(a))["node"] == "c"
                 await until(lambda: not held_files(b), "the end of the leftover")
                 assert b.replication.replica_store.rounds() == []
                 assert await replica(c) == disks(a)
@@ -281,15 +287,15 @@ CURRENT = {"node": "c", "copied_at": 200.0, "why": ""}
     [
         [],
         [None],
-        [CURRENT | {"node": "a former name of this node"}],
+        [CURRENT, CURRENT | {"node": "d"}],
         [CURRENT | {"copied_at": 100.0}],
         [CURRENT | {"why": "c is unreachable"}],
         [CURRENT, CURRENT | {"node": None, "copied_at": None}],
     ],
 )
 def test_a_replica_stays_unless_a_newer_one_is_certain(reports):
-    assert leftovers.is_superseded(100.0, [CURRENT], {"a", "c"})
-    assert not leftovers.is_superseded(100.0, reports, {"a", "c"})
+    assert leftovers.newer_holder(100.0, [CURRENT]) == "c"
+    assert leftovers.newer_holder(100.0, reports) == ""
 
 
 async def test_a_replica_moves_to_a_node_that_has_a_newly_attached_network(
