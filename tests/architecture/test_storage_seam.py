@@ -103,9 +103,9 @@ def _imported(node: ast.Import | ast.ImportFrom, module: str) -> list[str]:
 
 def _asks_for_the_kind(node: ast.AST, parent: ast.AST) -> bool:
     match node:
-        case ast.Compare():
+        case ast.Compare() | ast.MatchValue() | ast.Call(func=ast.Attribute(attr="startswith")):
             names = "|".join(DRIVERS)
-            return bool(re.search(rf"'rbd'|\.product\b|driver.*'({names})'", ast.unparse(node)))
+            return bool(re.search(rf"'rbd[':]|\.product\b|driver.*'({names})'", ast.unparse(node)))
         case ast.Call(func=ast.Name("isinstance" | "issubclass" | "type")):
             return bool(re.search(r"driver|(Driver|Trash)\)$", ast.unparse(node)))
         case ast.Attribute(attr="driver_name"):  # It may be shown, and looked up.
@@ -134,6 +134,7 @@ def _module_of(path: Path) -> str:
         "view['driver'] == 'directory'",
         "kind in ('rbd', 'other')",
         "pool.product == 'Ceph'",
+        "pool.location.startswith('rbd:')",
         "isinstance(driver, Special)",
         "isinstance(one, DirectoryTrash)",
         "type(driver_for(pools, name))",

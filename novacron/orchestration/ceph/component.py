@@ -28,7 +28,8 @@ class Ceph(Feature["CephServices"]):
         await self.saved.load()
 
     async def close_pools(self) -> None:
-        await self.saved.close()
+        if hasattr(self, "saved"):  # The host's start may have failed before.
+            await self.saved.close()
 
     async def has_records(self) -> bool:
         return await super().has_records() or bool(self.saved.servers)

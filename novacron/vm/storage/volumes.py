@@ -63,7 +63,11 @@ def device_state_files(vm_id: str) -> set[str]:
     """Return the pool-relative paths of the state files that a VM's devices may have."""
     return {
         variables_file(vm_id),
-        *(f"{directory_of(vm_id)}/{state_name(one)}" for one in SETTINGS),
+        *(
+            f"{directory_of(vm_id)}/{state_name(one)}"
+            for one in SETTINGS
+            if SETTINGS[one].type is bool
+        ),
     }
 
 
