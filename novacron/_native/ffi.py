@@ -186,7 +186,6 @@ def _check_extension_abi(module: ModuleType) -> Native:
 
 
 def _extension_load_error(why: str) -> NativeUnavailableError:
-    """Return the error for a C extension that cannot be loaded."""
     return NativeUnavailableError(
         "cannot load NovaCron's C extension (novacron._native._nc)",
         why=why,

@@ -388,7 +388,6 @@ class BootEngine:
             return None
 
     def _request_stop_with_failure_code(self, reason: str) -> None:
-        """Ask the node to stop with a failure exit status."""
         self._code = exits.FAILED
         self.request_stop(reason)
 

@@ -167,7 +167,6 @@ class Runtime:
         return not cancelled
 
     def _mark_unit_ready_and_publish(self, unit: Unit) -> None:
-        """Mark a component as ready and publish the ComponentReady boot event."""
         unit.backoff.note_ready(trio.current_time())
         now = self.uptime()
         unit.start_seconds = now - unit.entered

@@ -57,7 +57,6 @@ class Supervisor:
     def _spawn_unless_stopping(
         self, task: Callable[..., Awaitable[object]], *arguments: object
     ) -> None:
-        """Start a background task of the supervisor, unless the node is stopping."""
         # Ignore a fallback that reports after the stop has begun.
         if self._nursery is not None and not self._nursery.cancel_scope.cancel_called:
             self._nursery.start_soon(task, *arguments)

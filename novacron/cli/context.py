@@ -57,7 +57,6 @@ def _parse_proxy_option(text: str) -> str:
 
 
 def _redact_proxy(setting: str) -> str:
-    """Return the proxy setting without its credentials."""
     if setting in ("", proxies.FROM_ENVIRONMENT):
         return setting
     try:

@@ -275,7 +275,6 @@ def option_help_rows(parser: argparse.ArgumentParser, actions: Iterable[argparse
 
 
 def _format_argument(action: argparse.Action) -> str:
-    """Format an option with its value, or a positional argument."""
     choices = action.choices and "{" + ",".join(map(str, action.choices)) + "}"
     value = "" if action.nargs == 0 else action.metavar or choices or action.dest.upper()
     if action.option_strings and action.nargs == "?":

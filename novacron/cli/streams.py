@@ -110,7 +110,6 @@ class Stream:
             return
 
     def _error_for_close_reason(self, reason: CloseReason | None) -> StreamBrokenError:
-        """Return the error to raise for a WebSocket stream that was closed with *reason*."""
         message = (reason.reason if reason else None) or ""
         kind = (
             StreamDisconnectedError

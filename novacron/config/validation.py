@@ -50,7 +50,6 @@ def _nest_by_section(layer: Layer) -> dict[str, dict[str, Any]]:
 
 
 def _config_section_class(name: str) -> type[BaseModel]:
-    """Return the pydantic class that validates the configuration section *name*."""
     model = Settings.model_fields[name].annotation
     assert isinstance(model, type)
     return model

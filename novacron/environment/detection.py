@@ -218,7 +218,6 @@ class Environment(ObservableComponent):
         return self._nursery
 
     def _start_probe_round(self) -> None:
-        """Start running all host probes in the background."""
         nursery = self._require_nursery()
         self._round = trio.Event()
         nursery.start_soon(self._run_all_probes, self._round)

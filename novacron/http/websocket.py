@@ -337,7 +337,6 @@ def _import_library() -> Any:
 
 
 def _stream_lost_error(exc: Any) -> StreamLostError:
-    """Return the error for a WebSocket that the client closed or dropped."""
     reason = exc.reason
     text = reason.reason if reason is not None else None
     return StreamLostError(

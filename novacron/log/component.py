@@ -136,7 +136,6 @@ class Logger(ReloadableComponent, ObservableComponent):
         self.node.warn(self._warning)
 
     def _withdraw_warning(self) -> None:
-        """Withdraw the node's warning that the log file cannot be written."""
         self.node.withdraw_warning(self._warning)
 
 

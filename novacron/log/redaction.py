@@ -87,7 +87,6 @@ def mask(text: str) -> str:
 
 
 def _mask_tokens(text: str, prefix: str) -> str:
-    """Redact the secret tokens that start with *prefix* from log text."""
     import re  # Compiled once by its cache; only a line that holds a token pays.
 
     return re.sub(rf"{prefix}[A-Za-z0-9_\-]{{8,}}", f"{prefix}{MASK}", text)

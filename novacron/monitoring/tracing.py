@@ -97,7 +97,6 @@ def trace_boot(report: JsonObject, seconds: float) -> None:
     boot.set_attributes(boot_id=report["boot_id"])
 
     def record_boot_step_span(name: str, parent: Span, step: JsonObject) -> Span:
-        """Record one step of the node's startup as a finished tracing span."""
         span = Span(name, parent.context)
         span.started_at = boot.started_at + step["start"]
         error = step["error"]["what"] if step.get("error") else ""

@@ -109,7 +109,6 @@ def _setting_field_type(one: Declaration) -> Any:
 
 
 def _setting_field(one: Declaration, default: object, description: str) -> Any:
-    """Build the pydantic field of a VM setting, with the setting's limits."""
     return Field(default, description=description, **one.setting.limits)
 
 

@@ -125,7 +125,6 @@ class Rollbacks:
         return "", None
 
     async def _save_task_changes(self, entry: TaskEntry, **changes: object) -> None:
-        """Save a task that needs a rollback, with the given fields replaced."""
         await self._save(entry, entry.task.model_copy(update=changes))
 
 

@@ -522,7 +522,6 @@ def _relocate_vm(
     original = contents.vm
 
     def make_image_record(member: str, use: str, kind: Literal["iso", "boot"]) -> Image:
-        """Return the image record for an ISO, kernel or initrd in the VM archive."""
         size_bytes = contents.sizes[member]
         former = contents.origins.get(member, ImageOrigin()).name
         return Image(

@@ -225,7 +225,6 @@ class GrpcExchange:
 
 
 def _percent_encode_trailer(text: str) -> bytes:
-    """Truncate and percent-encode error text for a gRPC response trailer."""
     cut = text.encode(errors="replace")[:MAX_ERROR_TEXT_BYTES].decode(errors="ignore").strip()
     return quote(cut, safe=_UNESCAPED).encode()
 

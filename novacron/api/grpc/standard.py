@@ -87,7 +87,6 @@ def handle_reflection(request: dict[str, Any]) -> dict[str, Any]:
 
 
 def _resolve_reflection_query(request: dict[str, Any]) -> dict[str, Any]:
-    """Return the response to a gRPC server reflection request."""
     if "list_services" in request:
         return {"list_services_response": {"service": [{"name": name} for name in SERVICES]}}
     if message := request.get("all_extension_numbers_of_type"):

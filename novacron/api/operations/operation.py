@@ -216,7 +216,6 @@ class Group:
         return await self._orchestration.feature(kind).use()
 
     def _task_response(self, task: Task) -> responses.TaskStarted:
-        """Return the API response that describes the newly submitted *task*."""
         return {"task": self._host.tasks.view(task.id)}
 
 

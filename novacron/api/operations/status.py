@@ -191,7 +191,6 @@ class Status(Group):
         return self._services.environment.mode_report()
 
     def _open_boot_reports(self) -> ReportStore:
-        """Return the on-disk store of this node's boot reports."""
         from novacron.boot.report_store import ReportStore  # Imported lazily to keep boot fast.
 
         return ReportStore(self._services.directory)

@@ -266,7 +266,6 @@ def _last_component_to_finish(records: list[ComponentRecord]) -> ComponentRecord
 
 
 def _required_and_wanted_names(record: ComponentRecord) -> list[str]:
-    """Return the names of a component's required and optional dependencies."""
     return [*record["requires"], *record["wants"]]
 
 

@@ -287,7 +287,6 @@ class BootChart:
         self.canvas.height = bottom + 22.0
 
     def _draw_critical_path(self) -> None:
-        """Draw lines connecting the bars on the critical path."""
         previous: tuple[float, float] | None = None
         for step in steps(self.report):
             if step.kind != "component":

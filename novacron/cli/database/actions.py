@@ -347,7 +347,6 @@ def _format_restore(
 
 
 def _describe_file(source: DatabaseSnapshot) -> dict[str, Any]:
-    """Return the JSON description of a verified backup."""
     document: dict[str, Any] = {"file": source.place}
     if isinstance(source, BackupFile):
         document |= {

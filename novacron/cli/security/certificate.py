@@ -135,7 +135,6 @@ def renew_with_copy(node: StoredNode) -> CertificateGrant:
 
 
 def _renew_joined_node_certificate(args: argparse.Namespace, node: StoredNode) -> Any:
-    """Renew the TLS certificate of a node that joined another node's CA."""
     from novacron.cli.client import NodeNotRunningError, client_for
     from novacron.cli.context_file import LOCAL
     from novacron.security.pki import key_files

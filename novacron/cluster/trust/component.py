@@ -310,7 +310,6 @@ class ClusterTrust(ObservableComponent):
         )
 
     async def _announce_to_new_peers(self) -> None:
-        """Send this node's trust state to each peer that connects."""
         greeted: set[PeerSession] = set()
         while True:
             present = set(self._network.sessions())

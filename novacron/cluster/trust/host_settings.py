@@ -58,7 +58,6 @@ def is_explicitly_configured(configured: LoadedConfiguration, key: str) -> bool:
 
 
 def _is_compatible_setting(key: str, actual: Any, required: Any, local: bool) -> bool:
-    """Return whether a configured value is compatible with running in a cluster."""
     if key.endswith(".listen_address"):
         return local or not is_loopback(actual)
     if key == "api.tls":

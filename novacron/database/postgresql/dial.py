@@ -141,7 +141,6 @@ async def _close_stale_primaries(found: dict[PgEndpoint, PgConnection], seconds:
 
 
 def _pick_connect_error(failures: list[NovaCronError], target: PgTarget) -> NovaCronError:
-    """Return the most informative of the errors from connecting to each server."""
     # In order: a superseded primary, a specific server error, a standby, a server that is down.
     less = (DatabaseUnreachableError, DatabaseReadOnlyError)
     for kinds, expected in (

@@ -139,7 +139,6 @@ class PostgresqlEngine(DatabaseEngine[PostgresqlStore]):
             )
 
     def _report_thread_progress(self, message: str) -> None:
-        """Report boot progress from the migration's worker thread."""
         # This also ends a wait for another node if the boot is cancelled.
         trio.from_thread.check_cancelled()
         trio.from_thread.run_sync(self._report_boot_progress, message)

@@ -137,7 +137,6 @@ def check_authority(authority: str | None, cluster_hashes: tuple[str, ...], plac
 
 
 def _foreign_database_error(place: str, why: str) -> DatabaseSchemaError:
-    """Return the error for a database that belongs to another application."""
     return DatabaseSchemaError(
         f"{place} is not a NovaCron database",
         why=why,

@@ -242,7 +242,6 @@ def open_session(target: PgTarget, silence_seconds: float, *, writable: bool) ->
 
 
 def _pick_newest_primary_session(sessions: list[PgSession]) -> PgSession | None:
-    """Return the connection to the PostgreSQL primary with the newest WAL timeline."""
     if len(sessions) < 2:
         return sessions[0] if sessions else None
     timelines: dict[PgSession, Timeline | None] = {}

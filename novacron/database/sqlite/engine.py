@@ -200,7 +200,6 @@ class SqliteEngine(DatabaseEngine[SqliteStore]):
             raise corrupt_error(store.path, "; ".join(findings[:3]))
 
     def _report_thread_progress(self, message: str) -> None:
-        """Report boot progress from a worker thread."""
         trio.from_thread.run_sync(self._report_boot_progress, message)
 
 

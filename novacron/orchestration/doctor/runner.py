@@ -22,7 +22,6 @@ async def run_checks(
     findings: dict[str, Finding] = {}
 
     async def run_and_store_finding(name: str) -> None:
-        """Run one check of ``novacron doctor`` and store its result under its name."""
         findings[name] = await _run_check_with_timeout(name, checks[name], timeout_seconds)
 
     async with trio.open_nursery() as nursery:

@@ -161,7 +161,6 @@ class NodeDrainer:
             task = await self._tasks.enqueue(Undrain(), "", caller="")
 
     def _is_cordoned_for_past_shutdown(self) -> bool:
-        """Return whether the node is still cordoned from a host shutdown that is over."""
         return not self._shuts_down and self._admission.view([])["reason"] == SHUTDOWN_REASON
 
     async def undrain(self, caller: str) -> Task:

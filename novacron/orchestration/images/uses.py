@@ -110,7 +110,6 @@ class ImageUses:
         return found
 
     def _local_record_keys(self) -> list[str]:
-        """Return the keys of the image-use records of local VMs, trash and replicas."""
         return [
             *(self._record_key(VM, id) for id in self._inventory.vms),
             *(self._record_key(TRASH, id) for id in self._trash.folders),

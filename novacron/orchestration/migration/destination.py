@@ -240,7 +240,6 @@ class MigrationDestination:
         )
 
     def _is_recorded_as_arrived(self, request: MigrationRef) -> bool:
-        """Return whether the local VM's record shows that this migration has arrived."""
         vm = self._inventory.vms.get(request.id)
         move = vm.move if vm is not None else None
         return move is not None and (move.id, move.state) == (request.move, "arrived")

@@ -55,7 +55,6 @@ async def remove_node(
 
 
 def _still_up_error(node: Node, why: str) -> VmConflictError:
-    """Build the error that refuses to remove a node that is still up."""
     return VmConflictError(
         f"cannot remove {node.name} while it is up",
         why=why,

@@ -149,7 +149,6 @@ def _as_launched(nic: Nic) -> Nic:
 
 
 def _requested_settings(request: CreateVm | EditVm, inventory: Inventory) -> dict[str, Any]:
-    """Return the VM settings given in *request*, in their stored form."""
     settings = request.model_dump(include=set(SETTINGS), exclude_none=True)
     if "memory_bytes" in settings:
         settings["memory_bytes"] -= settings["memory_bytes"] % MIB

@@ -82,7 +82,6 @@ def read_anchors_file(path: Path) -> list[AuditCheckpoint]:
 
 
 def _unreadable_anchors_error(where: str, why: str) -> AnchorsInvalidError:
-    """Return the error for an unreadable list of audit log checkpoints (anchors)."""
     return AnchorsInvalidError(
         f"cannot read anchors from {where}",
         why=why,

@@ -153,7 +153,6 @@ def _to_epoch_milliseconds(time: Any) -> str:
 
 
 def _cef_source_fields(source: str) -> dict[str, str]:
-    """Return the CEF fields for a source address with an optional port."""
     host, port = partition_address(source)
     try:
         version = ipaddress.ip_address(host).version

@@ -83,7 +83,6 @@ def pruned_boundaries(record: dict[str, Any]) -> list[tuple[int, str]]:
 
 
 def _read_first_record(path: Path) -> dict[str, Any]:
-    """Parse the first record of an audit log file."""
     with path.open("rb") as file:
         line = file.readline(MAX_LINE_BYTES)
     return parse(line.removesuffix(b"\n"))

@@ -220,7 +220,6 @@ def _try_decrypt_in_hsm(key: Any, sealed: bytes, context: str) -> str | None:
 
 
 def _aes_gcm(key: Any, encrypt: bool, nonce: bytes, data: bytes, context: str) -> bytes:
-    """Encrypt or decrypt *data* with AES-GCM under a key in the HSM."""
     from pkcs11 import GCMParams, Mechanism
 
     method = key.encrypt if encrypt else key.decrypt

@@ -466,7 +466,6 @@ class Certificates:
 
 
 def _key_type(material: Material) -> type[object]:
-    """Return the type of the certificate's public key."""
     from novacron.security.pki.inspection import load_certificates
 
     certificate = load_certificates(material.trusted[1], str(material.certificate))[0]

@@ -288,7 +288,6 @@ class Revocations:
                 return True
 
     def _load_earlier_crl_entries(self) -> None:
-        """Load the revocations saved from earlier CRLs."""
         # Ignore corruption: the voters' merged CRL has these entries too, or soon will.
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
             stored = (read_document(self._earlier_path, 1) or {"entries": {}})["entries"]

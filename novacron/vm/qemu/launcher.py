@@ -385,7 +385,6 @@ async def _receive(connection: trio.socket.SocketType) -> tuple[bytes, list[Any]
 
 
 def _parse_child_processes(fields: Sequence[str]) -> list[Child]:
-    """Parse the launcher's response into records of the processes that it started."""
     return [
         Child(id, int(pid), int(started), ended == "1", status, limited == "1")
         for _, id, pid, started, ended, status, limited in zip(*[iter(fields)] * 7, strict=True)

@@ -264,7 +264,6 @@ class TrashStore:
         return await self._save_and_log_folder(folder)
 
     async def _save_and_log_folder(self, folder: Folder) -> list[TrashEntry]:
-        """Store a trash folder's record, then log and return its trash entries."""
         await self._save_folder_record(folder)
         entries = trash_entries_of_folder(folder)
         for entry in entries:
@@ -272,7 +271,6 @@ class TrashStore:
         return entries
 
     async def _save_folder_record(self, folder: Folder) -> None:
-        """Store a trash folder's record in the node's database and announce the change."""
         with trio.CancelScope(shield=True):
             await self._records.apply(Put(FOLDER_RECORD, folder.id, None, folder.model_dump_json()))
             self._folders[folder.id] = folder

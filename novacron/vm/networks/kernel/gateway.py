@@ -331,7 +331,6 @@ def _gateway_ids(description: HostDescription) -> set[int]:
 
 
 def _has_bridges(description: HostDescription) -> bool:
-    """Return whether any network needs a bridge of NovaCron's own."""
     return any(not isinstance(n, Lan) or n.vlan is not None for n in description.networks)
 
 

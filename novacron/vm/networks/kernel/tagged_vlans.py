@@ -86,7 +86,6 @@ def announce_trunk(port: Port) -> None:
 
 
 def _filters_vlans(port: str, interfaces: Interfaces) -> bool:
-    """Return whether *port* is on a bridge that filters VLANs."""
     found = interfaces.by_name.get(port)
     master = interfaces.by_name.get(found.master or "") if found else None
     return master is not None and bool(master.settings.get("vlan_filtering"))

@@ -42,7 +42,6 @@ def delete_vm_records(pool: Pool, vm_id: str, node: str | None) -> None:
 
 
 def _list_vm_record_files(pool: Pool, vm_id: str) -> list[Path]:
-    """List the files in a pool that hold each node's record of a VM."""
     # Not glob, which treats an unreadable directory as empty.
     try:
         return [
@@ -53,7 +52,6 @@ def _list_vm_record_files(pool: Pool, vm_id: str) -> list[Path]:
 
 
 def _vm_records_directory(pool: Pool, vm_id: str) -> Path:
-    """Return the pool's directory that holds each node's record of a VM."""
     return pool.path_of(f"records/{_escape_id(vm_id)}")
 
 

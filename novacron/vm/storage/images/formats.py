@@ -187,7 +187,6 @@ def _qcow2_size(head: bytes, size: int, name: str) -> int:
 
 
 def _incompatible_features(head: bytes) -> int:
-    """Return the incompatible feature bits of a qcow2 header."""
     version = int.from_bytes(head[4:8], "big")
     return int.from_bytes(head[72:80], "big") if version == 3 and len(head) >= 80 else 0
 
