@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from novacron import responses
 
 Status = Literal["ok", "skipped", "warning", "failed"]
+_WORST_FIRST: tuple[Literal["failed", "warning"], ...] = ("failed", "warning")
 BY_SEVERITY: Final[tuple[Status, ...]] = ("ok", "skipped", "warning", "failed")
 
 NODE_UNIT: Final = "novacron.service"
@@ -76,11 +77,7 @@ def report(node: str, findings: Sequence[tuple[str, Finding]]) -> responses.Doct
     statuses = {finding.status for _, finding in findings}
     return {
         "node": node,
-        "status": "failed"
-        if "failed" in statuses
-        else "warning"
-        if "warning" in statuses
-        else "ok",
+        "status": next((one for one in _WORST_FIRST if one in statuses), "ok"),
         "findings": [
             {
                 "check": check,

@@ -1,30 +1,13 @@
-"""Reserves the name of a VM or an image from the moment it is checked until its record is saved."""
+"""Reserves a VM name from the moment it is checked until the VM's record is saved."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator
-from typing import Protocol
 
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
 from novacron.vm.errors import VmConflictError
-from novacron.vm.spec import Image
-
-
-class ImageNames(Protocol):
-    """Ensures that an image name refers to the same content throughout the cluster."""
-
-    def check(self, name: str, pool: str) -> None:
-        """Raise VmConflictError if no image imported into *pool* may have this name."""
-
-    async def find_duplicate(self, image: Image) -> Image | None:
-        """Return the identical image that another node imported into the same shared pool."""
-
-    def claimed(
-        self, image: Image, *, exact: bool
-    ) -> contextlib.AbstractAsyncContextManager[Image]:
-        """Reserve the image's name while it is stored; unless *exact*, number a taken name."""
 
 
 class VmNameGuard:

@@ -13,7 +13,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.files.stored import Stored, new_id
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.names import ImageNames
+from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.images.requests import ImportImage, ListImages
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -104,7 +104,7 @@ class Images:
         self,
         host: Host,
         other_users: Callable[[Image], list[str]],
-        names: ImageNames,
+        names: ClusterImageNames,
         catalog_file: Path | None,
     ) -> None:
         self._catalog_file = catalog_file

@@ -39,7 +39,7 @@ log = logging.getLogger("novacron.orchestration")
 
 
 class ClusterImageNames:
-    """Implements :class:`novacron.orchestration.host.names.ImageNames`."""
+    """Ensures that an image name refers to the same content throughout the cluster."""
 
     def __init__(self, inventory: Inventory, locator: ImageLocator) -> None:
         self._inventory = inventory
@@ -52,6 +52,7 @@ class ClusterImageNames:
                 raise _name_taken_locally_error(image)
 
     async def find_duplicate(self, image: Image) -> Image | None:
+        """Return the identical image that another node imported into the same shared pool."""
         for known in list(self._inventory.images.values()):
             same = (known.name.lower(), known.sha256, known.kind) == (
                 image.name.lower(),
@@ -84,7 +85,7 @@ class ClusterImageNames:
 
     @contextlib.asynccontextmanager
     async def claimed(self, image: Image, *, exact: bool) -> AsyncIterator[Image]:
-        """Reserve the image's name cluster-wide while the block stores the image."""
+        """Reserve the image's name while the block stores it; unless *exact*, number a taken name."""
         collections = await self._locator.load()
         listed = await self._locator.query_hosts()
         try:

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.host.names import ImageNames
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
@@ -46,6 +45,11 @@ if TYPE_CHECKING:
 
 Adapt = Callable[[Vm], Awaitable[Vm]]
 Unpack = Callable[[Adapt], Awaitable[archive.UnpackedVm]]
+
+
+class ImageNames(Protocol):
+    def claimed(self, image: Image, *, exact: bool) -> AbstractAsyncContextManager[Image]:
+        """Reserve the image's name while it is stored; unless *exact*, number a taken name."""
 
 
 class Import(TaskArguments):
