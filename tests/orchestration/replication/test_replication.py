@@ -195,15 +195,15 @@ async def test_a_holder_that_dies_between_two_disks_has_the_whole_round(hosts, m
             async with hosts[1].running() as b:
                 await two_disks(a)
                 await replica(b)
-                fold, died = replica_files.commit, trio.Event()
+                fold, died = replica_files._commit, trio.Event()
 
-                async def fold_one(pool, file):
+                async def fold_one(pools, pool, file):
                     if "data." in file:
                         died.set()
                         raise OSError("the power is gone")
-                    await fold(pool, file)
+                    await fold(pools, pool, file)
 
-                patch.setattr(replica_files, "commit", fold_one)
+                patch.setattr(replica_files, "_commit", fold_one)
                 wanted = await write_both(a, 1)
                 await next_round(a)
                 await died.wait()
