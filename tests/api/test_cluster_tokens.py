@@ -310,6 +310,7 @@ async def test_the_list_says_who_made_a_token_and_holds_no_hash(cluster: Cluster
         "expires": None,
         "state": "active",
         "created_by": "token:admin",
+        "scope": "cluster",
         "former_until": None,
     }
 
