@@ -74,10 +74,18 @@ class FolderRecovery:
         warning = as_warning(notes_on_import(unreserved, vm))
         await context.record_undo(UndoRevival(folder=folder.id, id=vm.id))
         home = volumes.directory_of(vm.id)
+        needed = {volume.pool for volume in volumes.volumes_of(vm)}
+        if registry.state_files(vm) or any(one.saved_files() for one in vm.snapshots):
+            needed.add(vm.pool)
         for index, pool in enumerate(pools):
             moved = await trash_of(pool).move(folder.directories[pool.name], home)
             earlier = (one.name for one in pools[:index])
-            if not moved and not await self._pools.twins(pool.name, earlier):
+            # Not every pool keeps a directory whose last volume was deleted.
+            if (
+                not moved
+                and pool.name in needed
+                and not await self._pools.twins(pool.name, earlier)
+            ):
                 raise VmConflictError(
                     f"cannot restore the trash entry {entry.id[:8]}",
                     why=f"{folder.directories[pool.name]} is missing from pool {pool.name}",

@@ -128,6 +128,22 @@ async def test_snapshots_clones_and_the_trash_keep_their_content(pair, ceph, tmp
     await until(lambda: not b.rbd_pools.servers, "the removal on the other node")
 
 
+async def test_a_trash_entry_from_before_a_move_to_ceph_outlives_its_vm(pair):
+    a, _ = pair
+    await filled(a, pool="local")
+    await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
+    await snapshot(a, "first", memory=False)
+    await write(a, "write -P 2 0 1M")
+    await do(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="first"))
+    [entry] = a.trash_store.entries()
+    await move(a, "fast")
+    await do(a, a.vms.delete, DeleteVm(vm="db", force=True))
+    await do(a, a.trash.restore, RestoreTrashEntry(entry=entry.id, name="db"))
+    await do(a, a.commands.start, OfVm(vm="db"))
+    assert await mebibytes(a) == [2, 0, 0]
+    await delete_all(a)
+
+
 async def test_backups_stay_incremental_even_after_a_kill(pair, ceph, tmp_path, monkeypatch):
     a, b = pair
     isolate_restic(tmp_path, monkeypatch)
