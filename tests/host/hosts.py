@@ -35,6 +35,11 @@ SYSTEM_CALLS = "bpf landlock_create_ruleset landlock_add_rule landlock_restrict_
 
 
 wait_for = partial(wait_until, within=DEADLINE_SECONDS, every=0.5)
+NSPAWN_VARIABLES = {
+    "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1",
+    # The host's own /proc/sys/net. On Debian 13 a service inherits the container's view of it.
+    "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network",
+}
 
 
 class Shell(ABC):
@@ -126,6 +131,8 @@ class Host(Shell):
 
     def show_boot_id_to_node(self) -> None:
         """The service mounts /proc anew, where it would find the boot id of this machine's kernel."""
+        if self._site.suite != "bookworm":
+            return  # Later versions of systemd carry the container's own boot id over.
         boot_id, copy = "/proc/sys/kernel/random/boot_id", "/run/boot-id"
         self.path("/etc/tmpfiles.d/boot-id.conf").write_text(f"C {copy} - - - - {boot_id}\n")
         drop_in = self.path("/etc/systemd/system/novacron.service.d/boot-id.conf")
@@ -151,7 +158,7 @@ class Host(Shell):
         with self._console.open("ab") as console:
             self._container = subprocess.Popen(
                 ["sh", "-c", 'echo 0 >"$0/cgroup.procs" && exec "$@"', self._cgroup, *command],
-                env={**os.environ, "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"},
+                env={**os.environ, **NSPAWN_VARIABLES},
                 stdin=subprocess.DEVNULL,
                 stdout=console,
                 stderr=console,
