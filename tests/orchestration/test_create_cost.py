@@ -23,6 +23,14 @@ COUNTED = tuple(
     f"novacron/{part}/"
     for part in ("orchestration", "placement", "cluster/collections", "cluster/state/gossip")
 )
+WORK_BY_THE_CLOCK = {
+    "update the metrics of VMs",
+    "update references to renamed VMs",
+    "index images",
+    "retry postponed merges",
+    "delete leftover temporary snapshots",
+}
+"""Each of these looks at every VM, once after the start or at intervals."""
 
 
 def state_of(node):
@@ -85,8 +93,7 @@ async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monke
             await node.service.in_cluster.wait()
             host = Host(new_data_directory().root)
             host.peers, host.state = board.node(node.id), state_of(node)
-            host.without_work |= {"update the metrics of VMs", "update references to renamed VMs"}
-            host.without_work.add("index images")
+            host.without_work |= WORK_BY_THE_CLOCK
             both.append(await stack.enter_async_context(host.running()))
         here, other = both
         await other.admission.cordon("")
