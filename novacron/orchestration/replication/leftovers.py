@@ -15,7 +15,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.replication.messages import FIND, ReplicaRef
+from novacron.orchestration.replication.messages import FIND, FindRequest
 from novacron.orchestration.replication.replica_store import ReplicaStore
 
 if TYPE_CHECKING:
@@ -49,16 +49,19 @@ class LeftoverReplicas:
         for vm in (vm for one in responding for vm in one.vms):
             reports[vm["id"]].append(vm.get("replica"))
         for replica in self._store.unclaimed():
-            holder = newer_holder(replica.round.at if replica.round else 0, reports[replica.id])
+            copied_at = replica.round.at if replica.round else 0
+            holder = newer_holder(copied_at, reports[replica.id])
             # The VM's node learns that its holder has lost a replica only in the next round.
-            if holder in ids and await self._holds(ids[holder], replica.id):
+            if holder in ids and await self._copied_at(ids[holder], replica.id) > copied_at:
                 await self._store.remove_unclaimed(replica.id)
                 name = replica.round.machine.name if replica.round else replica.id
                 log.info("removing a replica: %s has a newer one", holder, extra={"vm": name})
         return POLL_INTERVAL_SECONDS if self._store.unclaimed() else None
 
-    async def _holds(self, node: str, id: str) -> bool:
+    async def _copied_at(self, node: str, id: str) -> float:
+        """Return the time of the replica whose files *node* has, or 0 if it confirms none."""
         try:
-            return (await FIND.call(self._peers, node, ReplicaRef(id=id))).held
+            found = await FIND.call(self._peers, node, FindRequest(id=id, check_files=True))
         except NovaCronError:
-            return False
+            return 0
+        return found.copied_at or 0

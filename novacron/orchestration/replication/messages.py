@@ -18,11 +18,18 @@ class ReplicaRef(PeerMessage):
     id: str
 
 
+class FindRequest(ReplicaRef):
+    check_files: bool = False
+
+
 class FindResponse(PeerMessage):
     held: bool
+    """Whether the node has a record of a replica, even of an incomplete one."""
     why: str = ""
+    copied_at: float | None = None
+    """With ``check_files``: the time of the last complete round, if all its disk files exist."""
 
 
 BEGIN = PeerCall("replica.begin", Round, BeginResponse)
-FIND = PeerCall("replica.find", ReplicaRef, FindResponse)
+FIND = PeerCall("replica.find", FindRequest, FindResponse)
 DROP = PeerCall("replica.drop", ReplicaRef, Empty)

@@ -27,6 +27,7 @@ from novacron.orchestration.replication.messages import (
     DROP,
     FIND,
     BeginResponse,
+    FindRequest,
     FindResponse,
     ReplicaRef,
 )
@@ -109,10 +110,18 @@ class ReplicaStore:
             service=service, moment=last.moment if last else "", known=tuple(known)
         )
 
-    async def _report_whether_replica_held(self, node: str, request: ReplicaRef) -> FindResponse:
+    async def _report_whether_replica_held(self, node: str, request: FindRequest) -> FindResponse:
         """Tell a peer whether this node has a VM's replica, and why replication last failed."""
-        held = request.id in self._replicas
-        return FindResponse(held=held, why=self._failures.get(request.id, ""))
+        copied_at = await self._time_of_intact_round(request.id) if request.check_files else None
+        held, why = request.id in self._replicas, self._failures.get(request.id, "")
+        return FindResponse(held=held, why=why, copied_at=copied_at)
+
+    async def _time_of_intact_round(self, id: str) -> float | None:
+        replica = self._replicas.get(id)
+        if replica is None or (round := replica.round) is None:
+            return None
+        disks = data_disks(round.machine)
+        return round.at if all([await self._has_base_copy(round, one) for one in disks]) else None
 
     async def _delete_replica_for_owner(self, node: str, request: ReplicaRef) -> Empty:
         replica = self._replicas.get(request.id)

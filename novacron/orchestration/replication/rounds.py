@@ -16,7 +16,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.blocks import ReplicaSender
-from novacron.orchestration.replication.messages import BEGIN, FIND, ReplicaRef
+from novacron.orchestration.replication.messages import BEGIN, FIND, FindRequest
 from novacron.orchestration.vms.replica_index import Round
 from novacron.vm.devices.registry import required_images
 from novacron.vm.devices.state_files import read_all
@@ -98,7 +98,7 @@ async def send_round(
         with contextlib.suppress(NovaCronError):
             why = (
                 await FIND.call(
-                    peers, holder, ReplicaRef(id=vm.id), timeout_seconds=REPLY_TIMEOUT_SECONDS
+                    peers, holder, FindRequest(id=vm.id), timeout_seconds=REPLY_TIMEOUT_SECONDS
                 )
             ).why
         raise VmUnavailableError(

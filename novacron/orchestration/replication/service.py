@@ -22,7 +22,7 @@ from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
 from novacron.orchestration.replication.blocks import ROUND_ERRORS, describe_failure
-from novacron.orchestration.replication.messages import DROP, FIND, ReplicaRef
+from novacron.orchestration.replication.messages import DROP, FIND, FindRequest, ReplicaRef
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.replication.rounds import REPLY_TIMEOUT_SECONDS, send_round
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of_neighbour, need_of
@@ -288,7 +288,7 @@ class Replication:
 
         async def query_replica_held(node: str) -> None:
             try:
-                request = ReplicaRef(id=vm.id)
+                request = FindRequest(id=vm.id)
                 held[node] = (
                     await FIND.call(
                         self._peers, node, request, timeout_seconds=REPLY_TIMEOUT_SECONDS

@@ -252,8 +252,24 @@ async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
         await until(lambda: not held_files(c), "its end with the machine")
 
 
+async def lose_the_replica(parts, id):
+    await parts.replication.replica_store.remove(id)
+
+
+async def lose_its_files(parts, id):
+    async with parts.replication.replica_store._lock_replica(id):
+        await replica_files.remove_replica_files(parts.pools, id)
+
+
+async def begin_it_anew(parts, id):
+    store = parts.replication.replica_store
+    async with store._lock_replica(id):
+        await store._save_replica_record(store._replicas[id].model_copy(update={"round": None}))
+
+
+@pytest.mark.parametrize("damage", [lose_the_replica, lose_its_files, begin_it_anew])
 async def test_a_node_removes_a_replica_that_its_vms_node_has_forgotten(
-    hosts, new_data_directory, monkeypatch
+    hosts, new_data_directory, monkeypatch, damage
 ):
     monkeypatch.setattr(leftovers, "POLL_INTERVAL_SECONDS", 0.05)
     hosts.append(Host(new_data_directory().root))
@@ -266,7 +282,7 @@ async def test_a_node_removes_a_replica_that_its_vms_node_has_forgotten(
         await a.replication._status.save(Replicated(id=a.inventory.find_vm("db").id))
         async with hosts[2].running() as c:
             assert (await next_round(a))["node"] == "c"
-            await c.replication.replica_store.remove(a.inventory.find_vm("db").id)
+            await damage(c, a.inventory.find_vm("db").id)
             async with hosts[1].running() as b:
                 await b.neighbours.query_all()
                 store = b.replication.replica_store
