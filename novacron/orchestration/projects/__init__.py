@@ -1,0 +1,1 @@
+"""Projects: what each may use, and its quotas."""

@@ -1,0 +1,34 @@
+"""The full name of a VM, network or image, which says what project it belongs to.
+
+``shop_web`` is ``web`` in the project ``shop``. Names in the project ``default`` have no prefix, and
+no other name may contain an underscore. So full names are unique wherever names had to be, and a
+task, event, backup or trash entry belongs to the project of the name that it carries. Unlike a slash
+or a colon, the underscore is harmless in URLs, file names and QEMU's options.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+DEFAULT_PROJECT: Final = "default"
+PROJECT_PATTERN: Final = r"^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$"
+SEPARATOR: Final = "_"
+
+
+def project_of(name: str) -> str:
+    """Return the project that a full *name* belongs to."""
+    project, separator, _ = name.partition(SEPARATOR)
+    return project.lower() if separator else DEFAULT_PROJECT
+
+
+def short_name(name: str) -> str:
+    """Return *name* without its project, as the guest and the project's members know it."""
+    _, separator, rest = name.partition(SEPARATOR)
+    return rest if separator else name
+
+
+def full_name(project: str, name: str) -> str:
+    """Return the full name of *name*, which is in *project* unless it names a project itself."""
+    if SEPARATOR in name:
+        project, name = project_of(name), short_name(name)
+    return name if project == DEFAULT_PROJECT else f"{project}{SEPARATOR}{name}"

@@ -1,0 +1,25 @@
+import re
+
+import pytest
+
+from novacron.parsing.project_names import full_name, project_of, short_name
+from novacron.vm.settings import NAME_PATTERN
+
+
+@pytest.mark.parametrize(
+    ("project", "typed", "name", "owner"),
+    [
+        ("default", "web", "web", "default"),
+        ("shop", "web", "shop_web", "shop"),
+        ("shop", "blog_web", "blog_web", "blog"),
+        ("default", "Shop_web", "shop_web", "shop"),
+        ("shop", "default_web", "web", "default"),
+    ],
+)
+def test_a_full_name_says_the_project(project, typed, name, owner):
+    assert full_name(project, typed) == name
+    assert (project_of(name), short_name(name)) == (owner, "web")
+
+
+def test_no_name_of_an_earlier_release_looks_like_one_in_a_project():
+    assert not re.fullmatch(NAME_PATTERN, "shop_web")
