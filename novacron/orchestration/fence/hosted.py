@@ -189,8 +189,10 @@ class HostedVms:
 
     def report_frozen(self, *, frozen: bool) -> None:
         """Mark and log the running fail-over VMs as frozen by fencing, or as resumed."""
-        for id in self._fence.marked & self._power.guests.keys():
-            guest = self._power.guests[id]
+        for id, guest in list(self._power.guests.items()):
+            # A VM whose claim or release was cut off has lost its mark by the time it resumes.
+            if not (id in self._fence.marked if frozen else guest.freeze_reason):
+                continue
             guest.set_frozen(FROZEN_REASON if frozen else "")
             if frozen:
                 log.warning("VM frozen: %s", FROZEN_REASON, extra={"vm": guest.name})

@@ -214,14 +214,29 @@ async def test_the_start_after_a_takeover_waits_for_a_task_that_changes_the_vm(h
         start.assert_called_once()
 
 
-async def test_without_the_shared_state_a_machine_stands_still_and_goes_on(
-    new_data_directory, tmp_path, etcd
+@pytest.mark.parametrize("while_claiming", [False, True])
+async def test_a_vm_is_frozen_without_a_quorum_and_shown_as_running_afterwards(
+    new_data_directory, tmp_path, etcd, while_claiming
 ):
     async with sharing(new_data_directory, tmp_path, etcd) as (nodes, _):
         first = nodes[0]
-        for node in nodes:
-            node.cut = True
-        await until(lambda: first.process() == "T", "its pause")
+        [guest] = first.parts.power.guests.values()
+        fence, mark = first.parts.fence, first.parts.fence.mark_for_failover
+
+        async def lose_the_quorum(id):
+            fence.mark_for_failover = mark
+            await mark(id)
+            for node in nodes:
+                node.cut = True
+
+        if while_claiming:
+            # As after a task: the node marks the VM again, but cannot commit its claim.
+            fence.mark_for_failover = lose_the_quorum
+            await fence.engine.release_vm(guest.id, guest.name)
+        else:
+            await lose_the_quorum(guest.id)
+        await until(lambda: first.process() == "T" and guest.freeze_reason, "its pause")
+        await until(lambda: not fence.engine._owner_lock.locked(), "the end of the claim")
         for node in nodes:
             node.cut = False
         await until(first.runs, "its going on")
