@@ -133,9 +133,24 @@ class WholeSite(Site):
 
     def until(self, condition: Callable[[], object], what: str, every: float = 0.5) -> None:
         began = time.monotonic()
-        super().until(condition, what, every)
+        try:
+            super().until(condition, what, every)
+        except AssertionError:
+            self._print_vms_and_tasks()
+            raise
         if (seconds := time.monotonic() - began) > LONG_WAIT_SECONDS:
             print(f"    waited {seconds:.0f} s for {what}", flush=True)
+
+    def _print_vms_and_tasks(self) -> None:
+        """The logs do not say what a task waits for, or why a VM counts as paused."""
+        for host in self.hosts:
+            with suppress(Exception):  # It may be off.
+                for name in host.vms():
+                    view = host.ask(f"vms/{name}")
+                    shown = {key: view.get(key) for key in ("state", "why", "exposed", "replica")}
+                    print(host.name, name, shown)
+                for task in host.ask("tasks?state=active")["tasks"]:
+                    print(host.name, task)
 
     def host(self, name: str) -> RebootingHost:
         return next(host for host in self.hosts if host.name == name)
