@@ -11,6 +11,7 @@ from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.hardware_requests import ChangedHardware, NewHardware, implied_fields
 from novacron.vm.networks.trunks import normalize_trunk
 from novacron.vm.settings import (
+    FULL_NAME_PATTERN,
     NAME_PATTERN,
     REFERENCE_LIMITS,
     SETTINGS,
@@ -21,11 +22,13 @@ from novacron.vm.settings import (
     PolicySettings,
 )
 from novacron.vm.spec import Publish
-from novacron.vm.storage.images.names import CATALOG_NAME
+from novacron.vm.storage.images.names import CATALOG_NAME, PROJECT_PREFIX
 from novacron.vm.versions import FIRST_SPEC_VERSION
 
 Bytes = Annotated[int, Field(gt=0, lt=2**63)]
 Name = Annotated[str, Field(pattern=NAME_PATTERN)]
+FullName = Annotated[str, Field(pattern=FULL_NAME_PATTERN)]
+"""The name of a VM, network or image. The API adds the call's project to one that names none."""
 TrunkText = Annotated[
     str, AfterValidator(normalize_trunk), Field(json_schema_extra={"format": "vlans"})
 ]
@@ -40,9 +43,11 @@ DiskImageReference = Annotated[
     Field(
         min_length=1,
         max_length=400,
-        pattern=rf"^[A-Za-z0-9._-]+(@[A-Za-z0-9._-]+)?$|^{CATALOG_NAME}$",
+        pattern=rf"^[A-Za-z0-9._-]+(@[A-Za-z0-9._-]+)?$|^{PROJECT_PREFIX}{CATALOG_NAME}$",
     ),
 ]
+"""Or a catalog name. That takes a project like any name: ``shop_debian/13`` is ``shop_debian-13``
+if that image exists, and is otherwise downloaded and stored under that name."""
 ManagedBy = Annotated[
     str | None,
     Field(
@@ -80,7 +85,7 @@ class PublishedPort(Request):
 class NewNic(Request):
     """A NIC on a guest network."""
 
-    network: Name = Field(description="The network's name, or `user` for the user network.")
+    network: FullName = Field(description="The network's name, or `user` for the user network.")
     ips: tuple[Annotated[str, Field(max_length=64)], ...] = Field(
         (),
         max_length=2,
@@ -151,7 +156,7 @@ else:
 class CreateVm(NewHardware, _NewSettings):
     """The spec of a VM to create."""
 
-    name: Name = Field(
+    name: FullName = Field(
         description="The VM's name and the guest's host name: letters, digits, - and dots."
     )
     image: DiskImageReference | None = Field(
@@ -221,7 +226,7 @@ class CreateVm(NewHardware, _NewSettings):
 class EditVm(ChangedHardware, _ChangedSettings):
     """The VM settings to change; null leaves a setting unchanged."""
 
-    name: Name | None = Field(None, description="The VM's new name.")
+    name: FullName | None = Field(None, description="The VM's new name.")
     publish: tuple[PublishedPort, ...] | None = Field(
         None, max_length=64, description="Guest ports to forward from the host; replaces the list."
     )

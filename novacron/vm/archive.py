@@ -31,7 +31,8 @@ from novacron.vm.devices import registry
 from novacron.vm.devices.cdrom import CDROM_SLOTS, with_iso
 from novacron.vm.errors import VmError, VmInvalidError, VmNotFoundError
 from novacron.vm.pool_layout import Part, PoolChoice, PoolLayout
-from novacron.vm.spec import NAME_PATTERN, Disk, Image, Vm, VmSpec
+from novacron.vm.settings import FULL_NAME_PATTERN
+from novacron.vm.spec import Disk, Image, Vm, VmSpec
 from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.files import changing, remove_directory_tree
 from novacron.vm.storage.images import extents, store
@@ -460,7 +461,7 @@ def _decode_vm_spec_json(data: bytes, name: str) -> tuple[Vm, dict[str, ImageOri
                 name, "the archive is from a newer release", "upgrade this node first"
             )
         vm = Vm.model_validate_json(json.dumps(document["machine"]))
-        if not re.fullmatch(NAME_PATTERN, vm.name):
+        if not re.fullmatch(FULL_NAME_PATTERN, vm.name):
             raise ValueError(f"{vm.name[:60]!r} is not a valid VM name")
         images = dict(document.get("images", {}))
         origins = {member: ImageOrigin.model_validate(one) for member, one in images.items()}
@@ -526,7 +527,7 @@ def _relocate_vm(
         former = contents.origins.get(member, ImageOrigin()).name
         return Image(
             id=_image_id(id, use),
-            name=former if re.fullmatch(NAME_PATTERN, former) else "",
+            name=former if re.fullmatch(FULL_NAME_PATTERN, former) else "",
             kind=kind,
             pool=layout.pool_of(member).name,
             file=f"{_image_id(id, use)}.{kind}",

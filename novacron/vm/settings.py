@@ -16,6 +16,10 @@ from novacron.vm.versions import FIRST_SPEC_VERSION, Since
 
 NAME_PATTERN: Final = r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$"
 """A host name's label, and dots: the guest is given it as its host name."""
+FULL_NAME_PATTERN: Final = (
+    rf"^([A-Za-z0-9]([A-Za-z0-9-]{{0,30}}[A-Za-z0-9])?_)?{NAME_PATTERN.removeprefix('^')}"
+)
+"""The name of a VM, network or image, which may begin with its project: ``shop_web``."""
 REFERENCE_LIMITS: Final[Mapping[str, Any]] = {
     "min_length": 1,
     "max_length": 128,
@@ -326,7 +330,7 @@ class PolicySettings:
             ),
             in_edit="All VMs to place this VM near.",
             in_view="VMs to place this VM near.",
-            item_limits={"pattern": NAME_PATTERN},
+            item_limits={"pattern": FULL_NAME_PATTERN},
             max_length=64,
         ),
     ] = ()
@@ -341,7 +345,7 @@ class PolicySettings:
                 "VM",
             ),
             in_edit="All VMs that must not share a node with this VM.",
-            item_limits={"pattern": NAME_PATTERN},
+            item_limits={"pattern": FULL_NAME_PATTERN},
             max_length=64,
         ),
     ] = ()

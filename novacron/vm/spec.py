@@ -10,9 +10,16 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, field_serializer, field_validator
 
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
+from novacron.parsing.project_names import SEPARATOR
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
-from novacron.vm.versions import FIRST_SPEC_VERSION, SPEC_VERSION, Since, required_version
+from novacron.vm.versions import (
+    FIRST_SPEC_VERSION,
+    PROJECTS_SPEC_VERSION,
+    SPEC_VERSION,
+    Since,
+    required_version,
+)
 
 MAX_ANCESTORS = 16
 
@@ -91,8 +98,12 @@ class Nic(Stored):
     slot: int = 3
     host_loopback: Annotated[bool, Since(FIRST_SPEC_VERSION)] = True
     """Whether a guest on the user network reaches the host's loopback, as all once did."""
-    network: Annotated[str | None, Since(3, "a guest network")] = None
-    """The network's name, which never changes."""
+    network: Annotated[
+        str | None,
+        Since(3, "a guest network"),
+        Since(PROJECTS_SPEC_VERSION, "a project", when=lambda nic: SEPARATOR in nic.network),
+    ] = None
+    """The network's full name, which never changes."""
     ipv4: Annotated[str | None, Since(3, "a guest network")] = None
     """The addresses that are reserved for the NIC."""
     ipv6: Annotated[str | None, Since(3, "a guest network")] = None
@@ -272,7 +283,10 @@ class VmSpec(Hardware, PolicySettings):
 
     spec_version: int = FIRST_SPEC_VERSION
     """In JSON, the lowest version that holds this spec. In memory, ask ``required_version``."""
-    name: str
+    name: Annotated[
+        str, Since(PROJECTS_SPEC_VERSION, "a project", when=lambda vm: SEPARATOR in vm.name)
+    ]
+    """The full name, which says the project: :mod:`novacron.parsing.project_names`."""
     pool: str = "local"
     """The pool that holds the VM's directory."""
     image: str | None = None

@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 FIRST_SPEC_VERSION: Final = 1  # of releases that neither state nor check a version
-SPEC_VERSION: Final = 6  # the newest supported; the first release that adds a field raises it
+SPEC_VERSION: Final = 7  # the newest supported; the first release that adds a field raises it
+PROJECTS_SPEC_VERSION: Final = 7
 
 
 class Since:

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import ManagedBy, Name, OfVm, Reference, Request
+from novacron.orchestration.requests import FullName, ManagedBy, Name, OfVm, Reference, Request
 from novacron.vm.settings import TAG_PATTERN
 
 Weekday = Literal["mon", "tue", "wed", "thu", "fri", "sat", "sun"]
@@ -89,7 +89,7 @@ class RestoreAllBackups(IntoPool):
 
 class RestoreBackup(IntoPool):
     source: Reference = Field(description=_SOURCE)
-    name: Name | None = Field(None, description="The new VM's name. Null: its former name.")
+    name: FullName | None = Field(None, description="The new VM's name. Null: its former name.")
     live: bool = Field(
         False, description="Start the VM at once, and copy its disks from the target while it runs."
     )

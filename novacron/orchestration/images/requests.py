@@ -6,8 +6,8 @@ from pydantic import Field
 
 from novacron.orchestration.requests import (
     DataBytes,
+    FullName,
     ImageReference,
-    Name,
     OfVm,
     Reference,
     Request,
@@ -27,7 +27,9 @@ Checksum = Annotated[
 class SendImage(Request):
     """Upload an image."""
 
-    name: Name | None = Field(None, description="The image's name. Null: derived from the file.")
+    name: FullName | None = Field(
+        None, description="The image's name. Null: derived from the file."
+    )
     kind: Literal["disk", "iso", "boot"] | None = Field(
         None, description="Image kind. Null: detected from the content."
     )
@@ -66,7 +68,7 @@ class ImportImage(Request):
         max_length=4096,
         description="The image's http:// or https:// URL, or its name in the catalog.",
     )
-    name: Name | None = Field(None, description="The image's name. Null: the file's name.")
+    name: FullName | None = Field(None, description="The image's name. Null: the file's name.")
     kind: Literal["disk", "iso", "boot"] | None = Field(
         None, description="Image kind. Null: detected from the content."
     )

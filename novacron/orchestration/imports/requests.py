@@ -4,15 +4,15 @@ from typing import Self
 
 from pydantic import Field, model_validator
 
-from novacron.orchestration.requests import DataBytes, Name, Reference, Request
+from novacron.orchestration.requests import DataBytes, FullName, Reference, Request
 from novacron.units import MIB
-from novacron.vm.settings import NAME_PATTERN, SETTINGS
+from novacron.vm.settings import FULL_NAME_PATTERN, SETTINGS
 
-_NETWORK = NAME_PATTERN.strip("^$")
+_NETWORK = FULL_NAME_PATTERN.strip("^$")
 
 
 class ImportOptions(Request):
-    name: Name | None = Field(None, description="The VM's name. Null: its original name.")
+    name: FullName | None = Field(None, description="The VM's name. Null: its original name.")
     pool: Reference = Field(
         "local",
         description="Storage pool for the VM's disks and images. If omitted, those of an export return to their former pools.",

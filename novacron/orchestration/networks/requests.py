@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import ManagedBy, Name, NewNic, OfVm, Request, TrunkText
+from novacron.orchestration.requests import FullName, ManagedBy, NewNic, OfVm, Request, TrunkText
 
 Address = Annotated[str, Field(max_length=64)]
 Policy = Literal["allow", "deny"]
@@ -12,13 +12,13 @@ _INTERFACE_PATTERN = r"^[A-Za-z0-9_.-]{1,15}$"
 
 
 class OfNetwork(Request):
-    network: Name = Field(description="The network's name.")
+    network: FullName = Field(description="The network's name.")
 
 
 class CreateNetwork(Request):
     """A lan if `bridge` is given, otherwise a private network."""
 
-    name: Name = Field(description="The network's name: letters, digits and -.")
+    name: FullName = Field(description="The network's name: letters, digits and -.")
     bridge: str | None = Field(
         None, pattern=_INTERFACE_PATTERN, description="The hosts' existing bridge, for a lan."
     )
@@ -88,7 +88,7 @@ class AddNic(NewNic, OfVm):
 
 class OfNic(OfVm):
     nic: str = Field(
-        min_length=1, max_length=64, description="The NIC's MAC address, or its network's name."
+        min_length=1, max_length=96, description="The NIC's MAC address, or its network's name."
     )
 
 

@@ -2,7 +2,7 @@
 
 from pydantic import Field
 
-from novacron.orchestration.requests import Name, Request
+from novacron.orchestration.requests import FullName, Request
 
 
 class ListAll(Request):
@@ -17,7 +17,7 @@ class ListAll(Request):
 class OfVmName(Request):
     """The name of a VM on any node."""
 
-    name: Name = Field(description="The VM's name; case-insensitive.")
+    name: FullName = Field(description="The VM's name; case-insensitive.")
 
 
 class OfHost(Request):

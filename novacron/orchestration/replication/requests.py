@@ -2,7 +2,7 @@
 
 from pydantic import Field
 
-from novacron.orchestration.requests import Name, Reference, Request
+from novacron.orchestration.requests import FullName, Reference, Request
 
 
 class OfReplica(Request):
@@ -10,4 +10,4 @@ class OfReplica(Request):
 
 
 class CloneReplica(OfReplica):
-    name: Name = Field(description="The new VM's name.")
+    name: FullName = Field(description="The new VM's name.")

@@ -27,6 +27,7 @@ from novacron.orchestration.scheduler.candidates import (
     need_of,
 )
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
+from novacron.parsing.project_names import SEPARATOR
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk, pci_amounts
 from novacron.placement.processors import features
 from novacron.tasks.children import run_child
@@ -44,6 +45,7 @@ from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
 from novacron.vm.storage.images.names import is_catalog_name
+from novacron.vm.versions import PROJECTS_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -184,6 +186,7 @@ class Scheduler:
                 spec_version=max(
                     version_of_settings(dict(request)),
                     _version_of_devices(request),
+                    PROJECTS_SPEC_VERSION if SEPARATOR in request.name else 0,
                     CATALOG_SPEC_VERSION if is_catalog_name(request.image) else 0,
                 ),
                 networks=frozenset(one.network.lower() for one in request.nics) - {USER_NETWORK},

@@ -4,7 +4,15 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import Bytes, ManagedBy, Name, OfVm, Reference, Request
+from novacron.orchestration.requests import (
+    Bytes,
+    FullName,
+    ManagedBy,
+    Name,
+    OfVm,
+    Reference,
+    Request,
+)
 from novacron.vm.settings import DiskBus
 
 Limit = Annotated[int, Field(ge=0, le=10**12)]
@@ -24,7 +32,7 @@ class DeleteSnapshot(OfVm):
 
 
 class CloneVm(OfVm):
-    name: Name = Field(description="The clone's name.")
+    name: FullName = Field(description="The clone's name.")
     snapshot: Reference | None = Field(None, description="Snapshot to clone. Null: current disks.")
     start: bool = Field(False, description="Start the clone.")
 
@@ -49,7 +57,7 @@ class OfTrashEntry(Request):
 
 
 class RestoreTrashEntry(OfTrashEntry):
-    name: Name | None = Field(
+    name: FullName | None = Field(
         None,
         description="The name for a restored VM that had been deleted, or for a restored disk.",
     )

@@ -21,7 +21,8 @@ from novacron.vm.backups.writer import Progress
 from novacron.vm.devices import registry
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.pool_layout import PoolChoice
-from novacron.vm.spec import NAME_PATTERN, BackupChain, Disk, Vm
+from novacron.vm.settings import FULL_NAME_PATTERN
+from novacron.vm.spec import BackupChain, Disk, Vm
 from novacron.vm.storage import files, qcow2, qemu_img
 from novacron.vm.storage.backup_chains import UNCOPIED
 from novacron.vm.storage.driver import PoolDriver
@@ -104,7 +105,7 @@ class BackupReader:
         registry.validate_devices(vm)
         # These names become file names.
         if not (
-            re.fullmatch(NAME_PATTERN, vm.name)
+            re.fullmatch(FULL_NAME_PATTERN, vm.name)
             and media.keys() == set(archive.media_member_names(vm))
             and all(one.file in self.backup.files for one in media.values())
             and self.state.keys() == {file.name for file in registry.state_files(vm)}

@@ -41,7 +41,8 @@ Address = Annotated[IPv4Address | IPv6Address, AfterValidator(_without_scope)]
 Subnet = Annotated[IPv4Network | IPv6Network, AfterValidator(_without_scope)]
 AddressInSubnet = Annotated[IPv4Interface | IPv6Interface, AfterValidator(_without_scope)]
 Mac = Annotated[str, Field(pattern=r"^([0-9a-f]{2}:){5}[0-9a-f]{2}$")]
-HostName = Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9.-]{0,62}$")]
+HostName = Annotated[str, Field(pattern=r"^([a-z0-9-]{1,32}_)?[A-Za-z0-9][A-Za-z0-9.-]{0,62}$")]
+"""The full name of a VM or a network."""
 InterfaceName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$")]
 NetworkId = Annotated[int, Field(ge=1, lt=2**24)]
 """Unique in the cluster; also a private network's VXLAN network identifier."""

@@ -7,6 +7,7 @@ import urllib.parse
 
 _PART = r"[A-Za-z0-9](?:[A-Za-z0-9.-]{0,29}[A-Za-z0-9])?"
 CATALOG_NAME = f"{_PART}/{_PART}"
+PROJECT_PREFIX = r"(?:[A-Za-z0-9-]{1,32}_)?"
 KNOWN_SUFFIXES = re.compile(r"(\.(qcow2?|img|raw|iso|bin|boot|disk))+$", re.I)
 _VENDOR_SUFFIXES = re.compile(r"(\.(vmdk|vhdx?|vdi|ova|zip|tar|t?(gz|xz|bz2|zst)|lz4))+$", re.I)
 
@@ -25,7 +26,8 @@ def name_from_source(source: str) -> str:
 
 
 def is_catalog_name(reference: str | None) -> bool:
-    return bool(re.fullmatch(CATALOG_NAME, reference or ""))
+    """Return whether *reference* is like ``debian/13``, or ``shop_debian/13`` in a project."""
+    return bool(re.fullmatch(PROJECT_PREFIX + CATALOG_NAME, reference or ""))
 
 
 def stored_name(reference: str) -> str:
