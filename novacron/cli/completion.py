@@ -38,6 +38,7 @@ _NAME_SOURCES = {
     "novacron vm POOL": ("pools", "name"),
     "novacron pool POOL": ("pools", "name"),
     "novacron image POOL": ("pools", "name"),
+    "novacron project NAME": ("projects", "name"),
     "novacron transfers ID": ("transfers", "id"),
     "novacron task TASK": ("tasks", "id"),
     "novacron send NODE:PATH": _NODES,
@@ -46,7 +47,9 @@ _NAME_SOURCES = {
 }
 """Maps a command and metavar to the API path and field that list its values."""
 
-_CREATE_COMMANDS = frozenset(("novacron vm create", "novacron vm import"))
+_CREATE_COMMANDS = frozenset(
+    ("novacron vm create", "novacron vm import", "novacron project create")
+)
 """Commands whose NAME must be new, and so is not completed."""
 
 

@@ -19,7 +19,7 @@ COMMAND_GROUPS = {
     "novacron": {
         "VMs and storage": (
             "vm image network backup",
-            "apply inventory task events pool replica trash",
+            "project apply inventory task events pool replica trash",
         ),
         "Cluster": ("cluster nodes node", "rebalance context peers join identity"),
         "This node": (

@@ -18,6 +18,7 @@ COMMANDS = {
     "image": "storage.image",
     "network": "networks",
     "backup": "backups",
+    "project": "projects",
     "apply": "declarative",
     "inventory": "inventory",
     "task": "node.task",

@@ -49,6 +49,7 @@ def component_classes() -> list[type[Component]]:
     from novacron.orchestration.networks.component import GuestNetworks
     from novacron.orchestration.nodes.component import Nodes
     from novacron.orchestration.peer_access import PeerAccess
+    from novacron.orchestration.projects.component import Projects
     from novacron.orchestration.replication.component import VmReplication
     from novacron.orchestration.scheduler.component import Scheduling
     from novacron.orchestration.shutdown.component import ClusterShutdown
@@ -88,6 +89,7 @@ def component_classes() -> list[type[Component]]:
         VmFailover,
         Backups,
         Ceph,
+        Projects,
         HostDoctor,
         Api,
         Monitoring,

@@ -13,6 +13,18 @@ class VmCapacityError(VmError, ConflictError):
     code = "vm.capacity"
 
 
+class ProjectQuotaError(VmError, ConflictError):
+    """A project would exceed its quota."""
+
+    code = "project.quota"
+
+
+class ProjectRuleError(VmError, ConflictError):
+    """A project does not allow a pool, a network or a way to the host."""
+
+    code = "project.not_allowed"
+
+
 class VmUnavailableError(VmError, UnavailableError):
     """This host lacks a requirement, such as QEMU."""
 

@@ -27,6 +27,7 @@ from novacron.api.operations.networks import Firewalls, Networks, Nics
 from novacron.api.operations.node import Node
 from novacron.api.operations.operation import Operation, Services
 from novacron.api.operations.placement import Placement
+from novacron.api.operations.projects import ProjectOperations
 from novacron.api.operations.replicas import Replicas
 from novacron.api.operations.shared_state import SharedState
 from novacron.api.operations.status import Status
@@ -55,6 +56,7 @@ _GROUPS = (
     BackupOperations,
     BackupAdministration,
     CephPoolAdministration,
+    ProjectOperations,
     Tasks,
     Node,
     Cluster,

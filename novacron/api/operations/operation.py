@@ -55,6 +55,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.failover.requests",
     "novacron.orchestration.backups.requests",
     "novacron.orchestration.ceph.requests",
+    "novacron.orchestration.projects.requests",
     "novacron.orchestration.doctor.requests",
 )
 RESPONSE_MODULE = "novacron.api.operations.response_models"

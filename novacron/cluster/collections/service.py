@@ -59,6 +59,7 @@ class Collections:
         self._copy = ReplicaFile(path)
         self._values: dict[str, bytes] = {}
         self._position: Revision | None = None
+        self._advanced = trio.Event()
         self._ahead: dict[str, Revision] = {}
         """Keys for which this node's own reads and commits are ahead of the watch."""
         self._views: dict[str, tuple[Collection[Any], dict[str, Any]]] = {}
@@ -116,6 +117,12 @@ class Collections:
             return None, None
         self._update_replica_if_newer(entry.key, entry.value, entry.revision)
         return _decode(collection, key, entry.value), entry.revision
+
+    async def catch_up(self, *revisions: Revision | None) -> None:
+        """Wait until the views have every change up to *revisions*; the caller sets a deadline."""
+        for revision in filter(None, revisions):
+            while self._position is None or self._position < revision:
+                await self._advanced.wait()
 
     async def read_all(
         self, collection: Collection[T], *, within: float = DEFAULT_TIMEOUT_SECONDS
@@ -246,6 +253,8 @@ class Collections:
     def _advance_watch_revision(self, position: Revision) -> None:
         """Record that the replica has every change up to *position*."""
         self._position = position
+        self._advanced.set()
+        self._advanced = trio.Event()
         self._ahead = {key: ahead for key, ahead in self._ahead.items() if ahead > position}
 
     def _update_replica_if_newer(self, key: str, value: bytes | None, revision: Revision) -> None:

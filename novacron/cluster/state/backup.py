@@ -61,6 +61,7 @@ _API_TOKENS: Final = f"{VOTERS_ONLY_PREFIX}api-tokens/"
 _VMS: Final = f"{PREFIX}vms/"
 _RESTORABLE_TRUST_PREFIXES: Final = (
     f"{VOTERS_ONLY_PREFIX}certificates/",
+    f"{VOTERS_ONLY_PREFIX}projects/",
     f"{VOTERS_ONLY_PREFIX}revocations/",
 )
 """The other voter-only records are tokens, and a missing one may have been revoked or used."""

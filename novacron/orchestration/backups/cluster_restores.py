@@ -25,6 +25,7 @@ from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.networks.wiring import NetworkServices
 from novacron.orchestration.peers import Node
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import Backup, Index, plausible
@@ -86,6 +87,7 @@ class ClusterRestores:
         self._pools = host.pools
         self._tasks = host.tasks
         self._names = host.admission.names
+        self._projects = host.admission.projects
         self._networks = networks.topology
         self._administration = networks.networks
         self._nodes = nodes
@@ -117,6 +119,7 @@ class ClusterRestores:
         failures = [f"{one.vm.name}: {manifests.errors[one.backup.id]}" for one in unreadable]
         outcome = _Outcome(plan, failures)
         outcome.notes += index.doubts()
+        await self._create_projects(plan, outcome, dry_run=request.dry_run)
         await self._create_networks(task, plan, outcome, dry_run=request.dry_run)
         if request.dry_run:
             _predict(plan, request, survey, outcome)
@@ -179,6 +182,22 @@ class ClusterRestores:
         except VmConflictError:
             return True
         return False
+
+    async def _create_projects(self, plan: Plan, outcome: _Outcome, *, dry_run: bool) -> None:
+        """Create the projects that no longer exist. A VM's backup has none of their settings."""
+        vms = [one.vm for one in plan.vms]
+        names = [*(vm.name for vm in vms), *(network.name for network in plan.networks)]
+        for name in sorted(set(map(project_of, names)) - {DEFAULT_PROJECT}):
+            own = [vm for vm in vms if project_of(vm.name) == name]
+            try:
+                rules = await self._projects.rules()
+                if await rules.revive(name, own, "restored from backups", dry_run=dry_run):
+                    outcome.notes.append(
+                        f"project {name} {'would be' if dry_run else 'was'} created without a "
+                        "quota, and allows what its VMs need"
+                    )
+            except NovaCronError as exc:
+                outcome.failures.append(f"project {name}: {exc}")
 
     async def _create_networks(
         self, task: TaskContext, plan: Plan, outcome: _Outcome, *, dry_run: bool

@@ -124,7 +124,7 @@ class BackupVerification:
         await task.record_undo(undo)
         vm, images = await reader.unpack(self._pools, pool, arguments.id, self._isolate)
         task.progress("waiting for the guest agent")
-        await self._admission.admit(vm, Purpose.IMPORT, runs=True)
+        await self._admission.admit(vm, Purpose.IMPORT, runs=True, trial=True)
         with self._admission.reserving(vm):
             began = trio.current_time()
             guest = await self._hypervisor.start(vm, {image.id: image for image in images})
@@ -142,7 +142,7 @@ class BackupVerification:
     async def _isolate(self, vm: Vm) -> Vm:
         changes = {"name": _trial_name(vm.id), "nics": (), "pci_devices": (), "firewall": None}
         vm = Vm.model_validate(vm.model_dump(exclude=set(PolicySettings.__annotations__)) | changes)
-        await self._admission.admit(vm, Purpose.IMPORT, runs=True)
+        await self._admission.admit(vm, Purpose.IMPORT, runs=True, trial=True)
         return await self._power.make_bootable(vm)
 
     async def _wait_for_agent(self, vm: Vm, guest: Guest, timeout_seconds: float) -> str:

@@ -9,6 +9,7 @@ from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature
 from novacron.orchestration.networks.component import GuestNetworks
+from novacron.orchestration.projects.component import Projects
 
 if TYPE_CHECKING:
     from novacron.orchestration.doctor.wiring import DoctorServices
@@ -24,10 +25,12 @@ class HostDoctor(Feature["DoctorServices"]):
         networks: GuestNetworks | None,
         backups: Backups | None,
         resources: Resources,
+        projects: Projects | None,
     ) -> None:
         super().__init__(orchestration)
         self._networks = networks
         self._backups = backups
+        self._projects = projects
         self._reserve = resources.reserve
 
     async def has_records(self) -> bool:
@@ -36,4 +39,6 @@ class HostDoctor(Feature["DoctorServices"]):
     def build(self) -> DoctorServices:
         from novacron.orchestration.doctor.wiring import DoctorServices
 
-        return DoctorServices(self.host, self.context, self._networks, self._backups, self._reserve)
+        return DoctorServices(
+            self.host, self.context, self._networks, self._backups, self._reserve, self._projects
+        )

@@ -13,6 +13,7 @@ from novacron.orchestration.doctor.backup_targets import target_checks
 from novacron.orchestration.doctor.disk import check_disk
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
 from novacron.orchestration.doctor.pools import check_lost_pool
+from novacron.orchestration.doctor.projects import project_checks
 from novacron.orchestration.doctor.runner import Check
 from novacron.orchestration.doctor.secure_boot import check_secure_boot
 from novacron.orchestration.doctor.service import Doctor
@@ -20,6 +21,7 @@ from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.networks.component import GuestNetworks
+from novacron.orchestration.projects.component import Projects
 from novacron.orchestration.storage.pool_losses import find_losses
 
 if TYPE_CHECKING:
@@ -34,7 +36,10 @@ class DoctorServices(FeatureServices):
         networks: GuestNetworks | None,
         backups: Backups | None,
         reserve: DiskReserve,
+        projects: Projects | None,
     ) -> None:
+        self._projects = projects
+        self._cluster = context.cluster
         self._reserve = reserve
         self._backups = backups
         self._networks = networks
@@ -51,6 +56,8 @@ class DoctorServices(FeatureServices):
             await self._networks.use_if_up()
         backups = None if self._backups is None else await self._backups.use_if_up()
         targets = {} if backups is None else await target_checks(backups.probes)
+        if self._projects is not None and (projects := await self._projects.use_if_up()):
+            targets = {**targets, **project_checks(projects, self._cluster)}
         return await self._doctor.run_host_checks(timeout_seconds, targets)
 
     def _more_checks(self) -> Mapping[str, Check]:

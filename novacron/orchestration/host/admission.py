@@ -7,7 +7,7 @@ import enum
 import logging
 import os
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Literal
 
 import trio
@@ -27,6 +27,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.mixed_releases import MixedReleases
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.host.ports import check_ports
+from novacron.orchestration.host.projects import ProjectGuard
 from novacron.orchestration.host.record_size import check_record_growth
 from novacron.parsing.text import format_size
 from novacron.record import Record
@@ -75,6 +76,8 @@ _ARRIVING = frozenset({Purpose.IMPORT, Purpose.MIGRATE, Purpose.FAIL_OVER})
 """Operations that bring an existing VM here, along with its images."""
 _NAMING = _NEW | {Purpose.IMPORT, Purpose.EDIT}
 """Operations that may assign a name. A duplicate name never blocks a start or a migration."""
+_CHARGED = _NAMING | {Purpose.RESTORE}
+"""Operations that the VM's project may refuse. It never keeps a VM from starting or moving."""
 
 Part = Literal["node", "processor", "memory", "disks", "network"]
 """The category of a check, as reported by a migration dry run."""
@@ -120,6 +123,7 @@ class VmAdmission:
     ) -> None:
         self.networks = Availability(hooks)
         self.releases = MixedReleases(hooks)
+        self.projects = ProjectGuard(hooks)
         self._settings = settings
         self._records = records
         self._inventory = inventory
@@ -154,15 +158,18 @@ class VmAdmission:
         runs: bool = False,
         saved_memory: bool = False,
         before: Vm | None = None,
+        trial: bool = False,
     ) -> None:
         """Raise VmError unless this node can accept *vm* as the operation would leave it.
 
         *runs*: the operation starts the VM. *saved_memory*: the guest resumes from saved or
-        migrated memory. *before*: for an edit, the current VM.
+        migrated memory. *before*: for an edit, the current VM. *trial*: it is in no project.
         """
         request = _AdmissionRequest(
             vm, purpose, runs or purpose is Purpose.START, saved_memory, before
         )
+        if purpose in _CHARGED and not trial:
+            await self.projects.check(vm, request.error_summary)
         for _, check in self._ordered_checks():
             await check(request)
 
@@ -191,6 +198,16 @@ class VmAdmission:
         await self._check_placement_rules(request)
         await self._check_pools_usable(request)
         _validate_spec(vm)
+        await self.projects.check(vm, request.error_summary)
+
+    @contextlib.asynccontextmanager
+    async def claiming(self, vm: Vm, purpose: Purpose) -> AsyncIterator[None]:
+        """Reserve the name of *vm* and its share of the quota, while the block saves its record."""
+        async with (
+            self.names.reserving(vm.name, vm.id),
+            self.projects.reserving(vm, f"cannot {purpose.value} {vm.name}"),
+        ):
+            yield
 
     async def before_start(self, vm: Vm) -> list[str]:
         """Return every reason, with its remedy, for which a start of *vm* would be refused now."""

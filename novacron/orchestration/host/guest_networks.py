@@ -16,9 +16,10 @@ if TYPE_CHECKING:
 
     from novacron.orchestration.host.hooks import Hooks
     from novacron.orchestration.requests import CreateVm
+    from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
     from novacron.vm.networks.messages import PortDescriptors
     from novacron.vm.qemu.guest import Guest
-    from novacron.vm.spec import Nic, Publish, Vm
+from novacron.vm.spec import Nic, Publish, Vm
 
 
 def networks_of(vm: Vm) -> frozenset[str]:
@@ -30,8 +31,12 @@ class Reservations:
 
     def __init__(self, hooks: Hooks) -> None:
         self._hook = hooks.nic_claims
+        self._projects = hooks.projects
 
     async def with_default_network(self, request: CreateVm) -> CreateVm:
+        if project_of(request.name) != DEFAULT_PROJECT and not (request.nics or request.bridge):
+            await self._hook.get()  # The later steps need it loaded.
+            return await (await self._projects.get()).with_default_network(request)
         return await (await self._hook.get()).with_default_network(request)
 
     async def check_request(self, request: CreateVm) -> None:

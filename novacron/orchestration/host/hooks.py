@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from novacron.tasks.queue import Task
     from novacron.vm.networks.driver import PortOpener
     from novacron.vm.qemu.guest import Guest
-    from novacron.vm.spec import Publish, Vm
+    from novacron.vm.spec import Image, Publish, Vm
 
     ConnectPort = Callable[[Vm, Guest, int], Awaitable[trio.abc.HalfCloseableStream]]
 
@@ -172,6 +172,34 @@ class NetworkChecks(Protocol):
     def check_host_ports(self, vm: Vm, ports: list[Publish]) -> None: ...
 
 
+class ProjectRules(Protocol):
+    """Documented in :class:`novacron.orchestration.host.projects.ProjectGuard`."""
+
+    async def check_vm(self, vm: Vm, what: str) -> None: ...
+
+    def reserving_vm(self, vm: Vm, what: str) -> AbstractAsyncContextManager[None]: ...
+
+    async def check_image(self, name: str, pool: str, *, downloads: bool) -> None: ...
+
+    def reserving_image(self, image: Image) -> AbstractAsyncContextManager[None]: ...
+
+    def reserving_network(self, name: str) -> AbstractAsyncContextManager[None]: ...
+
+    async def with_default_network(self, request: CreateVm) -> CreateVm:
+        """Return *request*, which names no network, with one that its project may use, if any."""
+
+    async def allows_user_network(self, name: str) -> bool: ...
+
+    async def revive(
+        self, name: str, vms: Sequence[Vm], description: str, *, dry_run: bool
+    ) -> bool:
+        """Create the project *name* so that it allows *vms*. Return False if it exists."""
+
+
+async def _has_no_record(project: str) -> bool:
+    return False
+
+
 class ReplicationRounds(Protocol):
     """Interrupts a VM's replication for a task, or when the VM has gone to another node."""
 
@@ -219,6 +247,9 @@ class Hooks:
         self.network_checks: Hook[NetworkChecks] = Hook()
         self.taps: Hook[PortOpener] = Hook()
         self.connect_port: Hook[ConnectPort] = Hook()
+        # projects
+        self.projects: Hook[ProjectRules] = Hook()
+        self.has_project_record: Callable[[str], Awaitable[bool]] = _has_no_record
         # replication
         self.replication: Hook[ReplicationRounds] = Hook()
         # backups

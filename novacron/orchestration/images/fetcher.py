@@ -243,6 +243,7 @@ class ImageFetcher:
                     caller,
                     PeerFile(stream, f"image {image.name}", response.data_bytes, report),
                     image.name,
+                    is_copy=True,
                 )
             check_done(await self._tasks.wait_ended(task.id))
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import AsyncIterable, Callable, Sequence
+from contextlib import nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 import trio
 
 from novacron.component import JsonObject
-from novacron.files.stored import Stored, new_id
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.images.requests import ImportImage, ListImages
@@ -47,6 +48,8 @@ class _NewImage(TaskArguments):
     kind: Kind | None = None
     sha256: str = ""
     """The SHA-256 or SHA-512 that the received file must have."""
+    is_copy: Annotated[bool, OMITTED_IF_EMPTY] = False
+    """Whether it comes from another node, so that its project has already been charged for it."""
 
 
 class _Upload(Stored):
@@ -114,6 +117,7 @@ class Images:
         self._other_users = other_users
         self._hypervisor = host.hypervisor
         self._power = host.power
+        self._projects = host.admission.projects
         self._names = names
         self._secret_urls_by_task: dict[str, str] = {}
         host.tasks.register(ImportTask, self._import_uploaded_image)
@@ -219,8 +223,13 @@ class Images:
         caller: str,
         content: AsyncIterable[bytes] | FileSource,
         file_name: str = "",
+        *,
+        is_copy: bool = False,
     ) -> Task:
         """Receive an uploaded image and queue the task that imports it. Raises VmError."""
+        if not is_copy:
+            downloads = is_checksum_url(checksum)
+            await self._projects.check_image(name, pool or "local", downloads=downloads)
         checksum = await self._read_checksum(checksum, file_name, pool or "local")
         if name:
             self._names.check(name, pool or "local")
@@ -234,6 +243,7 @@ class Images:
                 "name": name,
                 "kind": kind or None,
                 "sha256": checksum,
+                "is_copy": is_copy,
                 "received": received._asdict(),
             }
         )
@@ -248,6 +258,9 @@ class Images:
         await self._pools.require_present([self._pools.get(request.pool).name])
         name = request.name or stored_name(published) or name_from_source(request.url)
         self._names.check(name, request.pool)
+        # The catalog's addresses are the administrator's choice.
+        downloads = not published or is_checksum_url(checksum or "")
+        await self._projects.check_image(name, request.pool, downloads=downloads)
         arguments = FetchTask(
             id=new_id(),
             name=name,
@@ -343,7 +356,10 @@ class Images:
             await self._remove(RemoveImage(id=task.id, pool=received.pool))
             await context.commit(result=_image_task_result(known))
             return
-        async with self._names.claimed(image, exact=bool(task.name)) as image:
+        async with (
+            self._names.claimed(image, exact=bool(task.name)) as image,
+            nullcontext() if task.is_copy else self._projects.reserving_image(image),
+        ):
             await context.commit(
                 self._inventory.image_to_record(image), result=_image_task_result(image)
             )

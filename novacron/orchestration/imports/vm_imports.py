@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.vms.blueprint import new_mac
@@ -188,11 +189,13 @@ class VmImports:
             await driver_for(self._pools, duplicate.pool).delete_image(duplicate.id)
         images = {**self._inventory.images, **{image.id: image for image in new_images}}
         notes += notes_on_protection(vm, images, self._pools.all())
-        async with self._admission.names.reserving(vm.name, vm.id), AsyncExitStack() as claims:
+        async with self._admission.claiming(vm, Purpose.IMPORT), AsyncExitStack() as claims:
             named = [
                 await claims.enter_async_context(self._names.claimed(image, exact=False))
                 for image in new_images
             ]
+            for image in named:
+                await claims.enter_async_context(self._admission.projects.reserving_image(image))
             notes += [
                 f"image {old.name} is called {new.name}, because another image has its name"
                 for old, new in zip(new_images, named, strict=True)

@@ -186,6 +186,7 @@ class FileReceiver:
             self._caller,
             source,
             image.name,
+            is_copy=True,
         )
         check_done(await self._tasks.wait_ended(taken.id))
 

@@ -237,6 +237,9 @@ class Nics:
                 check_trunk(changed, self._topology.find(nic.network or ""), what, nic.trunk)
             return _with_nics(vm, (changed if one is nic else one for one in vm.nics))
 
+        if request.anti_spoofing is False:
+            edited = with_changed_nic(self._inventory.find_vm(request.vm))
+            await self._admission.projects.check(edited, f"cannot change {edited.name}")
         if request.ips is None and request.mac is None:
             return await self._view((await self._settings.change(request.vm, with_changed_nic)).id)
         before = self._inventory.find_vm(request.vm)

@@ -13,6 +13,7 @@ from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.projects import ProjectGuard
 from novacron.orchestration.networks import definition, host_fit
 from novacron.orchestration.networks.addresses import blocked_vlans
 from novacron.orchestration.networks.ledger import address_key
@@ -68,6 +69,7 @@ class NetworkAdministration:
         self._vm_filters = VmFilters(topology, inventory)
         self._reservations = reservations
         self._peers = context.peers
+        self._projects = ProjectGuard(context.hooks)
         self._hosts = hosts
         self._gateways = gateways
 
@@ -80,7 +82,8 @@ class NetworkAdministration:
             definition.check_new(network, networks.values(), what)
             return network.model_copy(update={"id": definition.new_id(networks.values())})
 
-        await change_network(self._topology, network.name, add)
+        async with self._projects.reserving_network(network.name):
+            await change_network(self._topology, network.name, add)
         await self._hosts.wait_applied(network.name)
         return await self.view(network.name)
 

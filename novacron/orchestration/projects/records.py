@@ -2,12 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from collections.abc import Mapping
+from typing import Final, Literal, get_args
+
+from pydantic import Field
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.parsing.project_names import DEFAULT_PROJECT
 
-HostAccess = Literal["bridges", "loopback", "pci", "downloads", "spoofing"]
-"""The ways in which a VM or an import can reach its host or the host's network."""
+HostAccess = Literal[
+    "bridges",
+    "downloads",
+    "host-cpu",
+    "loopback",
+    "other-vms",
+    "pci",
+    "ports",
+    "spoofing",
+    "user-network",
+]
+"""The ways in which a VM or an import can reach its host, the host's network or its other VMs."""
 
 
 class Quota(SharedRecord):
@@ -27,9 +41,41 @@ class Project(SharedRecord):
     """The pools that members may put disks and images in; None is all."""
     networks: tuple[str, ...] = ()
     """Full names of the networks of other projects to which members may attach NICs."""
-    allows: tuple[HostAccess, ...] = ()
+    allows: tuple[str, ...] = ()
+    """Of :data:`HostAccess`. A later release may add more, which must not hide the project."""
+
+
+class Reservation(SharedRecord):
+    """What a VM, image or network takes of its project while its own record does not say so."""
+
+    name: str
+    node: str
+    """The id of the node that made the reservation, and ends it."""
+    node_name: str
+    use: dict[str, int]
+    """By the fields of :class:`Quota`: all that it takes, not only the growth."""
+
+
+class Reservations(SharedRecord):
+    """Stays when it is empty, because its revision orders all growth in the project."""
+
+    held: dict[str, Reservation] = Field(default_factory=dict)
+    """By the id of a VM, or by ``image:NAME`` or ``network:NAME``."""
 
 
 # Only voters may write it, because it says what members may do.
 PROJECTS: Final = Collection("projects", Project, voters_only=True)
 """By name."""
+RESERVATIONS: Final = Collection("project-reservations", Reservations)
+"""By project."""
+
+_UNRESTRICTED: Final = Project(created_at=0.0, allows=get_args(HostAccess))
+
+
+def or_default(name: str, record: Project | None) -> Project | None:
+    """Return the stored *record* of the project *name*, or what ``default`` is without one."""
+    return _UNRESTRICTED if record is None and name == DEFAULT_PROJECT else record
+
+
+def all_projects(records: Mapping[str, Project]) -> dict[str, Project]:
+    return {DEFAULT_PROJECT: _UNRESTRICTED, **records}

@@ -112,7 +112,7 @@ class Replicas:
             "copied_at": round.at,
             **warning,
         }
-        async with self._admission.names.reserving(clone.name, clone.id):
+        async with self._admission.claiming(clone, Purpose.CLONE):
             await task.commit(inventory.to_record(clone), result=result)
             inventory.cache(clone)
 

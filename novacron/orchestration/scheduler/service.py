@@ -35,6 +35,8 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.devices.registry import required_packages
 from novacron.vm.errors import (
+    ProjectQuotaError,
+    ProjectRuleError,
     VmCapacityError,
     VmInvalidError,
     VmNotFoundError,
@@ -140,6 +142,8 @@ class Scheduler:
             except (VmUnresponsiveError, RemoteProtocolError):
                 # After a timeout or an internal error, the VM may have been created there anyway.
                 raise
+            except (ProjectQuotaError, ProjectRuleError):
+                raise  # Every node would say the same.
             except NovaCronError as exc:
                 refusal = refusal or exc
         raise refusal or self._no_capacity_error(request.name, decision)

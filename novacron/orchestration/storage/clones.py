@@ -95,7 +95,7 @@ class Clones:
         clone = clone_record(source, arguments.machine.name, arguments.machine.id)
         await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
         clone = await self._reservations.adopt(clone)
-        async with self._admission.names.reserving(clone.name, clone.id):
+        async with self._admission.claiming(clone, Purpose.CLONE):
             await task.record_undo(UndoCreate(id=clone.id), self._inventory.to_record(clone))
             self._inventory.cache(clone)
         if guest is not None:

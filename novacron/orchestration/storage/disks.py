@@ -150,15 +150,16 @@ class Disks:
         vm = self._inventory.find_vm(arguments.id)
         disk = await self._build_disk_record(vm, arguments)
         guest = await self._guest_for(vm, disk)
-        await context.record_undo(UndoAddDisk(id=vm.id, disk=disk))
-        await driver_for(self._pools, disk.pool).create(disk.file, disk.size_bytes)
-        await self._attach_disk_to_vm(
-            context,
-            vm,
-            guest,
-            disk,
-            lambda now: _with_disk_added(now, disk).with_manager(arguments.managed_by, disk.id),
-        )
+        async with self._admission.claiming(_with_disk_added(vm, disk), Purpose.EDIT):
+            await context.record_undo(UndoAddDisk(id=vm.id, disk=disk))
+            await driver_for(self._pools, disk.pool).create(disk.file, disk.size_bytes)
+            await self._attach_disk_to_vm(
+                context,
+                vm,
+                guest,
+                disk,
+                lambda now: _with_disk_added(now, disk).with_manager(arguments.managed_by, disk.id),
+            )
 
     async def check_reattach(self, entry: TrashEntry, name: str | None) -> Disk:
         """Check that a trashed disk can be reattached to its VM, and return the disk record."""
@@ -176,14 +177,15 @@ class Disks:
         assert entry.vm is not None
         disk = await self.check_reattach(entry, name)
         guest = await self._guest_for(entry.vm, disk)
-        await context.record_undo(UndoAddDisk(id=entry.vm.id, disk=disk))
-        await self._attach_disk_to_vm(
-            context,
-            entry.vm,
-            guest,
-            disk,
-            lambda now: _with_disk_added(without_snapshot(now, entry.id), disk),
-        )
+        async with self._admission.claiming(_with_disk_added(entry.vm, disk), Purpose.EDIT):
+            await context.record_undo(UndoAddDisk(id=entry.vm.id, disk=disk))
+            await self._attach_disk_to_vm(
+                context,
+                entry.vm,
+                guest,
+                disk,
+                lambda now: _with_disk_added(without_snapshot(now, entry.id), disk),
+            )
 
     async def _guest_for(self, vm: Vm, disk: Disk) -> Guest | None:
         """Return the guest to hot-plug *disk* into, or None if the VM is not running."""
@@ -245,7 +247,8 @@ class Disks:
         arguments = ResizeDiskTask(
             id=vm.id, disk=disk.id, size=request.size_bytes or 0, grow_bytes=request.grow_bytes or 0
         )
-        _new_size(vm, disk, arguments)
+        larger = disk.model_copy(update={"size_bytes": _new_size(vm, disk, arguments)})
+        await self._admission.projects.check(with_disk(larger, vm), f"cannot change {vm.name}")
         return await self._enqueue_disk_task(arguments, vm, caller)
 
     async def _run_resize_disk_task(self, context: TaskContext, arguments: ResizeDiskTask) -> None:
@@ -257,19 +260,20 @@ class Disks:
         # An interrupted resize leaves the volume larger than its record.
         size = max(size, (await driver.info(disk.file)).size_bytes)
         larger = disk.model_copy(update={"size_bytes": size})
-        # A resize cannot be undone, so it is recorded whatever happens.
-        with trio.CancelScope(shield=True):
-            if guest is not None:
-                try:
-                    await driver.resize(disk.file, size, guest)
-                except VmUnresponsiveError:
-                    if (guest := await self._overlays.reconciled_guest(vm.id)) is not None:
-                        raise
-            if guest is None:
-                await driver.resize(disk.file, size)
-            await self._save_disk_change(
-                context, vm, larger, partial(with_disk, larger), size_bytes=size
-            )
+        async with self._admission.claiming(with_disk(larger, vm), Purpose.EDIT):
+            # A resize cannot be undone, so it is recorded whatever happens.
+            with trio.CancelScope(shield=True):
+                if guest is not None:
+                    try:
+                        await driver.resize(disk.file, size, guest)
+                    except VmUnresponsiveError:
+                        if (guest := await self._overlays.reconciled_guest(vm.id)) is not None:
+                            raise
+                if guest is None:
+                    await driver.resize(disk.file, size)
+                await self._save_disk_change(
+                    context, vm, larger, partial(with_disk, larger), size_bytes=size
+                )
 
     async def remove(self, request: RemoveDisk, caller: str) -> Task:
         """Queue a task that trashes a disk or ejects an ISO. Raises VmConflictError."""

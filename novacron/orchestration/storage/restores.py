@@ -112,6 +112,10 @@ class VmRestores:
     async def run(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         """Restore *vm* to *target* and commit the task. A restored trash entry is consumed."""
         await self.check(vm, target)
+        async with self._admission.claiming(vm_at_snapshot(vm, target), Purpose.RESTORE):
+            await self._restore(context, vm, target)
+
+    async def _restore(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         earlier = await self._reserve_earlier_nics(vm, target)
         lower = earlier.disks
         context.progress("preparing disks")

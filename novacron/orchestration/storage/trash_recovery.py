@@ -9,6 +9,7 @@ import trio
 
 from novacron.database.host_records import Remove
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.vms.blueprint import new_mac
@@ -100,7 +101,7 @@ class FolderRecovery:
         unused = own.saved_files() + state_files.left_by_firmware(last, vm)
         await self.restores.clean_up_later(vm, files=unused)
         result: responses.VmResult = {"id": vm.id, "name": vm.name, "trash": [], **warning}
-        async with self._admission.names.reserving(vm.name, vm.id):
+        async with self._admission.claiming(vm, Purpose.RESTORE):
             with trio.CancelScope(shield=True):
                 await context.commit(
                     self._inventory.to_record(vm), Remove(FOLDER_RECORD, folder.id), result=result

@@ -94,7 +94,7 @@ class VmProvisioner:
         vm = arguments.machine
         await self._admission.admit(vm, Purpose.CREATE, runs=arguments.start)
         # Recorded from here on: the name is taken, and the VM is listed.
-        async with self._admission.names.reserving(vm.name, vm.id):
+        async with self._admission.claiming(vm, Purpose.CREATE):
             with trio.CancelScope(shield=True):
                 await context.record_undo(UndoCreate(id=vm.id), self._inventory.to_record(vm))
                 self._inventory.cache(vm)
@@ -107,6 +107,8 @@ class VmProvisioner:
         vm = self._inventory.find_vm(vm.id).model_copy(update=wanted)
         shown = summary(vm, self._power, "", self._hypervisor.accelerator_name)
         notes = [*notes_on_user_data(vm), *await notes_on_secure_boot(self._pools, vm)]
+        if not vm.nics:
+            notes.append("the VM has no NIC, because its project has no network")
         result: responses.NewVmResult = {"vm": shown}
         await self._inventory.modify(
             vm.id,

@@ -149,6 +149,7 @@ class VmService:
             request = request.model_copy(update={"cpu_model": model})
         request = await self._reservations.with_default_network(request)
         vm = build_vm(request, self._inventory, machine_type or facts.qemu.machine_type)
+        vm = await self._admission.projects.without_implied_nic(vm, request)
         vm = with_checked_boot_order(await self._reservations.plan(vm, request))
         devices = [one.id for one in vm.nics]
         vm = vm.with_manager(request.managed_by, vm.id, *devices)
@@ -205,7 +206,7 @@ class VmService:
                 await hot_plug.eject(self._hypervisor, guest, before)
             with contextlib.suppress(_ConcurrentEditError):
                 async with (
-                    self._admission.names.reserving(after.name, id),
+                    self._admission.claiming(after, Purpose.EDIT),
                     self._reservations.editing(before, after) as after,
                 ):
                     await self._inventory.modify(

@@ -111,6 +111,10 @@ RULES: dict[str, Rule] = {
     "network.create": Rule(Role.ADMIN, changes=True),
     "network.edit": Rule(Role.ADMIN, changes=True),
     "network.delete": Rule(Role.ADMIN, changes=True),
+    "project.read": Rule(Role.VIEWER),
+    "project.create": Rule(Role.ADMIN, changes=True),
+    "project.edit": Rule(Role.ADMIN, changes=True),
+    "project.delete": Rule(Role.ADMIN, changes=True),
     "backup.read": Rule(Role.VIEWER),
     **{
         f"backup.{verb}": Rule(Role.OPERATOR, changes=True)
@@ -253,6 +257,8 @@ RULES: dict[str, Rule] = {
     # Whether a node can use a backup target, and whether a restic of its own holds a lock there.
     "backup.probe": Rule(None, node=True),
     "backup.lock_holders": Rule(None, node=True),
+    # What a node has of a project that is about to be deleted.
+    "project.contents": Rule(None, node=True),
     # Send an image for a VM that the requesting node creates.
     "image.send": Rule(None, node=True),
     # Two-phase image deletion; the node that received the request writes the audit record.

@@ -1,0 +1,238 @@
+"""``novacron project``: manage projects and their quotas."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from novacron.cli.calls import Call
+from novacron.cli.command import POLLED, Command, Group
+from novacron.cli.options import argument, option, section, together
+from novacron.cli.output.progress import format_size
+from novacron.cli.output.tables import cell, pairs, table
+from novacron.cli.sizes import parse_disk_size, parse_memory
+from novacron.cli.stored import ArgumentError
+from novacron.parsing.project_names import PROJECT_PATTERN
+
+if TYPE_CHECKING:
+    from novacron import responses
+
+NO_LIMIT: Final = -1
+HOST_ACCESS: Final = (
+    "bridges",
+    "downloads",
+    "host-cpu",
+    "loopback",
+    "other-vms",
+    "pci",
+    "ports",
+    "spoofing",
+    "user-network",
+)
+_LIMITS: Final = ("vms", "cpus", "memory_bytes", "disk_bytes")
+
+
+def parse_project(text: str) -> str:
+    name = text.strip().lower()
+    if not re.fullmatch(PROJECT_PATTERN, name):
+        raise argparse.ArgumentTypeError(
+            f"invalid project name {text!r}: use up to 32 letters and digits, with - between them"
+        )
+    return name
+
+
+def _parse_count(text: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,9}", text):
+        raise argparse.ArgumentTypeError(f"invalid limit {text!r}: use a whole number, or none")
+    return int(text)
+
+
+def _limit(parse: Callable[[str], int]) -> Callable[[str], int]:
+    def parse_limit(text: str) -> int:
+        typed = text.strip()
+        if typed.lower() in ("none", "unlimited"):
+            return NO_LIMIT
+        return 0 if typed == "0" else parse(typed)
+
+    return parse_limit
+
+
+def _parse_names(text: str) -> list[str]:
+    return text.replace(",", " ").split()
+
+
+def _parse_access(text: str) -> list[str]:
+    names = _parse_names(text.lower().replace("_", "-"))
+    if unknown := [one for one in names if one not in (*HOST_ACCESS, "all", "none")]:
+        raise argparse.ArgumentTypeError(
+            f"unknown permission {unknown[0]!r}: use {', '.join(HOST_ACCESS)}, all or none"
+        )
+    return [*HOST_ACCESS] if "all" in names else names
+
+
+def _settings(args: argparse.Namespace) -> dict[str, object]:
+    found: dict[str, object] = {name: vars(args)[name] for name in ("description", *_LIMITS)}
+    for field, empty in (("pools", "all"), ("networks", "none"), ("allows", "none")):
+        if (lists := vars(args)[field]) is not None:
+            names = [name for one in lists for name in one]
+            found[field] = [name for name in names if name.lower() != empty]
+            if not names or (found[field] and found[field] != names):
+                flag = "--allow" if field == "allows" else f"--{field}"
+                raise ArgumentError(f"invalid {flag}", why=f"it takes either names, or {empty}")
+    return {name: value for name, value in found.items() if value is not None}
+
+
+def _changes(args: argparse.Namespace) -> dict[str, object]:
+    if not (changes := _settings(args)):
+        raise ArgumentError(
+            f"cannot change project {args.project}",
+            why="no setting was given",
+            remedy="see `novacron project edit --help`",
+        )
+    return changes
+
+
+def _use_against_quota(project: responses.Project) -> dict[str, str]:
+    def against(used: int, limit: int | None, show: Callable[[int], str] = str) -> str:
+        if limit is None:
+            return show(used)
+        return f"{show(used)} of {show(limit)}" + (" (exceeded)" if used > limit else "")
+
+    used, quota = project["used"], project["quota"]
+    return {
+        "vms": against(used["vms"], quota["vms"]),
+        "cpus": against(used["cpus"], quota["cpus"]),
+        "memory": against(used["memory_bytes"], quota["memory_bytes"], format_size),
+        "disk": against(used["disk_bytes"], quota["disk_bytes"], format_size),
+    }
+
+
+def _format_projects(args: argparse.Namespace, response: responses.ProjectList) -> str:
+    rows = [
+        [one["name"], *_use_against_quota(one).values(), one["description"]]
+        for one in response["projects"]
+    ]
+    columns = ("name", "vms", "cpus", "memory", "disk", "description")
+    return table(columns, rows, optional=("description",))
+
+
+def _format_project(args: argparse.Namespace, project: responses.Project) -> str:
+    shown = {
+        "name": project["name"],
+        "description": project["description"] or None,
+        "created": project["created_at"],
+        **_use_against_quota(project),
+        "reserved": [f"{one['name']} on {one['node']}" for one in project["reservations"]] or None,
+        "pools": project["pools"] or "all",
+        "networks": ["its own", *project["networks"]],
+        "allows": project["allows"] or "no way to the hosts",
+    }
+    return pairs({name: value for name, value in shown.items() if value is not None})
+
+
+def _format_changed(args: argparse.Namespace, project: responses.Project) -> str:
+    return f"changed project {cell(project['name'])}\n{_format_project(args, project)}"
+
+
+_PROJECT = argument("NAME", "project name", dest="project", type=parse_project)
+_SETTINGS = together(
+    option("--description TEXT", "a note of up to 1000 characters"),
+    section(
+        "quota (none removes a limit)",
+        option("--vms N", "number of VMs, running or not", type=_limit(_parse_count)),
+        option("--cpus N", "vCPUs of all VMs", type=_limit(_parse_count)),
+        option(
+            "--memory SIZE",
+            "memory of all VMs, such as 128G",
+            dest="memory_bytes",
+            type=_limit(parse_memory),
+        ),
+        option(
+            "--disk SIZE",
+            "size of all disks and images, such as 2T",
+            dest="disk_bytes",
+            type=_limit(parse_disk_size),
+        ),
+    ),
+    section(
+        "what its VMs may use (a list replaces the previous one)",
+        option(
+            "--pools POOLS",
+            "the only pools for disks and images: fast,bulk, or all",
+            action="append",
+            type=_parse_names,
+        ),
+        option(
+            "--networks NETWORKS",
+            "lans and other projects' networks, by their full names, or none",
+            action="append",
+            type=_parse_names,
+        ),
+        option(
+            "--allow WAYS",
+            f"ways to reach the hosts: {', '.join(HOST_ACCESS)}; or all, or none",
+            dest="allows",
+            action="append",
+            type=_parse_access,
+        ),
+    ),
+)
+
+COMMANDS = [
+    Group(
+        "project - Share the cluster among teams",
+        "A project has its own VMs, networks and images, a quota, and members who see nothing else.\nEverything that names no project is in the project default.",
+        {"novacron project": "show each project's use against its quota"},
+        Command(
+            "list - List projects",
+            "List the projects, with their use against their quota.",
+            {"novacron project list --json": ""},
+            Call("GET /projects", _format_projects),
+            watch=POLLED,
+        ),
+        Command(
+            "show - Show a project",
+            "Show a project's use against its quota, and what it allows.",
+            {"novacron project show shop": ""},
+            Call("GET /projects/{project}", _format_project),
+            _PROJECT,
+        ),
+        Command(
+            "create - Create a project",
+            "Create a project. Without options it has no quota and may use all pools, but only its own\nnetworks, and its VMs cannot reach their hosts.",
+            {
+                "novacron project create shop --cpus 32 --memory 128G --disk 2T": "",
+                "novacron project create lab --pools fast --networks office --allow downloads": "",
+            },
+            Call(
+                "POST /projects",
+                "created project {project}",
+                lambda args: {"name": args.project, **_settings(args)},
+            ),
+            _PROJECT,
+            _SETTINGS,
+        ),
+        Command(
+            "edit - Change a project's quota, or what it allows",
+            "Change a project. Its VMs keep what they have, also above a lowered quota.",
+            {
+                "novacron project edit shop --cpus 64 --disk none": "raise one limit, remove another",
+                "novacron project edit default --vms 100": "",
+            },
+            Call("PATCH /projects/{project}", _format_changed, _changes),
+            _PROJECT,
+            _SETTINGS,
+        ),
+        Command(
+            "delete - Delete an empty project",
+            "Delete a project that has no VMs, networks, images or trash. All nodes must be up.",
+            {"novacron project delete shop": ""},
+            Call("DELETE /projects/{project}", "deleted project {project}"),
+            _PROJECT,
+        ),
+        default="list",
+        synonyms=True,
+    )
+]

@@ -1,0 +1,69 @@
+"""Asks a VM's project what it allows. ``default`` is not asked until it has been given settings."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
+
+from novacron.orchestration.host.hooks import Hooks, ProjectRules
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.vm.spec import Image, Vm
+
+if TYPE_CHECKING:
+    from novacron.orchestration.requests import CreateVm
+
+
+class ProjectGuard:
+    """Each method raises VmError for what the project, or its quota, does not allow.
+
+    A check only spares work. Whatever makes a project use more is saved inside a reservation.
+    """
+
+    def __init__(self, hooks: Hooks) -> None:
+        self._hooks = hooks
+
+    async def rules(self) -> ProjectRules:
+        return await self._hooks.projects.get()
+
+    async def check(self, vm: Vm, what: str) -> None:
+        """Check what *vm* adds to its present record on this node, if it has one."""
+        if rules := await self._rules_for(vm.name, *(nic.network or "" for nic in vm.nics)):
+            await rules.check_vm(vm, what)
+
+    @contextlib.asynccontextmanager
+    async def reserving(self, vm: Vm, what: str) -> AsyncIterator[None]:
+        rules = await self._rules_for(vm.name)
+        async with rules.reserving_vm(vm, what) if rules else contextlib.nullcontext():
+            yield
+
+    async def check_image(self, name: str, pool: str, *, downloads: bool) -> None:
+        if rules := await self._rules_for(name):
+            await rules.check_image(name, pool, downloads=downloads)
+
+    @contextlib.asynccontextmanager
+    async def reserving_image(self, image: Image) -> AsyncIterator[None]:
+        rules = await self._rules_for(image.name)
+        async with rules.reserving_image(image) if rules else contextlib.nullcontext():
+            yield
+
+    @contextlib.asynccontextmanager
+    async def reserving_network(self, name: str) -> AsyncIterator[None]:
+        rules = await self._rules_for(name)
+        async with rules.reserving_network(name) if rules else contextlib.nullcontext():
+            yield
+
+    async def without_implied_nic(self, vm: Vm, request: CreateVm) -> Vm:
+        """Return a new VM without a user NIC that nobody asked for and its project would refuse."""
+        if request.nics or request.bridge or request.publish or request.host_loopback:
+            return vm
+        rules = await self._rules_for(vm.name)
+        if rules is None or await rules.allows_user_network(vm.name):
+            return vm
+        return vm.model_copy(update={"nics": ()})
+
+    async def _rules_for(self, *names: str) -> ProjectRules | None:
+        in_default = all(project_of(name) == DEFAULT_PROJECT for name in names)
+        if in_default and not await self._hooks.has_project_record(DEFAULT_PROJECT):
+            return None
+        return await self.rules()

@@ -1,0 +1,280 @@
+"""Creates, changes, shows and deletes projects. Changes need a voter; views use the replica."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.cluster.state.errors import StateError, StateUnavailableError, VoterRequiredError
+from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.networks.records import NETWORKS
+from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
+from novacron.orchestration.projects.contents import ProjectContents
+from novacron.orchestration.projects.core import NOTHING, Use, not_found_error
+from novacron.orchestration.projects.ledger import BRIEF_SECONDS
+from novacron.orchestration.projects.records import (
+    PROJECTS,
+    RESERVATIONS,
+    Project,
+    all_projects,
+    or_default,
+)
+from novacron.orchestration.projects.requests import (
+    NO_LIMIT,
+    CreateProject,
+    EditProject,
+    ProjectSettings,
+)
+from novacron.orchestration.projects.usage import Usage
+from novacron.parsing.project_names import DEFAULT_PROJECT, full_name
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.networks.drivers import USER_NETWORK
+from novacron.vm.storage.pools import Pools
+from novacron.vm.versions import PROJECTS_SPEC_VERSION
+
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.cluster.collections.service import Collections
+
+MAX_PROJECTS: Final = 1000
+"""With ``default``. A metric may have as many series."""
+MAX_NAMED: Final = 5
+DELETE_ATTEMPTS: Final = 3
+DELETE_RETRY_SECONDS: Final = 0.3
+
+
+class ProjectAdministration:
+    def __init__(
+        self,
+        cluster: ClusterRecords,
+        pools: Pools,
+        neighbours: Neighbours,
+        usage: Usage,
+        contents: ProjectContents,
+    ) -> None:
+        self._cluster = cluster
+        self._pools = pools
+        self._neighbours = neighbours
+        self._usage = usage
+        self._contents = contents
+
+    async def list(self) -> responses.ProjectList:
+        await self._cluster.load(BRIEF_SECONDS)
+        used, projects = self._usage.by_project(), all_projects(self._cluster.view(PROJECTS))
+        return {
+            "projects": [
+                self._describe(name, projects[name], used.get(name, NOTHING))
+                for name in sorted(projects)
+            ]
+        }
+
+    async def view(self, name: str) -> responses.Project:
+        if (collections := await self._cluster.load(BRIEF_SECONDS)) is not None:
+            # It may have been changed through another node a moment ago.
+            with contextlib.suppress(StateError):
+                await collections.read(PROJECTS, name, within=BRIEF_SECONDS)
+        if (project := or_default(name, self._cluster.view(PROJECTS).get(name))) is None:
+            raise not_found_error(name)
+        return self._describe(name, project, self._usage.by_project().get(name, NOTHING))
+
+    async def create(self, request: CreateProject) -> responses.Project:
+        name = request.name
+        await self._neighbours.query_changes()
+        settings = await self._resolve(request, None, f"cannot create project {name}")
+        await self.add(name, _edited(Project(created_at=0.0), settings))
+        return await self.view(name)
+
+    async def add(self, name: str, project: Project) -> None:
+        """Store a new project. Raises NovaCronError."""
+        what = f"cannot create project {name}"
+
+        def unless_taken(old: Project | None) -> Project:
+            if or_default(name, old) is not None:
+                raise VmConflictError(
+                    f"project {name} already exists",
+                    remedy=f"choose another name, or change it: novacron project edit {name}",
+                )
+            return project.model_copy(update={"created_at": time.time()})
+
+        await self._require_release(what)
+        collections = await self._as_voter(what)
+        if len(all_projects(collections.view(PROJECTS))) >= MAX_PROJECTS:
+            raise VmConflictError(
+                what, why=f"a cluster can have {MAX_PROJECTS} projects", remedy="delete one first"
+            )
+        await collections.update(PROJECTS, name, unless_taken)
+
+    async def edit(self, request: EditProject) -> responses.Project:
+        name, what = request.project, f"cannot change project {request.project}"
+        collections = await self._as_voter(what)
+        record, _ = await collections.read(PROJECTS, name)
+        if record is None and name == DEFAULT_PROJECT:
+            await self._require_release(what)
+        settings = await self._resolve(request, record, what)
+
+        def change(old: Project | None) -> Project | None:
+            if (project := or_default(name, old)) is None:
+                raise not_found_error(name)
+            new = _edited(project, settings)
+            # Without a record, `default` again costs nothing.
+            return None if new == or_default(name, None) else new
+
+        await collections.update(PROJECTS, name, change)
+        return await self.view(name)
+
+    async def delete(self, name: str) -> responses.Deleted:
+        what = f"cannot delete project {name}"
+        if name == DEFAULT_PROJECT:
+            raise VmInvalidError(what, why="it holds everything that names no other project")
+        collections = await self._as_voter(what)
+        found: dict[str, set[str]] = {}
+        for attempt in range(DELETE_ATTEMPTS):
+            # The catalog may still list a VM that was deleted a moment ago.
+            await trio.sleep(DELETE_RETRY_SECONDS if attempt else 0)
+            record, project_revision = await collections.read(PROJECTS, name)
+            if record is None:
+                raise not_found_error(name)
+            # Whatever is added after the nodes have answered changes this revision.
+            _, revision = await collections.read(RESERVATIONS, name)
+            found = await self._contents.find(name, what)
+            if found.keys() - {"VMs"}:
+                break
+            if not found and await collections.commit(
+                [PROJECTS.expect(name, project_revision), RESERVATIONS.expect(name, revision)],
+                [PROJECTS.delete(name), RESERVATIONS.delete(name)],
+            ):
+                return {"deleted": name}
+        if not found:
+            raise StateUnavailableError(what, why="the project keeps changing", remedy="try again")
+        left = "; ".join(f"{kind} {listed(names)}" for kind, names in found.items())
+        raise VmConflictError(
+            what,
+            why=f"the project is not empty: {left}",
+            remedy="delete those first; `novacron trash purge` empties the trash",
+        )
+
+    async def older_nodes(self) -> Sequence[str]:
+        """Return the names of the nodes whose release, as they last reported it, has no projects."""
+        return [one.node.name for one in await self._neighbours.query_changes() if _is_older(one)]
+
+    async def _require_release(self, what: str) -> None:
+        if older := await self.older_nodes():
+            raise VmConflictError(
+                what,
+                why=f"the release on {listed(older)} has no projects, and would enforce none",
+                remedy="upgrade every node first",
+            )
+        if unknown := [one.node.name for one in self._neighbours.cached() if one.host is None]:
+            raise VmConflictError(
+                what,
+                why=f"{listed(unknown)} did not answer, and may run a release without projects",
+                remedy="try again when all nodes are up, or remove a lost one: novacron node remove NODE",
+            )
+
+    async def _as_voter(self, what: str) -> Collections:
+        collections = await self._cluster.start()
+        # A state that has only just started has no voter until its first request.
+        await collections.read(PROJECTS, DEFAULT_PROJECT)
+        if collections.is_voter():
+            return collections
+        service = await self._cluster.wait_started()
+        voters = service.voter_list.current
+        names = map(service.display_name, voters.nodes if voters else ())
+        raise VoterRequiredError(
+            f"{what} on this node",
+            why="only a voter can change the cluster's projects",
+            remedy=f"run the command on a voter: {', '.join(sorted(names))}",
+        )
+
+    async def _resolve(
+        self, request: ProjectSettings, old: Project | None, what: str
+    ) -> ProjectSettings:
+        """Return *request* with pools and networks as they are stored. New ones must exist."""
+        changes: dict[str, tuple[str, ...]] = {}
+        if request.pools:
+            known = {*(pool.name for pool in self._pools.all()), *self._neighbours.pool_names()}
+            known.update((old and old.pools) or ())
+            spelled = {one.lower(): one for one in known} | {one: one for one in known}
+            names = [spelled.get(one) or spelled.get(one.lower(), one) for one in request.pools]
+            changes["pools"] = _existing(names, known, "pool", what)
+        if request.networks:
+            names = [full_name(DEFAULT_PROJECT, one.lower()) for one in request.networks]
+            if USER_NETWORK in names:
+                raise VmInvalidError(
+                    what,
+                    why="the user network is a way to the host, not a guest network",
+                    remedy="use --allow user-network",
+                )
+            known = {*await (await self._cluster.start()).read_all(NETWORKS)}
+            known.update(old.networks if old else ())
+            changes["networks"] = _existing(names, known, "network", what)
+        return request.model_copy(update=changes)
+
+    def _describe(self, name: str, project: Project, used: Use) -> responses.Project:
+        quota, reservations = project.quota, self._cluster.view(RESERVATIONS).get(name)
+        return {
+            "name": name,
+            "description": project.description,
+            "created_at": project.created_at or None,
+            "quota": {
+                "vms": quota.vms,
+                "cpus": quota.cpus,
+                "memory_bytes": quota.memory_bytes,
+                "disk_bytes": quota.disk_bytes,
+            },
+            "used": {
+                "vms": used.vms,
+                "cpus": used.cpus,
+                "memory_bytes": used.memory_bytes,
+                "disk_bytes": used.disk_bytes,
+            },
+            "reservations": [
+                {"name": one.name, "node": one.node_name}
+                for one in (reservations.held.values() if reservations else ())
+            ],
+            "pools": [*(project.pools or ())],
+            "networks": [*project.networks],
+            "allows": [*project.allows],
+        }
+
+
+def _is_older(node: Neighbour) -> bool:
+    if node.host is None:
+        return node.state == "older"
+    return node.host.spec_version < PROJECTS_SPEC_VERSION
+
+
+def _edited(project: Project, settings: ProjectSettings) -> Project:
+    limits = settings.model_dump(include=set(Use._fields), exclude_none=True)
+    limits = {field: None if value == NO_LIMIT else value for field, value in limits.items()}
+    changes: dict[str, object] = {"quota": project.quota.model_copy(update=limits)}
+    if settings.description is not None:
+        changes["description"] = settings.description
+    if settings.pools is not None:
+        changes["pools"] = settings.pools or None
+    if settings.networks is not None:
+        changes["networks"] = settings.networks
+    if settings.allows is not None:
+        changes["allows"] = tuple(sorted(set(settings.allows)))
+    return project.model_copy(update=changes)
+
+
+def _existing(
+    names: Sequence[str], known: Collection[str], kind: str, what: str
+) -> tuple[str, ...]:
+    if missing := [one for one in names if one not in known]:
+        raise VmNotFoundError(
+            what,
+            why=f"{kind} {listed(missing)} not found",
+            remedy=f"use a name that `novacron {kind} list` shows",
+        )
+    return tuple(dict.fromkeys(names))
+
+
+def listed(names: Collection[str]) -> str:
+    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+    return ", ".join(sorted(names)[:MAX_NAMED]) + more

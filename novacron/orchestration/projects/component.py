@@ -1,0 +1,43 @@
+"""The component for projects: what each allows, and its quota."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature
+from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.vms.component import Vms
+
+if TYPE_CHECKING:
+    from novacron.orchestration.projects.wiring import ProjectServices
+
+LOAD_SECONDS: Final = 3.0
+
+
+class Projects(Feature["ProjectServices"]):
+    name: ClassVar[str] = "projects"
+    peer_calls: ClassVar[tuple[str, ...]] = ("project.contents",)
+
+    def __init__(self, orchestration: Orchestration, vms: Vms, nodes: Nodes) -> None:
+        super().__init__(orchestration, vms, nodes)
+        self._vms = vms
+        self._nodes = nodes
+        orchestration.hooks.projects.provide(self, lambda services: services.project_rules)
+        orchestration.hooks.has_project_record = self._has_record
+
+    async def has_records(self) -> bool:
+        return False  # They are all in the cluster state, which starts after READY.
+
+    def build(self) -> ProjectServices:
+        from novacron.orchestration.projects.wiring import ProjectServices
+
+        return ProjectServices(self.host, self.context, self._vms.services, self._nodes.services)
+
+    async def _has_record(self, name: str) -> bool:
+        """Works while the component is down, which must neither stop nor unleash ``default``."""
+        if (collections := await self.context.cluster.load(LOAD_SECONDS)) is None:
+            return False
+        from novacron.orchestration.projects.records import PROJECTS
+
+        return name in collections.view(PROJECTS)

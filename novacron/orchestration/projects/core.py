@@ -1,0 +1,234 @@
+"""What a VM takes and needs of its project, and the reasons for refusing it. Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from novacron.orchestration.projects.records import HostAccess, Project, Quota
+from novacron.parsing.project_names import project_of
+from novacron.parsing.text import format_size
+from novacron.record import Record
+from novacron.vm.errors import ProjectQuotaError, ProjectRuleError, VmNotFoundError
+from novacron.vm.spec import Nic, Vm
+
+_OPTIONS: Final = {
+    "vms": "--vms",
+    "cpus": "--cpus",
+    "memory_bytes": "--memory",
+    "disk_bytes": "--disk",
+}
+_HOST_MODELS: Final = frozenset({"host", "max"})
+_HOST_FLAGS: Final = frozenset({"vmx", "svm", "pmu", "host-cache-info", "host-phys-bits"})
+"""Nested virtualisation, performance counters, and facts about the host's processor."""
+
+
+class Use(Record):
+    vms: int = 0
+    cpus: int = 0
+    memory_bytes: int = 0
+    disk_bytes: int = 0
+
+    def plus(self, other: Use) -> Use:
+        return Use(*(a + b for a, b in zip(self, other, strict=True)))
+
+    def beyond(self, other: Use) -> Use:
+        """Return by how much each figure exceeds that of *other*."""
+        return Use(*(max(0, a - b) for a, b in zip(self, other, strict=True)))
+
+    def at_least(self, other: Use) -> Use:
+        return self.plus(other.beyond(self))
+
+
+NOTHING: Final = Use()
+
+
+def use_of(vm: Vm) -> Use:
+    disks = sum(disk.size_bytes for disk in vm.disks if disk.kind == "disk")
+    return Use(1, vm.cpus, vm.memory_bytes, disks)
+
+
+def use_of_spec(spec: Mapping[str, Any]) -> Use:
+    """Like :func:`use_of`, for a VM in the catalog, which would be slow to parse."""
+    disks = sum(one["size_bytes"] for one in spec.get("disks", ()) if one["kind"] == "disk")
+    return Use(1, spec.get("cpus", 1), spec.get("memory_bytes", 0), disks)
+
+
+class Claim(Record):
+    """A VM, image or network that is added to a project, or changes in it."""
+
+    key: str
+    """As in ``Reservations.held``."""
+    name: str
+    use: Use
+    before: Use | None
+    """None if it is new in the project."""
+    what: str
+    """The beginning of a refusal: "cannot create web"."""
+
+    @property
+    def project(self) -> str:
+        return project_of(self.name)
+
+    @property
+    def growth(self) -> Use:
+        return self.use.beyond(self.before or NOTHING)
+
+    def limits(self, quota: Quota) -> dict[str, int]:
+        """Return the limits on the figures that grow. The others may be above theirs."""
+        return {
+            field: limit
+            for field, growth in self.growth._asdict().items()
+            if growth and (limit := getattr(quota, field)) is not None
+        }
+
+
+def check_quota(claim: Claim, quota: Quota, used: Use, own: Use) -> None:
+    """Raise ProjectQuotaError unless *claim* fits. *own* is its present share of *used*."""
+    asked = claim.use.beyond(own)
+    exceeded = {
+        field: f"{_amount(field, limit)}: {_figure(field, getattr(used, field))} in use, "
+        f"{_figure(field, more)} more requested"
+        for field, limit in claim.limits(quota).items()
+        if (more := getattr(asked, field)) and getattr(used, field) + more > limit
+    }
+    if exceeded:
+        options = " ".join(
+            f"{_OPTIONS[field]} {'SIZE' if field.endswith('_bytes') else 'N'}" for field in exceeded
+        )
+        raise ProjectQuotaError(
+            claim.what,
+            why=f"project {claim.project} would exceed its quota of "
+            + "; and of ".join(exceeded.values()),
+            remedy="free some of it, or have an administrator raise the quota: "
+            f"novacron project edit {claim.project} {options}",
+        )
+
+
+def _figure(field: str, value: int) -> str:
+    return format_size(value) if field.endswith("_bytes") else str(value)
+
+
+def _amount(field: str, value: int) -> str:
+    if field.endswith("_bytes"):
+        return f"{format_size(value)} of {field.removesuffix('_bytes')}"
+    return f"{value} {'VM' if field == 'vms' else 'vCPU'}{'' if value == 1 else 's'}"
+
+
+class Need(Record):
+    """One setting that a project may have to permit."""
+
+    subject: str
+    """For messages: "the bridge br0"."""
+    access: HostAccess | None = None
+    """Permits it, if the project allows this."""
+    pool: str = ""
+    network: str = ""
+    """Permits it, if the project lists this."""
+    device: str = ""
+    """Tells a further disk or NIC from one that the VM already has."""
+
+    def is_met(self, project: Project) -> bool:
+        if self.pool:
+            return project.pools is None or self.pool in project.pools
+        return self.network in project.networks or self.access in project.allows
+
+
+def pool_need(pool: str, device: str = "") -> Need:
+    return Need(f"the pool {pool}", pool=pool, device=device)
+
+
+def needs_of(vm: Vm) -> Iterator[Need]:
+    project = project_of(vm.name)
+    yield pool_need(vm.pool)
+    # An ISO is in the pool of its image.
+    yield from (pool_need(disk.pool, disk.name) for disk in vm.disks if disk.kind == "disk")
+    for nic in vm.nics:
+        yield from (one._replace(device=str(nic.slot)) for one in _needs_of_nic(project, nic))
+    for number, name in enumerate(vm.pci_devices):
+        earlier = vm.pci_devices[:number].count(name)
+        yield Need(f"the PCI device {name}", "pci", device=str(earlier))
+    model, *flags = vm.cpu_model.lower().replace("_", "-").split(",")
+    if model in _HOST_MODELS:
+        yield Need(f"the CPU model {model}", "host-cpu")
+    for flag in flags:
+        name, _, value = flag.removeprefix("+").partition("=")
+        if name in _HOST_FLAGS and value != "off":
+            yield Need(f"the CPU flag {name}", "host-cpu")
+    # They delay the autostart of a node's VMs, and keep the other VM off this one's node.
+    if any(project_of(name) != project for name in (*vm.after, *vm.near, *vm.away_from)):
+        yield Need("a start order or affinity with a VM of another project", "other-vms")
+
+
+def _needs_of_nic(project: str, nic: Nic) -> Iterator[Need]:
+    if nic.kind == "bridge":
+        yield Need(f"the host bridge {nic.bridge}", "bridges")
+    elif nic.kind == "user":
+        # Its connections come from QEMU, so the host and its neighbours take them for the host's.
+        yield Need("the user network", "user-network")
+        if nic.host_loopback:
+            yield Need("the host's loopback", "loopback")
+    else:
+        if need := network_need(project, nic.network or "", is_lan=nic.kind == "lan"):
+            yield need
+        if not nic.anti_spoofing:
+            yield Need("a NIC without anti-spoofing", "spoofing")
+    for port in nic.publish:
+        yield Need(f"the published port {port.host_address}:{port.host_port}", "ports")
+
+
+def network_need(project: str, network: str, *, is_lan: bool) -> Need | None:
+    """Return what a NIC in *network* needs: nothing in a private network of its own project."""
+    if project_of(network) != project:
+        return Need(f"the network {network}", network=network)
+    return Need(f"the lan {network}", "bridges", network=network) if is_lan else None
+
+
+def check_needs(name: str, project: Project, needs: Iterable[Need], what: str) -> None:
+    """Raise ProjectRuleError, which names all *needs* that the project *name* does not permit."""
+    unmet = [one for one in needs if not one.is_met(project)]
+    if not unmet:
+        return
+    wider = permitting(project, unmet)
+    options = "".join(
+        f" {option} {','.join(new)}"
+        for option, old, new in (
+            ("--pools", project.pools, wider.pools or ()),
+            ("--networks", project.networks, wider.networks),
+            ("--allow", project.allows, wider.allows),
+        )
+        if new and new != old
+    )
+    instead = "do without"
+    if all(one.pool for one in unmet):
+        instead = f"choose one of its pools with --pool ({', '.join(project.pools or ())})"
+    raise ProjectRuleError(
+        what,
+        why=f"project {name} does not allow "
+        + ", or ".join(dict.fromkeys(one.subject for one in unmet)),
+        remedy=f"{instead}, or have an administrator run: novacron project edit {name}{options}",
+    )
+
+
+def permitting(project: Project, needs: Iterable[Need]) -> Project:
+    """Return *project* with the least that it must permit in addition to meet *needs*."""
+    for need in needs:
+        if need.is_met(project):
+            continue
+        if need.pool:
+            change = {"pools": (*(project.pools or ()), need.pool)}
+        elif need.network:
+            change = {"networks": (*project.networks, need.network)}
+        else:
+            change = {"allows": (*project.allows, str(need.access))}
+        project = project.model_copy(update=change)
+    return project
+
+
+def not_found_error(name: str, what: str = "") -> VmNotFoundError:
+    missing = f"project {name} not found"
+    return VmNotFoundError(
+        what or missing,
+        why=missing if what else "",
+        remedy=f"see `novacron project list`, or create it: novacron project create {name}",
+    )

@@ -1,0 +1,214 @@
+"""Reserves growth in a project, so that requests on different nodes cannot take the same room.
+
+A reservation is committed on the condition that neither the project nor its reservations have
+changed since the sum was taken. It ends only when the record of its VM or image is in the cluster
+state, so whoever has seen it end has also seen that record.
+
+No reservation is stored on its node. The node ends each one that neither a running operation nor an
+unpublished record accounts for, which after a crash is all of them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Mapping
+from functools import partial
+from typing import Final
+
+import trio
+
+from novacron.cluster.members import MEMBERS
+from novacron.cluster.state.errors import StateError, StateUnavailableError, StateUnknownError
+from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.controller import Controller
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.images.records import IMAGES
+from novacron.orchestration.projects.core import Claim, Use, check_quota, not_found_error, use_of
+from novacron.orchestration.projects.records import (
+    PROJECTS,
+    RESERVATIONS,
+    Reservation,
+    Reservations,
+    or_default,
+)
+from novacron.orchestration.projects.usage import Usage
+from novacron.orchestration.watches import watch_events
+from novacron.pacing.retry import RetryPolicy
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Vm
+
+log = logging.getLogger("novacron.orchestration")
+
+RESERVE_SECONDS: Final = 25.0
+"""For the turn among this node's requests and for all attempts; below the API's limit."""
+BRIEF_SECONDS: Final = 3.0
+"""If the reservation is dispensable, or the quorum is known to be lost. An election takes as long."""
+
+
+class Ledger:
+    def __init__(self, host: Host, context: NodeContext, usage: Usage) -> None:
+        cluster = self._cluster = context.cluster
+        self._own = context.own
+        self._inventory = host.inventory
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._usage = usage
+        self._active: Counter[Claim] = Counter()
+        self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        """By project: only the nodes compete for a commit, not all of their requests."""
+        self._maybe_deleted: set[str] = set()
+        self._unsettled: set[str] = set()
+        """The projects in which this node may have reservations."""
+        self._to_restart = {vm.id for vm in host.inventory.vms.values() if vm.restart_needed}
+        self.controller = Controller(
+            "end the reservations in projects",
+            self._settle,
+            keys=lambda: {*cluster.view(RESERVATIONS), *cluster.view(PROJECTS)},
+            watches=[
+                cluster.watch(RESERVATIONS),
+                cluster.watch(PROJECTS),
+                cluster.watch(MEMBERS, lambda _: [*cluster.view(RESERVATIONS)]),
+                cluster.watch(VMS, self._unsettled_projects),
+                cluster.watch(IMAGES, self._unsettled_projects),
+                watch_events(host.events, "vm,image", self._unsettled_projects),
+            ],
+            after=cluster.wait_started,
+            retry=RetryPolicy(delay=1.0, factor=1),
+            expected=(StateError,),
+        )
+        host.inventory.observers.append(self._on_vm_change)
+
+    @contextlib.asynccontextmanager
+    async def holding(self, claim: Claim) -> AsyncIterator[None]:
+        """Reserve *claim* while the block saves its record. Raises VmError."""
+        self._active[claim] += 1
+        try:
+            await self._reserve(claim)
+            yield
+        finally:
+            self._active -= Counter([claim])
+            self.controller.enqueue(claim.project)
+
+    def prepare_deletion(self, project: str) -> list[str]:
+        """Return what is being added to *project* here. Anything later then needs a commit."""
+        self._maybe_deleted.add(project)
+        return [claim.name for claim in self._active if claim.project == project]
+
+    def _is_limited(self, claim: Claim) -> bool:
+        project = self._cluster.view(PROJECTS).get(claim.project)
+        return project is not None and bool(claim.limits(project.quota))
+
+    async def _reserve(self, claim: Claim) -> None:
+        # What is new in a project must not miss its deletion, whatever the quota.
+        is_new = claim.before is None and claim.project != DEFAULT_PROJECT
+        if not (is_new or self._is_limited(claim)):
+            return
+        service = self._cluster.service
+        has_quorum = service is not None and not service.mode.gossip_reason
+        is_required = self._is_limited(claim) or claim.project in self._maybe_deleted
+        seconds = RESERVE_SECONDS if is_required and has_quorum else BRIEF_SECONDS
+        failure = f"the cluster state did not answer within {seconds:g} s"
+        try:
+            with trio.move_on_after(seconds):
+                async with self._turns[claim.project]:
+                    while not await self._commit(claim):
+                        await trio.lowlevel.checkpoint()
+                return
+        except (StateUnavailableError, StateUnknownError) as exc:
+            failure = exc.why or exc.what
+        if self._is_limited(claim):
+            reason = f"project {claim.project} has a quota, which cannot be checked"
+        elif claim.project in self._maybe_deleted:
+            reason = f"project {claim.project} may have been deleted, which cannot be checked"
+        else:
+            log.warning("adding %s to its project without a quorum: %s", claim.name, failure)
+            return
+        raise VmUnavailableError(
+            claim.what,
+            why=f"{reason} without a quorum: {failure}",
+            remedy="bring the voters back (`novacron cluster status`) and try again; "
+            "starting, stopping, shrinking and deleting VMs need no quota",
+        )
+
+    async def _commit(self, claim: Claim) -> bool:
+        """Reserve *claim* if it fits. Return False if another node changed the project first."""
+        name, collections = claim.project, await self._cluster.start()
+        record, project_revision = await collections.read(PROJECTS, name)
+        if (project := or_default(name, record)) is None:
+            raise not_found_error(name, claim.what)
+        old, revision = await collections.read(RESERVATIONS, name)
+        if claim.limits(project.quota):
+            await collections.catch_up(project_revision, revision)
+            check_quota(claim, project.quota, *self._usage.with_share(name, claim.key, old))
+        old = old or Reservations()
+        use = claim.use
+        if claim.key in old.held:
+            use = use.at_least(Use._read(old.held[claim.key].use))
+        held = old.held | {claim.key: self._reservation(claim.name, use)}
+        if not await collections.commit(
+            [PROJECTS.expect(name, project_revision), RESERVATIONS.expect(name, revision)],
+            [RESERVATIONS.put(name, old.model_copy(update={"held": held}))],
+        ):
+            return False
+        # A deletion that has already asked this node now fails on the revision.
+        self._maybe_deleted.discard(name)
+        return True
+
+    def _reservation(self, name: str, use: Use) -> Reservation:
+        own = self._own
+        return Reservation(name=name, node=own.id, node_name=own.name, use=use._asdict())
+
+    def _unsettled_projects(self, change: object) -> list[str]:
+        return [*self._unsettled]
+
+    def _on_vm_change(self, before: Vm | None, after: Vm | None) -> None:
+        if after is not None and after.restart_needed:
+            self._to_restart.add(after.id)
+            if project_of(after.name) in self._cluster.view(PROJECTS):
+                self.controller.enqueue(project_of(after.name))
+        elif before is not None:
+            self._to_restart.discard(before.id)
+
+    async def _settle(self, project: str) -> None:
+        self._unsettled.add(project)
+        change = partial(self._settled, project, await self._larger_guests(project))
+        record = self._cluster.view(RESERVATIONS).get(project)
+        if change(record) != record:
+            record = await (await self._cluster.start()).update(RESERVATIONS, project, change)
+        if record is None or all(one.node != self._own.id for one in record.held.values()):
+            self._unsettled.discard(project)
+
+    async def _larger_guests(self, project: str) -> dict[str, Reservation]:
+        """Return what guests still have that were shrunk while they ran, until they restart."""
+        found = {}
+        for id in [*self._to_restart] if project in self._cluster.view(PROJECTS) else ():
+            vm = self._inventory.vms.get(id)
+            if vm is not None and project_of(vm.name) == project and id in self._power.guests:
+                running = await self._hypervisor.hardware(vm)
+                use = use_of(vm).at_least(Use(1, running.cpus, running.memory_bytes, 0))
+                if use != use_of(vm):
+                    found[id] = self._reservation(vm.name, use)
+        return found
+
+    def _settled(
+        self, project: str, guests: Mapping[str, Reservation], old: Reservations | None
+    ) -> Reservations | None:
+        """Return *old* with only the reservations that are still needed, and those of *guests*."""
+        record = old or Reservations()
+        active = {claim.key for claim in self._active if claim.project == project}
+        service = self._cluster.service
+        removed = () if service is None else service.network.members.removed
+        held = dict(guests)
+        for key, one in record.held.items():
+            if one.node != self._own.id:
+                if one.node not in removed:
+                    held.setdefault(key, one)
+            elif key in active or (
+                key not in guests and not self._usage.is_published(project, key)
+            ):
+                held[key] = one
+        return old if held == record.held else record.model_copy(update={"held": held})

@@ -1,0 +1,53 @@
+"""Request models for projects."""
+
+from typing import Annotated, Final
+
+from pydantic import AfterValidator, Field
+
+from novacron.orchestration.projects.records import HostAccess
+from novacron.orchestration.requests import FullName, Reference, Request
+from novacron.parsing.project_names import PROJECT_PATTERN
+
+NO_LIMIT: Final = -1
+
+ProjectName = Annotated[
+    str, Field(pattern=PROJECT_PATTERN.replace("a-z", "A-Za-z")), AfterValidator(str.lower)
+]
+Limit = Annotated[int, Field(ge=NO_LIMIT, lt=2**63)]
+
+
+class OfProject(Request):
+    project: ProjectName = Field(description="The project's name.")
+
+
+class ProjectSettings(Request):
+    description: str | None = Field(None, max_length=1000, description="A note, as plain text.")
+    vms: Limit | None = Field(None, description="The most VMs, running or not; -1: no limit.")
+    cpus: Limit | None = Field(None, description="The most vCPUs of all VMs; -1: no limit.")
+    memory_bytes: Limit | None = Field(
+        None, description="The most memory of all VMs, in bytes; -1: no limit."
+    )
+    disk_bytes: Limit | None = Field(
+        None, description="The most bytes in the sizes of all disks and images; -1: no limit."
+    )
+    pools: tuple[Reference, ...] | None = Field(
+        None, max_length=64, description="The only pools for new disks and images. Empty: all."
+    )
+    networks: tuple[FullName, ...] | None = Field(
+        None,
+        max_length=64,
+        description="Full names of the lans and other projects' networks that its VMs may use.",
+    )
+    allows: tuple[HostAccess, ...] | None = Field(
+        None, max_length=64, description="The ways in which its VMs may reach their hosts."
+    )
+
+
+class CreateProject(ProjectSettings):
+    """A project to create. Without settings it has no quota, all pools and no way to the hosts."""
+
+    name: ProjectName = Field(description="The project's name: up to 32 letters, digits and -.")
+
+
+class EditProject(ProjectSettings, OfProject):
+    """The project's settings to change; null leaves one unchanged, and a list replaces the old."""

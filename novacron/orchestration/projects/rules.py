@@ -1,0 +1,170 @@
+"""A project's part in the admission of VMs, images and networks, whoever asks for them."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Final
+
+import trio
+
+from novacron.cluster.state.errors import StateError
+from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.networks.records import NETWORKS
+from novacron.orchestration.projects.administration import ProjectAdministration
+from novacron.orchestration.projects.core import (
+    NOTHING,
+    Claim,
+    Need,
+    Use,
+    check_needs,
+    check_quota,
+    needs_of,
+    network_need,
+    not_found_error,
+    permitting,
+    pool_need,
+    use_of,
+)
+from novacron.orchestration.projects.ledger import BRIEF_SECONDS, Ledger
+from novacron.orchestration.projects.records import PROJECTS, RESERVATIONS, Project, or_default
+from novacron.orchestration.projects.usage import Usage, image_key
+from novacron.orchestration.requests import CreateVm, NewNic
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.vm.errors import ProjectQuotaError, VmError
+from novacron.vm.spec import Image, Vm
+
+SETTLE_SECONDS: Final = 0.5
+"""What was freed a moment ago leaves the catalog in the background, and a script may not wait."""
+
+
+class ProjectAdmission:
+    """Implements :class:`novacron.orchestration.host.hooks.ProjectRules`.
+
+    Only what is new is checked, so a VM keeps what its project no longer allows.
+    """
+
+    def __init__(
+        self,
+        inventory: Inventory,
+        cluster: ClusterRecords,
+        usage: Usage,
+        ledger: Ledger,
+        administration: ProjectAdministration,
+    ) -> None:
+        self._inventory = inventory
+        self._cluster = cluster
+        self._usage = usage
+        self._ledger = ledger
+        self._administration = administration
+
+    async def check_vm(self, vm: Vm, what: str) -> None:
+        await self._check(*self._change_to(vm, what))
+
+    def reserving_vm(self, vm: Vm, what: str) -> AbstractAsyncContextManager[None]:
+        return self._reserving(*self._change_to(vm, what))
+
+    async def check_image(self, name: str, pool: str, *, downloads: bool) -> None:
+        needs = [pool_need(pool), *([Need("downloads", "downloads")] if downloads else [])]
+        # Its size is known only when it is unpacked.
+        await self._check(_image_claim(name, 0), needs)
+
+    def reserving_image(self, image: Image) -> AbstractAsyncContextManager[None]:
+        return self._reserving(_image_claim(image.name, image.file_bytes), [pool_need(image.pool)])
+
+    def reserving_network(self, name: str) -> AbstractAsyncContextManager[None]:
+        what = f"cannot create network {name}"
+        return self._reserving(Claim(f"network:{name}", name, NOTHING, None, what), ())
+
+    async def with_default_network(self, request: CreateVm) -> CreateVm:
+        name = project_of(request.name)
+        project = await self._find(name, f"cannot create {request.name}")
+        usable = [
+            one
+            for one in self._cluster.view(NETWORKS).values()
+            if (need := network_need(name, one.name, is_lan=one.kind == "lan")) is None
+            or need.is_met(project)
+        ]
+        if not usable:
+            return request
+        best = min(
+            usable, key=lambda one: (not one.default, project_of(one.name) != name, one.created_at)
+        )
+        return request.model_copy(update={"nics": (NewNic(network=best.name),)})
+
+    async def allows_user_network(self, name: str) -> bool:
+        project = await self._find(project_of(name), f"cannot create {name}")
+        return "user-network" in project.allows
+
+    async def revive(
+        self, name: str, vms: Sequence[Vm], description: str, *, dry_run: bool
+    ) -> bool:
+        await self._read_latest(name)
+        if self._known(name) is not None:
+            return False
+        needs = [need for vm in vms for need in needs_of(vm)]
+        project = permitting(Project(created_at=0.0, description=description), needs)
+        if not dry_run:
+            await self._administration.add(name, project)
+        return True
+
+    def _change_to(self, vm: Vm, what: str) -> tuple[Claim, list[Need]]:
+        before = self._inventory.vms.get(vm.id)
+        if before is None or project_of(before.name) != project_of(vm.name):
+            return Claim(vm.id, vm.name, use_of(vm), None, what), [*needs_of(vm)]
+        had = {*needs_of(before)}
+        needs = [one for one in needs_of(vm) if one not in had]
+        return Claim(vm.id, vm.name, use_of(vm), use_of(before), what), needs
+
+    @contextlib.asynccontextmanager
+    async def _reserving(self, claim: Claim, needs: Sequence[Need]) -> AsyncIterator[None]:
+        await self._check(claim, needs)
+        async with self._ledger.holding(claim):
+            yield
+
+    async def _check(self, claim: Claim, needs: Sequence[Need]) -> None:
+        """Judge by this node's replica, but refuse only after it has had a chance to catch up."""
+        if claim.before is not None and claim.growth == NOTHING and not needs:
+            return None
+        await self._cluster.load(BRIEF_SECONDS)
+        try:
+            return self._judge(claim, needs)
+        except ProjectQuotaError:
+            await trio.sleep(SETTLE_SECONDS)
+        except VmError:
+            pass
+        await self._read_latest(claim.project)
+        self._judge(claim, needs)
+
+    def _judge(self, claim: Claim, needs: Sequence[Need]) -> None:
+        name = claim.project
+        if (project := self._known(name)) is None:
+            raise not_found_error(name, claim.what)
+        check_needs(name, project, needs, claim.what)
+        if claim.limits(project.quota):
+            held = self._cluster.view(RESERVATIONS).get(name)
+            check_quota(claim, project.quota, *self._usage.with_share(name, claim.key, held))
+
+    def _known(self, name: str) -> Project | None:
+        return or_default(name, self._cluster.view(PROJECTS).get(name))
+
+    async def _find(self, name: str, what: str) -> Project:
+        await self._cluster.load(BRIEF_SECONDS)
+        if name != DEFAULT_PROJECT and self._known(name) is None:
+            await self._read_latest(name)
+        if (project := self._known(name)) is None:
+            raise not_found_error(name, what)
+        return project
+
+    async def _read_latest(self, name: str) -> None:
+        """Update the replica's record of a project, if there is a quorum."""
+        if (collections := await self._cluster.load(BRIEF_SECONDS)) is not None:
+            with contextlib.suppress(StateError):
+                await collections.read(PROJECTS, name, within=BRIEF_SECONDS)
+
+
+def _image_claim(name: str, file_bytes: int) -> Claim:
+    what = f"cannot import image {name}".rstrip()
+    return Claim(image_key(name), name, Use(disk_bytes=file_bytes), None, what)

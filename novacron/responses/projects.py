@@ -1,0 +1,48 @@
+"""Responses of the operations on projects."""
+
+from typing import Annotated, TypedDict
+
+
+class ProjectQuota(TypedDict):
+    """A project's limits; null is no limit."""
+
+    vms: int | None
+    cpus: int | None
+    memory_bytes: int | None
+    disk_bytes: int | None
+
+
+class ProjectUse(TypedDict):
+    """What counts against a project's quota, with its reservations."""
+
+    vms: Annotated[int, "VMs, running or not."]
+    cpus: int
+    memory_bytes: int
+    disk_bytes: Annotated[int, "The sizes of its VMs' disks and of its images' files."]
+
+
+class ProjectReservation(TypedDict):
+    """Something that is being added or enlarged, or that was shrunk but has not restarted."""
+
+    name: Annotated[str, "Full name of the VM, image or network."]
+    node: Annotated[str, "Name of the node that ends the reservation."]
+
+
+class Project(TypedDict):
+    """A project, with its use and its quota."""
+
+    name: str
+    description: str
+    created_at: Annotated[float | None, "Seconds since the epoch; null for default."]
+    quota: ProjectQuota
+    used: ProjectUse
+    reservations: list[ProjectReservation]
+    pools: Annotated[list[str], "The only pools for new disks and images. Empty: all."]
+    networks: Annotated[list[str], "The lans and other projects' networks that its VMs may use."]
+    allows: Annotated[list[str], "The ways in which its VMs may reach their hosts."]
+
+
+class ProjectList(TypedDict):
+    """The projects that the caller may see, by name."""
+
+    projects: list[Project]
