@@ -37,6 +37,7 @@ for _name in list(os.environ):
         del os.environ[_name]
 # No test may reach the cluster that the developer has chosen with `novacron context use`.
 os.environ["NOVACRON_CONTEXT"] = "local"
+os.environ.pop("NOVACRON_PROJECT", None)
 
 # A shell that starts the tests in the background ignores SIGINT, and so would every process they
 # start, unless it is caught here: then the children begin with the default again.

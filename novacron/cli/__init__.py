@@ -21,7 +21,7 @@ from novacron.system.standard_streams import ignore_stderr_failures, open_missin
 if TYPE_CHECKING:
     import argparse
 
-_LEADING_OPTIONS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
+_LEADING_OPTIONS = ("-c", "--config", "--context", "--project", "--set", "--data-dir", "--log-")
 """Prefixes of the configuration options, which may also precede the command."""
 
 

@@ -16,6 +16,7 @@ from novacron.cli.client_errors import NodeResponseError as NodeResponseError
 from novacron.cli.client_errors import NodeUnreachableError as NodeUnreachableError
 from novacron.cli.client_errors import ResourceMissingError as ResourceMissingError
 from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, selected_context
+from novacron.cli.current_project import selected_project
 from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
 from novacron.errors import ApiError
@@ -52,6 +53,7 @@ class NodeClient(ApiEndpoint):
         super().__init__(address, ca_file, tls=tls)
         self.user = ""  # The person who runs the command, for the node's audit log.
         self.node = ""  # The node that calls are forwarded to; empty for the one at the address.
+        self.project = ""  # Empty: the node chooses.
         self._token = token
 
     def get(
@@ -105,8 +107,10 @@ class NodeClient(ApiEndpoint):
         return f"{self.prefix}/api/v1/nodes/{quote(self.node, safe='')}/{path}"
 
     def headers(self) -> dict[str, str]:
-        """Return the authorization and user headers sent with every request."""
+        """Return the authorization, project and user headers sent with every request."""
         headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
+        if self.project:
+            headers["Novacron-Project"] = self.project
         if self.user:
             from urllib.parse import quote
 
@@ -293,6 +297,7 @@ def client_for(args: argparse.Namespace) -> NodeClient:
             name: value for name in context._asdict() if (value := getattr(args, name, None))
         }
         client = context_client(context._replace(**overrides))
+    client.project = selected_project(args, client.project)
     client.node = getattr(args, "at_node", None) or ""
     return client
 
@@ -304,7 +309,7 @@ def context_client(context: Context) -> NodeClient:
     token = read_token(Path(context.token_file).expanduser(), required=True)
     ca_file = Path(context.ca_file).expanduser() if context.ca_file else None
     client = NodeClient(join_address(url.host, port_or_default(url)), token, ca_file, tls=tls)
-    client.prefix, client.proxy = url.path, context.proxy
+    client.prefix, client.proxy, client.project = url.path, context.proxy, context.project
     if not (url.scheme or tls) and client.has_proxy():
         # Loopback here means the proxy's host: the token would cross the network in the clear.
         client.tls = True

@@ -18,6 +18,7 @@ from novacron.cli.context_file import (
     Contexts,
     default_context,
 )
+from novacron.cli.current_project import parse_project
 from novacron.cli.options import argument, flag, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
@@ -77,12 +78,20 @@ def list_cluster_contexts(args: argparse.Namespace) -> int:
         }
         for name, one in known.items()
     ]
-    text = table(list(rows[0]), [list(row.values()) for row in rows], optional=("ca_file",))
+    has_projects = any(one.project for one in known.values())
+    columns = [name for name in rows[0] if name != "project" or has_projects]
+    text = table(columns, [[row[name] for name in columns] for row in rows], optional=("ca_file",))
     return print_result(args, {"contexts": rows}, text)
 
 
 def add_cluster_context(args: argparse.Namespace) -> int:
-    context = Context(args.address.strip(), args.token_file, args.ca_file or "", args.proxy or "")
+    context = Context(
+        args.address.strip(),
+        args.token_file,
+        args.ca_file or "",
+        args.proxy or "",
+        args.project or "",
+    )
     client = context_client(context)
     role = ""
     if not args.no_check:
@@ -104,6 +113,16 @@ def add_cluster_context(args: argparse.Namespace) -> int:
 def switch_cluster_context(args: argparse.Namespace) -> int:
     contexts = Contexts()
     where = "the local node" if args.name == LOCAL else contexts.find(args.name).address
+    if args.project is not None:
+        if args.name == LOCAL:
+            raise ContextError(
+                "cannot save a project in the context local",
+                why="the context is built in",
+                remedy=f"export NOVACRON_PROJECT={args.project}",
+            )
+        contexts.known[args.name] = contexts.find(args.name)._replace(project=args.project)
+    if args.name != LOCAL and (project := contexts.find(args.name).project):
+        where += f", in the project {project}"
     contexts.current = args.name
     contexts.save()
     print(f"commands now connect to {cell(where)}")
@@ -166,15 +185,29 @@ COMMANDS = [
                 "HTTP proxy to tunnel through, or env to use https_proxy, http_proxy or all_proxy as curl does; no_proxy applies to both (default: none)",
                 type=_parse_proxy_option,
             ),
+            option(
+                "--project PROJECT",
+                "project that commands work in (default: the token's only one, else default)",
+                type=parse_project,
+                newer=True,
+            ),
             flag("--replace", "replace an existing context of this name"),
             flag("--no-check", "do not test the connection"),
         ),
         Command(
             "use - Set the current context",
             "Set the context that commands use when no option or variable selects a node.",
-            {"novacron context use local": "switch back to the local node"},
+            {
+                "novacron context use local": "switch back to the local node",
+                "novacron context use prod --project shop": "and work in shop from now on",
+            },
             switch_cluster_context,
             argument("CONTEXT", "name of a saved cluster connection", dest="name"),
+            option(
+                "--project PROJECT",
+                "save this project in the context; '' for none",
+                type=lambda text: text and parse_project(text),
+            ),
         ),
         Command(
             "delete - Delete a context",

@@ -34,6 +34,7 @@ class Context(Record):
     token_file: str
     ca_file: str = ""  # Empty: the system's CAs.
     proxy: str = ""  # A URL, which may contain a password; `env` to use the environment; or empty.
+    project: str = ""  # Empty: the node chooses.
 
 
 class Contexts:
@@ -59,6 +60,7 @@ class Contexts:
                     str(one["token_file"]),
                     str(one.get("ca_file") or ""),
                     str(one.get("proxy") or ""),
+                    str(one.get("project") or ""),
                 )
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as exc:
             raise ContextError(

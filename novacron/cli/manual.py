@@ -69,6 +69,7 @@ GENERAL_SECTIONS: dict[str, Any] = {
         "NOVACRON_CONFIG": "the configuration file, unless --config is given",
         "NOVACRON_CONTEXT": "the context, unless --context is given",
         "NOVACRON_DATA_DIR": "the node's data directory (system.data_dir)",
+        "NOVACRON_PROJECT": "the project, unless --project is given",
     },
 }
 

@@ -6,6 +6,7 @@ import argparse
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeAlias
 
+from novacron.cli.current_project import parse_project
 from novacron.cli.manual import yield_abbreviations
 
 if TYPE_CHECKING:
@@ -85,9 +86,16 @@ TASK = together(flag("--no-wait", "print the task id and exit without waiting"),
 YES = flag("--yes", "skip confirmation")
 WATCH = flag("-w --watch", "refresh on every change; with --json, one object per line")
 AT_NODE = option("--node NODE", "send the request to this node (name or id)", dest="at_node")
+PROJECT = option(
+    "--project PROJECT",
+    "project in which names are looked up, and which lists show",
+    type=parse_project,
+    newer=True,
+)
 CONNECTION = section(
     "connection",
     option("--context CONTEXT", "cluster to connect to, as listed by `novacron context`"),
+    PROJECT,
     option(
         "--address HOST:PORT",
         "REST API address (default port 7400) or URL, such as https://example.org/novacron (default: the local node)",

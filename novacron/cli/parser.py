@@ -10,7 +10,7 @@ from typing import Any
 from novacron import __version__
 from novacron.cli.command import Command, Group, add_commands
 from novacron.cli.manual import GENERAL_SECTIONS, Parser, manual
-from novacron.cli.options import option, together
+from novacron.cli.options import PROJECT, option, together
 from novacron.config.options import add_configuration_options
 
 COMMANDS = {
@@ -70,7 +70,9 @@ COMMANDS = {
 SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect": "show"}
 """Aliases for the actions of a group with ``synonyms``."""
 
-_LEADING = together(option("--context CONTEXT", "cluster to connect to"), add_configuration_options)
+_LEADING = together(
+    option("--context CONTEXT", "cluster to connect to"), PROJECT, add_configuration_options
+)
 """The options that may precede the command's name."""
 
 

@@ -6,7 +6,9 @@ from typing import Any
 
 from novacron.record import Record
 
-OTHER_VARIABLES = frozenset({"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT"})
+OTHER_VARIABLES = frozenset(
+    {"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT", "NOVACRON_PROJECT"}
+)
 """Valid variables that set no key. systemd passes NOVACRON_ARGS from its environment file."""
 
 

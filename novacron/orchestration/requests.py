@@ -9,6 +9,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model,
 
 from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.hardware_requests import ChangedHardware, NewHardware, implied_fields
+from novacron.parsing.project_names import PROJECT_PATTERN
 from novacron.vm.networks.trunks import normalize_trunk
 from novacron.vm.settings import (
     FULL_NAME_PATTERN,
@@ -37,7 +38,10 @@ Reference = Annotated[str, Field(**REFERENCE_LIMITS)]
 ImageReference = Annotated[
     str, Field(min_length=1, max_length=400, pattern=r"^[A-Za-z0-9._-]+(@[A-Za-z0-9._-]+)?$")
 ]
-"""A reference, a SHA-256, or NAME@NODE if nodes have different images with that name."""
+"""A reference, a SHA-256, or NAME@NODE if nodes have different images with that name.
+
+A SHA-256 takes a project like a name: ``shop_SHA256`` is that content among the images of shop.
+"""
 DiskImageReference = Annotated[
     str,
     Field(
@@ -48,6 +52,19 @@ DiskImageReference = Annotated[
 ]
 """Or a catalog name. That takes a project like any name: ``shop_debian/13`` is ``shop_debian-13``
 if that image exists, and is otherwise downloaded and stored under that name."""
+TargetProject = Annotated[
+    str | None,
+    Field(
+        pattern=PROJECT_PATTERN,
+        description="The project that it goes to if `name` is null. Null: the call's project.",
+    ),
+    OMITTED_IF_EMPTY,
+]
+"""For a request whose result takes its name from a file, a URL or a backup.
+
+The API sets it to the call's project, and checks it like the project of a name. Where it stays null,
+an archive or an image goes to ``default``, and a backup to the project that it was made in.
+"""
 ManagedBy = Annotated[
     str | None,
     Field(

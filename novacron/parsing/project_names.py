@@ -32,3 +32,15 @@ def full_name(project: str, name: str) -> str:
     if SEPARATOR in name:
         project, name = project_of(name), short_name(name)
     return name if project == DEFAULT_PROJECT else f"{project}{SEPARATOR}{name}"
+
+
+def in_project(project: str, name: str) -> str:
+    """Return the full name that *name*, of whichever project, would have in *project*."""
+    return full_name(project, short_name(name))
+
+
+def relative_name(project: str, name: str) -> str:
+    """Return the shortest text that means the full *name* in a call within *project*."""
+    if project_of(name) == project:
+        return short_name(name)
+    return name if SEPARATOR in name else f"{DEFAULT_PROJECT}{SEPARATOR}{name}"

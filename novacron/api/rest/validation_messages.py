@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from novacron.parsing.project_names import PROJECT_PATTERN
 from novacron.vm.settings import FULL_NAME_PATTERN, NAME_PATTERN
 
 if TYPE_CHECKING:
@@ -18,6 +19,7 @@ _SIZE = re.compile(r"\s*(\d{1,9}(?:\.\d{1,9})?)\s*([KMGT]?)(?:i?B)?\s*", re.IGNO
 _PATTERN_MESSAGES = {
     NAME_PATTERN: "must be up to 63 letters, digits, - and dots, and start and end with a letter or digit",
     FULL_NAME_PATTERN: "must be up to 63 letters, digits, - and dots, and start and end with a letter or digit; PROJECT_ may precede it",
+    PROJECT_PATTERN: "must be up to 32 lower-case letters, digits and -, and start and end with a letter or digit",
     r"^[A-Za-z0-9._-]+$": "must contain only letters, digits, -, _ and dots",
     r"^(started|agent|tcp:[0-9]{1,5})$": "must be one of started, agent, tcp:PORT",
     r"^(vm|image|task|node)(,(vm|image|task|node)){0,3}$": "must be one of vm, image, task, node, or a comma-separated list of them",

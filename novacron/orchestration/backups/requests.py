@@ -4,7 +4,15 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import FullName, ManagedBy, Name, OfVm, Reference, Request
+from novacron.orchestration.requests import (
+    FullName,
+    ManagedBy,
+    Name,
+    OfVm,
+    Reference,
+    Request,
+    TargetProject,
+)
 from novacron.vm.settings import TAG_PATTERN
 
 Weekday = Literal["mon", "tue", "wed", "thu", "fri", "sat", "sun"]
@@ -93,6 +101,7 @@ class RestoreBackup(IntoPool):
     live: bool = Field(
         False, description="Start the VM at once, and copy its disks from the target while it runs."
     )
+    project: TargetProject = None
 
 
 class ReplaceFromBackup(BackupTime, OfVm):
@@ -114,13 +123,15 @@ class VerifyBackup(IntoPool):
 
 
 class OfBackupSchedule(Request):
-    schedule: Name = Field(description="The schedule's name.")
+    schedule: FullName = Field(description="The schedule's name.")
 
 
 class SetBackupSchedule(OfBackupTarget):
     """A backup stays if any `keep_` field selects it. If all are 0, all backups stay."""
 
-    name: Name = Field(description="The schedule's name. A schedule of that name is replaced.")
+    name: FullName = Field(
+        description="The schedule's name. A schedule of that name is replaced. One in a project covers only that project's VMs."
+    )
     all: bool = Field(False, description="Back up all VMs, also those that are created later.")
     vms: tuple[Reference, ...] = Field((), max_length=500, description="Or these VMs.")
     tags: tuple[Annotated[str, Field(pattern=TAG_PATTERN)], ...] = Field(

@@ -11,6 +11,7 @@ from novacron.orchestration.requests import (
     OfVm,
     Reference,
     Request,
+    TargetProject,
 )
 from novacron.vm.storage.images.names import CATALOG_NAME
 
@@ -41,6 +42,7 @@ class SendImage(Request):
     pool: Reference = Field("local", description="Storage pool for the image.")
     data_bytes: DataBytes = None
     checksum: Checksum = None
+    project: TargetProject = None
 
 
 class ListImages(Request):
@@ -77,6 +79,7 @@ class ImportImage(Request):
     )
     pool: Reference = Field("local", description="Storage pool for the image.")
     checksum: Checksum = None
+    project: TargetProject = None
 
 
 class ChangeCdrom(OfVm):

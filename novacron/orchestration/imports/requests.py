@@ -4,7 +4,7 @@ from typing import Self
 
 from pydantic import Field, model_validator
 
-from novacron.orchestration.requests import DataBytes, FullName, Reference, Request
+from novacron.orchestration.requests import DataBytes, FullName, Reference, Request, TargetProject
 from novacron.units import MIB
 from novacron.vm.settings import FULL_NAME_PATTERN, SETTINGS
 
@@ -30,6 +30,7 @@ class ImportOptions(Request):
         description="Overrides a foreign VM's memory.",
         **SETTINGS["memory_bytes"].setting.limits,
     )
+    project: TargetProject = None
 
 
 class PlanImport(ImportOptions):

@@ -126,7 +126,7 @@ class NewFirewallRule(Request):
         None,
         min_length=1,
         max_length=255,
-        description="A VM's name, network:NAME, an address or a subnet. Null: any peer.",
+        description="A VM's name, network:NAME, an address or a subnet. Null: any peer. Names are in the VM's project.",
     )
 
 

@@ -1,0 +1,79 @@
+"""The project that a command works in, and names as they are typed and shown there.
+
+Tables show short names. Sentences and remedies keep full ones, which work without ``--project``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from novacron.cli.client_errors import NodeDeniedError, ResourceMissingError
+from novacron.errors import ApiError, InvalidError
+from novacron.parsing.project_names import (
+    DEFAULT_PROJECT,
+    PROJECT_PATTERN,
+    SEPARATOR,
+    relative_name,
+)
+
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.cli.client import NodeClient
+
+VARIABLE = "NOVACRON_PROJECT"
+_FORM = "use up to 32 letters, digits and -, and start and end with a letter or digit"
+
+Shorten = Callable[[str], str]
+
+
+class ProjectError(ApiError, InvalidError):
+    code = "cli.project"
+
+
+def parse_project(text: str) -> str:
+    """Validate a project's name, and return it in lower case."""
+    if re.fullmatch(PROJECT_PATTERN, name := text.strip().lower()):
+        return name
+    raise argparse.ArgumentTypeError(f"invalid project name {text!r}: {_FORM}")
+
+
+def selected_project(args: argparse.Namespace, of_context: str) -> str:
+    """Return the project from the option, else the variable, else the context; empty for none."""
+    for source, text in (
+        ("--project", getattr(args, "project", None) or ""),
+        (VARIABLE, os.environ.get(VARIABLE, "")),
+        (f"the context {args.context}", of_context),
+    ):
+        if text.strip():
+            try:
+                return parse_project(text)
+            except argparse.ArgumentTypeError:
+                raise ProjectError(
+                    f"invalid project name {text!r} in {source}", remedy=_FORM
+                ) from None
+    return ""
+
+
+def current_project(client: NodeClient, listed: Iterable[str]) -> str:
+    """Return the project in which the node looks up this client's short names.
+
+    Only if some of the *listed* full names are in a project is it worth asking the node.
+    """
+    if client.project or not any(SEPARATOR in name for name in listed):
+        return client.project or DEFAULT_PROJECT
+    with suppress(NodeDeniedError, ResourceMissingError):
+        caller: responses.CallerView = client.get("whoami")
+        if only := re.fullmatch(r"project:([a-z0-9-]+)", " ".join(caller["resources"])):
+            return only[1]
+    return DEFAULT_PROJECT
+
+
+def shortener(client: NodeClient, listed: Iterable[str]) -> Shorten:
+    """Return the function that turns a full name, such as those *listed*, into what one types."""
+    project = current_project(client, listed)
+    return lambda name: relative_name(project, name)
