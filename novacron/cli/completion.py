@@ -9,11 +9,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from novacron.cli.command import CONNECTED_NODE, NO_NODE, Command
+from novacron.cli.current_project import shortener
 from novacron.cli.manual import Parser, command_list
 from novacron.cli.options import argument, together
 
 if TYPE_CHECKING:
     from argcomplete.completers import BaseCompleter
+
+    from novacron.cli.client import NodeClient
 
 SHELLS = ("bash", "zsh", "fish")
 
@@ -136,15 +139,22 @@ def fetch_names(typed: list[str], path: str, member: str) -> list[str]:
             # Include other nodes' VMs from the cache, so as not to wait for an unreachable node.
             with suppress(ResourceMissingError):
                 response = client.get("cluster/vms?fresh=false", timeout_seconds=_TIMEOUT_SECONDS)
-                return [str(one[member]) for one in response["vms"] + response["elsewhere"]]
+                return _as_typed(
+                    client, [one[member] for one in response["vms"] + response["elsewhere"]]
+                )
         if path == "images" and not client.node:
             with suppress(NovaCronError):
                 response = client.get("cluster/images", timeout_seconds=_TIMEOUT_SECONDS)
-                return [str(one["reference"]) for one in response["images"]]
+                return _as_typed(client, [one["reference"] for one in response["images"]])
         response = client.get(path, timeout_seconds=_TIMEOUT_SECONDS)
-        return [str(one[member]) for one in response[path]]
+        names = [str(one[member]) for one in response[path]]
+        return _as_typed(client, names) if path in ("vms", "images", "networks") else names
     except (NovaCronError, argparse.ArgumentError, OSError, ValueError, KeyError, TypeError):
         return []
+
+
+def _as_typed(client: NodeClient, names: list[str]) -> list[str]:
+    return [*map(shortener(client, names), names)]
 
 
 COMMANDS = [

@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 import os
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -18,6 +18,7 @@ from novacron.parsing.project_names import (
     DEFAULT_PROJECT,
     PROJECT_PATTERN,
     SEPARATOR,
+    full_name,
     relative_name,
 )
 
@@ -71,6 +72,22 @@ def current_project(client: NodeClient, listed: Iterable[str]) -> str:
         if only := re.fullmatch(r"project:([a-z0-9-]+)", " ".join(caller["resources"])):
             return only[1]
     return DEFAULT_PROJECT
+
+
+def project_option(args: argparse.Namespace) -> str:
+    """Return the command's ``--project``, for a remedy that repeats a name as it was typed."""
+    return f" --project {args.project}" if args.project else ""
+
+
+def beside(typed: str, name: str) -> str:
+    """Return *name* with the ``PROJECT_`` that the name *typed* begins with, unless it has one."""
+    project, separator, _ = typed.partition(SEPARATOR)
+    return f"{project}{separator}{name}" if separator and SEPARATOR not in name else name
+
+
+def typed_name(client: NodeClient, name: str, listed: Collection[str]) -> str:
+    """Return the full name, in lower case, to look for among the *listed* ones."""
+    return full_name(current_project(client, listed), name.strip().lower())
 
 
 def shortener(client: NodeClient, listed: Iterable[str]) -> Shorten:

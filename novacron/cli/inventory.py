@@ -12,11 +12,13 @@ from typing import TYPE_CHECKING, Any
 from novacron.cli.client import client_for
 from novacron.cli.cluster_wide import warn
 from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.current_project import Shorten, shortener
 from novacron.cli.options import flag, one_of, option
 from novacron.cli.output.result import prints_json
 from novacron.cli.output.tables import as_json
 from novacron.cli.vm.access import ssh_options
 from novacron.cli.vm.show import TAG_FILTER, with_tags
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
 _FIELDS = (
     "id",
     "name",
+    "project",
     "node",
     "state",
     "description",
@@ -40,26 +43,29 @@ class _Unsafe(str):
 
 
 def print_inventory(args: argparse.Namespace) -> int:
-    listing: responses.ClusterVms = client_for(args).get("cluster/vms")
+    client = client_for(args)
+    listing: responses.ClusterVms = client.get("cluster/vms")
     for node in listing["nodes"]:
         if node["status"] != "up":
             warn(f"novacron: warning: the VMs of {node['name']} may be missing: {node['why']}")
     vms = [*listing["vms"], *listing["elsewhere"]]
     uses = Counter(vm["name"] for vm in vms)
+    short = shortener(client, uses)
     hosts: dict[str, Any] = {}
     groups: dict[str, list[str]] = {"novacron": []}
     for vm in sorted(with_tags(vms, args.tags), key=lambda vm: vm["name"]):
+        name = short(vm["name"])
         # Plays for localhost mean Ansible's own host.
-        is_ambiguous = uses[vm["name"]] > 1 or vm["name"] in (
+        is_ambiguous = uses[vm["name"]] > 1 or name in (
             "localhost",
             "127.0.0.1",
             "all",
             "ungrouped",
             "novacron",
         )
-        name = f"{vm['name']}_{vm['id'][:8]}" if is_ambiguous else vm["name"]
+        name = f"{name}_{vm['id'][:8]}" if is_ambiguous else name
         hosts[name] = _variables(args, vm)
-        for group in _groups(vm):
+        for group in _groups(vm, short):
             groups.setdefault(group, []).append(name)
     if not (args.list or prints_json(args) or args.host):
         print(_as_yaml(hosts, groups), end="")
@@ -72,10 +78,12 @@ def print_inventory(args: argparse.Namespace) -> int:
     return 0
 
 
-def _groups(vm: responses.VmSummary) -> list[str]:
+def _groups(vm: responses.VmSummary, short: Shorten) -> list[str]:
     names = ["novacron", f"state_{vm['state']}", f"node_{vm['node']}"]
     names += [f"tag_{name}" for name in vm.get("tags", ())]
-    names += [f"network_{name}" for name in vm.get("networks", ())]
+    names += [f"network_{short(name)}" for name in vm.get("networks", ())]
+    if (project := project_of(vm["name"])) != DEFAULT_PROJECT:
+        names.append(f"project_{project}")
     return [*dict.fromkeys(re.sub("[^a-z0-9]", "_", name.lower()) for name in names)]
 
 
@@ -121,7 +129,7 @@ def _as_yaml(hosts: Mapping[str, Any], groups: Mapping[str, list[str]]) -> str:
 COMMANDS = [
     Command(
         "inventory - Print the VMs as an Ansible inventory",
-        'Print the VMs of all nodes as a YAML inventory, in the groups novacron, tag_TAG, node_NODE,\nnetwork_NETWORK and state_STATE; - and dots become _. Ansible connects as `novacron vm ssh` does.\nFor a dynamic inventory, give Ansible a script that runs: novacron inventory "$@"',
+        'Print the VMs of all nodes as a YAML inventory, in the groups novacron, tag_TAG, node_NODE,\nnetwork_NETWORK, project_PROJECT and state_STATE; - and dots become _. Ansible connects as\n`novacron vm ssh` does. For a dynamic inventory, give Ansible a script that runs:\nnovacron inventory "$@"',
         {"novacron inventory > hosts.yaml": "then: ansible -i hosts.yaml tag_prod -m ping"},
         print_inventory,
         TAG_FILTER,

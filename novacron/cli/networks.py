@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from novacron.cli.calls import Call, quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.command import CONNECTED_NODE, Command, Group
+from novacron.cli.current_project import shortener
 from novacron.cli.options import QUIET, Option, argument, option, section, together
 from novacron.cli.output.result import print_result, print_warning
 from novacron.cli.output.tables import cell, pairs, table
@@ -49,9 +50,10 @@ def _given_fields(args: argparse.Namespace, *fields: str) -> dict[str, Any]:
 def _format_networks(args: argparse.Namespace, response: responses.NetworkList) -> str:
     if not (networks := response["networks"]):
         return "no networks; create one with `novacron network create`"
+    short = shortener(client_for(args), [one["name"] for one in networks])
     rows = [
         [
-            one["name"],
+            short(one["name"]),
             _format_kind(one),
             one["subnets"],
             one["gateway_node"],
@@ -103,9 +105,10 @@ def _format_network(args: argparse.Namespace, network: responses.GuestNetwork) -
     )
     fields |= {one: network[one] for one in ("mtu", "default", "created_at")}
     nodes = [[one["name"], one["why"] or "ready"] for one in network["nodes"]]
+    short = shortener(client_for(args), [one["vm"] for one in network["nics"]])
     nics = [
         [
-            one["vm"],
+            short(one["vm"]),
             one["mac"],
             one["addresses"],
             [format_gateway_port(network, port) for port in one["publish"]],

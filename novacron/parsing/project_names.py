@@ -13,6 +13,7 @@ from typing import Final
 DEFAULT_PROJECT: Final = "default"
 PROJECT_PATTERN: Final = r"^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$"
 SEPARATOR: Final = "_"
+MAX_SHORT_NAME_LENGTH: Final = 63
 
 
 def project_of(name: str) -> str:
@@ -39,8 +40,19 @@ def in_project(project: str, name: str) -> str:
     return full_name(project, short_name(name))
 
 
+def with_suffix(name: str, suffix: str) -> str:
+    """Return ``NAME-SUFFIX`` in the same project, with the name cut short as far as necessary."""
+    stem = short_name(name)[: MAX_SHORT_NAME_LENGTH - 1 - len(suffix)].rstrip(".-")
+    return full_name(project_of(name), f"{stem}-{suffix}")
+
+
 def relative_name(project: str, name: str) -> str:
     """Return the shortest text that means the full *name* in a call within *project*."""
     if project_of(name) == project:
         return short_name(name)
     return name if SEPARATOR in name else f"{DEFAULT_PROJECT}{SEPARATOR}{name}"
+
+
+def name_for(reader: str, name: str, kind: str) -> str:
+    """Return *name*, of a *kind* such as VM, for a message about the full name *reader*."""
+    return name if project_of(name) == project_of(reader) else f"a {kind} of another project"

@@ -30,6 +30,9 @@ class GuestNetwork(TypedDict):
     """A network that VMs on all nodes share."""
 
     name: str
+    project: NotRequired[
+        Annotated[str, "The project, with which the name begins unless it is default."]
+    ]
     id: Annotated[int, "Names the network's interfaces; a private network's VXLAN id."]
     kind: Literal["lan", "private"]
     """lan: an existing bridge of the hosts. private: an overlay with DHCP and DNS."""

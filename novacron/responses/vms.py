@@ -58,6 +58,9 @@ class VmSummary(ListedSettings):
 
     id: Annotated[str, "The VM's permanent id."]
     name: Annotated[str, "The VM's name, unique on this node."]
+    project: NotRequired[
+        Annotated[str, "The project, with which the name begins unless it is default."]
+    ]
     state: VmState
     """The VM's state. unresponsive: its QEMU is running but not responding. unknown: its node is unreachable, or cannot tell whether another node has taken the VM over."""
     why: Annotated[str, "Why the VM is in this state, if notable; otherwise empty."]
@@ -201,6 +204,9 @@ class VmList(TypedDict):
 class ImageFile(TypedDict):
     id: str
     name: str
+    project: NotRequired[
+        Annotated[str, "The project, with which the name begins unless it is default."]
+    ]
     kind: Annotated[Literal["disk", "iso", "boot"], "Image type; boot: kernel or initrd."]
     pool: str
     format: Literal["qcow2", "raw"]

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TypeVar
 
 from novacron.errors import VmInvalidError, VmNotFoundError
+from novacron.parsing.project_names import project_of
 
 T = TypeVar("T")
 
@@ -43,7 +44,11 @@ def find(
         )
     import difflib  # Imported only on errors.
 
-    names = {name.lower(): name for name in map(name_of, known.values())}
+    names = {
+        name.lower(): name
+        for name in map(name_of, known.values())
+        if project_of(name) == project_of(reference)
+    }
     near = difflib.get_close_matches(lowered, names, 1)
     raise VmNotFoundError(
         f"there is no {what} {reference}",

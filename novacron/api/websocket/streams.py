@@ -46,6 +46,7 @@ from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.scheduler.component import Scheduling
 from novacron.orchestration.storage.component import Storage
 from novacron.orchestration.vms.component import Vms
+from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.record import Record
 
 if TYPE_CHECKING:
@@ -152,6 +153,7 @@ class Streams(Group):
             str(caller),
             _uploaded_file(stream, request.data_bytes),
             request.file,
+            request.project or DEFAULT_PROJECT,
         )
         await stream.send_json(self._task_response(task))
 
@@ -168,7 +170,14 @@ class Streams(Group):
             )
         else:
             pool = request.pool if "pool" in request.model_fields_set else None
-            task = await imports.receive(request.name or "", request.size, str(caller), file, pool)
+            task = await imports.receive(
+                request.name or "",
+                request.size,
+                str(caller),
+                file,
+                pool,
+                request.project or DEFAULT_PROJECT,
+            )
         await stream.send_json(self._task_response(task))
 
     async def export_vm(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:

@@ -11,6 +11,7 @@ from novacron.cli.calls import quote_segment
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient, client_for
 from novacron.cli.cluster_wide import warn
 from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.current_project import Shorten, shortener
 from novacron.cli.options import TASK, argument, flag, option
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import format_size
@@ -70,17 +71,18 @@ def list_backups(args: argparse.Namespace) -> int:
             status = EXIT_FAILED
     backups.sort(key=lambda one: one["created_at"])
     heads = ("id", "vm", "created", "target", "kind", "frozen", "new data", "schedule")
-    text = table(heads, [_row(one) for one in backups]) if backups else "no backups found"
+    short = shortener(client, [one["vm"] for one in backups])
+    text = table(heads, [_row(one, short) for one in backups]) if backups else "no backups found"
     if namesakes:
         text += f"\nleft out: {namesakes} of another VM named {cell(args.source)}; `novacron backup list` shows all"
     return print_result(args, {"backups": backups, "namesakes": namesakes}, text) or status
 
 
-def _row(backup: responses.VmBackup) -> list[object]:
+def _row(backup: responses.VmBackup, short: Shorten) -> list[object]:
     kind = "incremental" if backup["incremental"] else "full"
     return [
         backup["id"][:SHORT_ID_LENGTH],
-        backup["vm"] + (" (another VM)" if backup.get("namesake") else ""),
+        short(backup["vm"]) + (" (another VM)" if backup.get("namesake") else ""),
         format_time(backup["created_at"], precise=True),
         backup["target"],
         kind if backup["complete"] else "damaged",

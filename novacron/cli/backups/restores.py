@@ -17,7 +17,7 @@ from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import TaskRunner, start_hint, with_notes
 from novacron.cli.times import parse_time
-from novacron.cli.vm.arguments import drop_unset, parse_name
+from novacron.cli.vm.arguments import drop_unset, parse_full_name
 from novacron.parsing.text import parse_duration
 
 if TYPE_CHECKING:
@@ -154,7 +154,7 @@ COMMANDS = [
         _OPTIONAL_BACKUP,
         _FROM_AT,
         _POOL,
-        option("--name NAME", "the VM to create or replace", type=parse_name),
+        option("--name NAME", "the VM to create or replace", type=parse_full_name),
         flag("--live", "start the VM at once, and copy its disks while it runs"),
         flag("--replace", "replace the disks of the existing VM, and restart it"),
         flag("--all", "restore every missing VM, network and schedule, over all nodes"),

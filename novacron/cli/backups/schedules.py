@@ -10,14 +10,15 @@ from typing import TYPE_CHECKING
 
 from novacron.cli.backups.targets import chosen_target, target_option
 from novacron.cli.calls import quote_segment
-from novacron.cli.client import client_for
+from novacron.cli.client import NodeClient, client_for
 from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.current_project import shortener, typed_name
 from novacron.cli.options import Option, argument, flag, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.stored import ArgumentError
 from novacron.cli.times import format_time
-from novacron.cli.vm.arguments import parse_integer, parse_name, parse_tags
+from novacron.cli.vm.arguments import parse_full_name, parse_integer, parse_tags
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -84,11 +85,12 @@ def run(args: argparse.Namespace) -> int:
     if settings:
         request = settings | {"name": args.name, "target": chosen_target(client, args)}
         response: responses.BackupSchedule = client.post("backup-schedules", request)
-        return print_result(args, response, _as_text([response]))
+        return print_result(args, response, _as_text(client, [response]))
     listing: responses.BackupScheduleList = client.get("backup-schedules")
     schedules = listing["schedules"]
     if args.name not in (None, "list"):
-        schedules = [one for one in schedules if one["name"] == args.name.lower()]
+        name = typed_name(client, args.name, [one["name"] for one in schedules])
+        schedules = [one for one in schedules if one["name"] == name]
         if not schedules and args.name in _VERBS:
             raise ArgumentError(
                 f"{args.name} needs the schedule's name",
@@ -99,7 +101,7 @@ def run(args: argparse.Namespace) -> int:
                 f"backup schedule {args.name} does not exist",
                 remedy="create it with --at and --all",
             )
-    return print_result(args, {"schedules": schedules}, _as_text(schedules))
+    return print_result(args, {"schedules": schedules}, _as_text(client, schedules))
 
 
 def _pause_or_resume(args: argparse.Namespace, *, has_options: bool) -> int:
@@ -109,15 +111,19 @@ def _pause_or_resume(args: argparse.Namespace, *, has_options: bool) -> int:
             remedy="for example: novacron backup schedule pause nightly",
         )
     path = f"backup-schedules/{quote_segment(args.subject)}/{args.name}"
-    response: responses.BackupSchedule = client_for(args).post(path, {})
-    return print_result(args, response, _as_text([response]))
+    client = client_for(args)
+    response: responses.BackupSchedule = client.post(path, {})
+    return print_result(args, response, _as_text(client, [response]))
 
 
-def _as_text(schedules: Sequence[responses.BackupSchedule]) -> str:
+def _as_text(client: NodeClient, schedules: Sequence[responses.BackupSchedule]) -> str:
+    short = shortener(client, [one["name"] for one in schedules])
     rows = [
         [
-            one["name"],
-            "all" if one["all"] else [*one["vms"], *(f"tag {tag}" for tag in one.get("tags", ()))],
+            short(one["name"]),
+            "all"
+            if one["all"]
+            else [*map(short, one["vms"]), *(f"tag {tag}" for tag in one.get("tags", ()))],
             one["target"],
             f"{','.join(one['days']) or 'daily'} {one['at']} {one['time_zone']}",
             _format_retention(one),
@@ -156,9 +162,14 @@ COMMANDS = [
         },
         run,
         argument(
-            "NAME", "the schedule's name, or the word pause or resume", nargs="?", type=parse_name
+            "NAME",
+            "the schedule's name, or the word pause or resume",
+            nargs="?",
+            type=parse_full_name,
         ),
-        argument("SCHEDULE", "what to pause or resume", dest="subject", nargs="?", type=parse_name),
+        argument(
+            "SCHEDULE", "what to pause or resume", dest="subject", nargs="?", type=parse_full_name
+        ),
         flag("--all", "all VMs, also those created later"),
         option("--vm VM", "this VM; repeatable", dest="vms", action="extend", type=_split),
         option(

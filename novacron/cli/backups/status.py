@@ -10,6 +10,7 @@ from novacron.cli.backups.targets import ADD_HINT
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, client_for
 from novacron.cli.command import Command
+from novacron.cli.current_project import shortener
 from novacron.cli.options import QUIET, argument, flag
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_result
@@ -25,10 +26,13 @@ _VM_HEADS = ("vm", "state", "target", "last good backup", "last verification", "
 
 def run(args: argparse.Namespace) -> int:
     query = f"?source={quote_segment(args.source)}" if args.source else ""
-    status: responses.BackupOverview = client_for(args).get(
+    client = client_for(args)
+    status: responses.BackupOverview = client.get(
         f"backup-status{query}", timeout_seconds=WRITE_TIMEOUT_SECONDS
     )
-    print_result(args, status, as_text(status))
+    short = shortener(client, [vm["name"] for vm in status["vms"]])
+    vms = [vm | {"name": short(vm["name"])} for vm in status["vms"]]
+    print_result(args, status, as_text(status | {"vms": vms}))
     passed = status["ok"] if args.check else all(one["reachable"] for one in status["targets"])
     return 0 if passed else EXIT_FAILED
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeGuard
 from novacron.cli.calls import Call, Columns, quote_segment, try_each
 from novacron.cli.client import NodeClient, ResourceMissingError, client_for
 from novacron.cli.command import Command, Group
+from novacron.cli.current_project import Shorten, shortener
 from novacron.cli.options import QUIET, TASK, argument, option
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_note, print_result
@@ -20,9 +21,10 @@ from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.storage.upload import looks_like_file, upload_image
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import EXIT_FAILED, TaskRunner
-from novacron.cli.vm.arguments import parse_name, read_file
+from novacron.cli.vm.arguments import parse_full_name, read_file
 from novacron.cli.vm.show import display_fields
 from novacron.parsing import urls
+from novacron.parsing.project_names import DEFAULT_PROJECT, relative_name
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -66,7 +68,8 @@ def import_image(args: argparse.Namespace) -> int:
 
 
 def _format_imported_image(runner: TaskRunner, task: responses.Task) -> str:
-    image: responses.Image = runner.follower.get(f"images/{quote_segment(task['subject'])}", "")
+    name = relative_name(runner.client.project or DEFAULT_PROJECT, task["subject"])
+    image: responses.Image = runner.follower.get(f"images/{quote_segment(name)}", "")
     shown = cell(image["name"])
     use = {"disk": f"--image {shown}", "iso": f"--iso {shown}", "boot": f"--kernel {shown}"}
     return f"imported {shown} ({format_size(image['size_bytes'])}); use it with `novacron vm create NAME {use[image['kind']]}`"
@@ -88,32 +91,41 @@ def list_images(args: argparse.Namespace) -> int:
     response: responses.ClusterImageList | responses.ImageList = _call_cluster_wide(
         client, client.get, "images"
     )
-    return print_result(args, response, lambda: _format_images(response["images"]))
+    return print_result(args, response, lambda: _format_images(client, response["images"]))
 
 
-def _format_images(images: Sequence[responses.Image]) -> str:
+def _format_images(client: NodeClient, images: Sequence[responses.Image]) -> str:
     if not images:
         return "no images; add one with `novacron image import FILE`"
-    rows = [_image_table_row(image) for image in images]
+    short = shortener(client, [image["name"] for image in images])
+    rows = [_image_table_row(image, short) for image in images]
     return table(list(rows[0]), [list(row.values()) for row in rows], optional=("file", "pool"))
 
 
-def _image_table_row(image: responses.Image) -> dict[str, object]:
+def _image_table_row(image: responses.Image, short: Shorten) -> dict[str, object]:
     row: dict[str, object] = {
-        "name": image["name"],
+        "name": short(image["name"]),
         "kind": image["kind"],
         "size": format_size(image["size_bytes"]),
         "file": format_size(image["file_bytes"]),
         "pool": image["pool"],
     }
     if not _is_cluster_wide(image):
-        return row | {"used by": _abbreviate_list(image["used_by"])}
+        return row | {"used by": _abbreviate_list([*map(short, image["used_by"])])}
     return row | {
-        "name": image["reference"],
+        "name": _short_reference(image, short),
         "pool": ", ".join(filter(None, sorted({copy["pool"] for copy in image["copies"]}))),
         "nodes": _abbreviate_list(image["nodes"]),
-        "used by": _abbreviate_list(image["uses"]),
+        "used by": _abbreviate_list(
+            [short(one) if one.split()[0] in image["used_by"] else one for one in image["uses"]]
+        ),
     }
+
+
+def _short_reference(image: responses.ClusterImage, short: Shorten) -> str:
+    """The reference is NAME, NAME@NODE or an id."""
+    name, at, node = image["reference"].partition("@")
+    return f"{short(name)}{at}{node}" if name == image["name"] else image["reference"]
 
 
 def _is_cluster_wide(image: responses.Image) -> TypeGuard[responses.ClusterImage]:
@@ -168,7 +180,7 @@ COMMANDS = [
                 "image to import: local file, http(s) URL, or a name in the catalog",
                 dest="source",
             ),
-            option("--name NAME", "image name (default: from FILE)", type=parse_name),
+            option("--name NAME", "image name (default: from FILE)", type=parse_full_name),
             option(
                 "--checksum --sha256 HASH|FILE|URL",
                 "expected SHA-256 or SHA-512 before unpacking, or a file or URL that lists it",

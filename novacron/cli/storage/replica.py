@@ -5,25 +5,33 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from novacron.cli.calls import Call, Columns, Start
+from novacron.cli.calls import Call, Start
+from novacron.cli.client import client_for
 from novacron.cli.command import Command, Group
+from novacron.cli.current_project import Shorten, shortener
 from novacron.cli.options import QUIET, argument
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.tables import cell
+from novacron.cli.output.tables import cell, table
 from novacron.cli.times import format_relative, format_time
-from novacron.cli.vm.arguments import parse_name
+from novacron.cli.vm.arguments import parse_full_name
 
 if TYPE_CHECKING:
     from novacron import responses
 
 
-def _replica_row(one: responses.HeldReplica) -> list[object]:
+def _format_replicas(args: argparse.Namespace, response: responses.ReplicaList) -> str:
+    short = shortener(client_for(args), [one["name"] for one in response["replicas"]])
+    rows = [_replica_row(one, short) for one in response["replicas"]]
+    return table(("vm", "id", "source", "synced", "used"), rows) if rows else "no replicas"
+
+
+def _replica_row(one: responses.HeldReplica, short: Shorten) -> list[object]:
     synced, used = format_relative(one["copied_at"]), format_size(one["used_bytes"])
-    return [one["name"], one["id"][:8], one["source"], synced, used]
+    return [short(one["name"]), one["id"][:8], one["source"], synced, used]
 
 
 def _format_clone(args: argparse.Namespace, task: responses.Task) -> str:
-    new, at = cell(args.new), format_time(task["result"]["copied_at"], precise=True)
+    new, at = cell(task["subject"]), format_time(task["result"]["copied_at"], precise=True)
     return f"created {new} from {cell(args.replica)} as of {at}; start it with `novacron vm start {new}`"
 
 
@@ -36,10 +44,7 @@ COMMANDS = [
             "list - List a node's replicas",
             "List the replicas that a node holds, and how old they are.",
             {"novacron replica list --json": ""},
-            Call(
-                "GET /replicas",
-                Columns("replicas", "vm id source synced used", _replica_row, empty="no replicas"),
-            ),
+            Call("GET /replicas", _format_replicas),
             watch="vm",
         ),
         Command(
@@ -53,7 +58,7 @@ COMMANDS = [
                 notes=True,
             ),
             argument("VM", "name or id of the replicated VM", dest="replica"),
-            argument("NEW", "name of the new VM", type=parse_name),
+            argument("NEW", "name of the new VM", type=parse_full_name),
         ),
         Command(
             "delete - Delete a replica",

@@ -9,6 +9,7 @@ from novacron.cli.calls import Start, quote_segment
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.cluster_wide import missing_notes, warn_missing_nodes
 from novacron.cli.command import Command, Group
+from novacron.cli.current_project import shortener, typed_name
 from novacron.cli.options import TASK, argument, flag, option
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_note, print_result
@@ -22,18 +23,20 @@ from novacron.cli.task_progress import (
     with_notes,
 )
 from novacron.cli.times import format_time
-from novacron.cli.vm.arguments import parse_name
+from novacron.cli.vm.arguments import parse_full_name
 
 if TYPE_CHECKING:
     from novacron import responses
 
 
 def list_trash_entries(args: argparse.Namespace) -> int:
-    response = _fetch_trash_entries(client_for(args), args)
+    client = client_for(args)
+    response = _fetch_trash_entries(client, args)
+    short = shortener(client, [one["vm"] or "" for one in response["entries"]])
     rows = [
         [
             one["id"][:SHORT_ID_LENGTH],
-            one["vm"],
+            one["vm"] and short(one["vm"]),
             one["node"],
             one["kind"],
             one["reason"],
@@ -55,11 +58,11 @@ def list_trash_entries(args: argparse.Namespace) -> int:
 def _fetch_trash_entries(client: NodeClient, args: argparse.Namespace) -> responses.TrashList:
     response: responses.TrashList = client.get("trash" if args.at_node else "cluster/trash")
     if args.vm is not None:
-        vm = args.vm.strip().lower()
+        name = typed_name(client, args.vm, [one["vm"] or "" for one in response["entries"]])
         response["entries"] = [
             one
             for one in response["entries"]
-            if one["vm"] and vm in (one["vm"].lower(), one["vm_id"])
+            if one["vm"] and (one["vm"].lower() == name or one["vm_id"] == args.vm.strip().lower())
         ]
     return response
 
@@ -129,7 +132,7 @@ COMMANDS = [
                 lambda args: {"name": args.name} if args.name else {},
             ),
             argument("ENTRY", "trash entry id or id prefix"),
-            option("--name NAME", "name for the restored VM or disk", type=parse_name),
+            option("--name NAME", "name for the restored VM or disk", type=parse_full_name),
         ),
         Command(
             "purge - Delete trash entries permanently",

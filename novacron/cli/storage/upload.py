@@ -15,12 +15,14 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from novacron.cli.client_errors import NodeRefusedError
+from novacron.cli.current_project import beside, typed_name
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.storage.disk_locks import lock_for_reading
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import TaskRunner, task_error
 from novacron.errors import NovaCronError
+from novacron.parsing.project_names import project_of
 from novacron.system import locales, rights
 
 if TYPE_CHECKING:
@@ -115,10 +117,13 @@ def upload_image(runner: TaskRunner, query: Mapping[str, object], text: str) -> 
     )
 
 
-def resolve_image(runner: TaskRunner, text: str, kind: str, pool: str | None = None) -> str:
+def resolve_image(
+    runner: TaskRunner, text: str, kind: str, pool: str | None = None, vm_name: str = ""
+) -> str:
     """Resolve an image name or local file to an image, uploading the file if it is new.
 
     If the VM's *pool* is shared, the file goes there, or the VM could not run on another node.
+    It goes to the VM's project, whatever images the others have.
     Raises ArgumentError if *text* is neither, ApiError if the node rejects the upload.
     """
     from novacron.vm.storage.images.names import KNOWN_SUFFIXES, name_from_source
@@ -132,12 +137,17 @@ def resolve_image(runner: TaskRunner, text: str, kind: str, pool: str | None = N
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     shared = pool if pool and _is_shared(runner, pool) else ""
     known: responses.ImageList = runner.client.get(f"images?sha256={digest}")
+    project = project_of(
+        typed_name(runner.client, vm_name, [one["name"] for one in known["images"]])
+    )
     for image in known["images"]:
-        if image["kind"] == kind and (not shared or image["pool"] == shared):
+        is_usable = image["kind"] == kind and project_of(image["name"]) == project
+        if is_usable and (not shared or image["pool"] == shared):
             return image["id"]
     # Add the digest, since file names such as vmlinuz are not unique.
     suffix = f"-{shared[:20].rstrip('-.')}-{digest[:8]}" if shared else f"-{digest[:8]}"
     name = name_from_source(text)[: _MAX_NAME_LENGTH - len(suffix)].rstrip("-.") + suffix
+    name = beside(vm_name, name)
     query = {"name": name, "kind": kind, "sha256": digest, "pool": shared}
     task = runner.wait_for(upload_image(runner, query, text))
     if task["state"] != "done":

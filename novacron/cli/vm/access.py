@@ -19,6 +19,7 @@ from novacron.cli.calls import quote_segment
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient, ResourceMissingError, client_for
 from novacron.cli.command import Command
 from novacron.cli.context_file import LOCAL
+from novacron.cli.current_project import project_option
 from novacron.cli.follower import RetryingClient
 from novacron.cli.options import argument, flag, option
 from novacron.cli.output.failure import print_error
@@ -29,6 +30,7 @@ from novacron.cli.stored import ArgumentError, parse_duration
 from novacron.cli.streams import StreamBrokenError, run
 from novacron.cli.vm.arguments import VM, fetch_vm
 from novacron.errors import ApiError, NovaCronError
+from novacron.parsing.project_names import short_name
 from novacron.system import locales, rights
 from novacron.system.standard_streams import discard_stdout
 
@@ -228,7 +230,7 @@ _OTHER_LOGINS = {
 
 def default_user(vm: responses.VmSummary) -> str:
     """Guess the user that cloud-init gives the SSH keys to, from the VM's image name."""
-    image = (vm.get("image") or "").lower()
+    image = short_name(vm.get("image") or "").lower()
     for name, user in (*_OTHER_LOGINS.items(), *((one, one) for one in _LOGINS)):
         if name in image:
             return user
@@ -265,6 +267,8 @@ def node_arguments(args: argparse.Namespace) -> list[str]:
             found += [f"--{name.replace('_', '-')}", shown]
     if args.context and (args.context != LOCAL or not (args.address or args.data_dir)):
         found += ["--context", args.context]
+    if args.project:
+        found += ["--project", args.project]
     for file in args.config:
         found += ["--config", str(Path(file).absolute())]
     for override in args.settings:
@@ -283,7 +287,7 @@ def run_command_in_guest(args: argparse.Namespace) -> int:
             raise ArgumentError(
                 f"cannot run a command in {args.name}",
                 why="no command was given",
-                remedy=f"put the command after the VM name: novacron vm exec {args.name} -- uname -a",
+                remedy=f"put the command after the VM name: novacron vm exec{project_option(args)} {args.name} -- uname -a",
             )
         try:
             body["command"] = [locales.decode_argument(word) for word in command]

@@ -23,7 +23,13 @@ from novacron.cli.storage.upload import upload
 from novacron.cli.stored import ArgumentError
 from novacron.cli.streams import StreamBrokenError, open_stream, run
 from novacron.cli.task_progress import TaskRunner, start_hint, with_notes
-from novacron.cli.vm.arguments import VM, fetch_vm, parse_integer, parse_name, parse_network_name
+from novacron.cli.vm.arguments import (
+    VM,
+    fetch_vm,
+    parse_full_name,
+    parse_integer,
+    parse_network_name,
+)
 from novacron.system import rights
 from novacron.system.standard_streams import discard_stdout
 
@@ -198,7 +204,7 @@ COMMANDS = [
         },
         import_vm,
         argument("FILE", "local file"),
-        option("--name NAME", "VM name (default: the original name)", type=parse_name),
+        option("--name NAME", "VM name (default: the original name)", type=parse_full_name),
         option(
             "--pool POOL",
             "storage pool for its disks (default: for an export their former pools, else local)",

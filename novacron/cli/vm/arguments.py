@@ -21,7 +21,12 @@ from novacron.system import rights
 from novacron.units import MIB
 from novacron.vm.cloud_init.text_files import read_text
 from novacron.vm.networks.trunks import normalize_trunk
-from novacron.vm.settings import MAX_REPLICATION_INTERVAL_SECONDS, NAME_PATTERN, TAG_PATTERN
+from novacron.vm.settings import (
+    FULL_NAME_PATTERN,
+    MAX_REPLICATION_INTERVAL_SECONDS,
+    NAME_PATTERN,
+    TAG_PATTERN,
+)
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -118,7 +123,7 @@ def parse_interval(text: str) -> int:
 
 
 def parse_name(text: str) -> str:
-    """Validate the name of a new VM, disk, snapshot or image."""
+    """Validate a name that has no project, such as that of a disk or a snapshot."""
     if re.fullmatch(NAME_PATTERN, text):
         return text
     near = re.sub(r"[^A-Za-z0-9.]+", "-", text)[:63].strip("-.")
@@ -126,6 +131,11 @@ def parse_name(text: str) -> str:
     raise argparse.ArgumentTypeError(
         f"invalid name {text!r}: use up to 63 letters, digits, - and dots{example}"
     )
+
+
+def parse_full_name(text: str) -> str:
+    """Validate the name of a VM, network or image, which may begin with ``PROJECT_``."""
+    return text if re.fullmatch(FULL_NAME_PATTERN, text) else parse_name(text)
 
 
 def parse_tags(text: str) -> list[str]:
@@ -149,7 +159,7 @@ def parse_integer(minimum: int, maximum: int, text: str) -> int:
 
 def parse_network_name(text: str) -> str:
     """Validate a network's name, and return it in lower case."""
-    return parse_name(text.strip()).lower()
+    return parse_full_name(text.strip()).lower()
 
 
 def parse_addresses(text: str) -> list[str]:

@@ -22,7 +22,7 @@ def change_iso(args: argparse.Namespace) -> int:
         if args.iso and os.path.exists(os.path.expanduser(args.iso)):
             disks = fetch_vm(runner.client, args.name)["disks"]
             pool = next((disk["pool"] for disk in disks if disk["kind"] != "cdrom"), None)
-        body = {"iso": args.iso and resolve_image(runner, args.iso, "iso", pool)}
+        body = {"iso": args.iso and resolve_image(runner, args.iso, "iso", pool, args.name)}
         return runner.run(
             [lambda client: client.post(path, body)],
             lambda task: cell(f"drive {args.drive} of {task['subject']} {state}"),

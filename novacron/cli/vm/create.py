@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 from novacron.cli import sizes
 from novacron.cli.calls import Call, quote_segment
 from novacron.cli.command import Command
+from novacron.cli.current_project import beside
 from novacron.cli.options import QUIET, TASK, argument, flag, one_of, option, section
 from novacron.cli.output.tables import cell
 from novacron.cli.storage.upload import resolve_image
@@ -18,8 +19,8 @@ from novacron.cli.vm.arguments import (
     VM,
     drop_unset,
     parse_bits_per_second,
+    parse_full_name,
     parse_image_name,
-    parse_name,
     parse_ports,
     read_keys,
     read_user_data,
@@ -89,7 +90,7 @@ def create_vm(args: argparse.Namespace) -> int:
         disk = sizes.parse_disk_size(DEFAULT_ISO_DISK_SIZE)
     body = _shared_fields(args) | {
         "name": args.name,
-        "image": args.image,
+        "image": args.image and _catalog_name_for(args.name, args.image),
         "disk_bytes": disk or None,
         "pool": args.pool,
         "bridge": args.bridge,
@@ -104,11 +105,13 @@ def create_vm(args: argparse.Namespace) -> int:
     }
     with TaskRunner(args) as runner:
         if nics and "network" not in nics[0]:
-            nics[0]["network"] = default_network(runner.client, nics[0])
+            nics[0]["network"] = default_network(runner.client, args.name, nics[0])
         for field in ("kernel", "initrd"):
             if given := getattr(args, field):
-                body[field] = resolve_image(runner, given, "boot", args.pool)
-        if isos := [resolve_image(runner, given, "iso", args.pool) for given in args.iso or ()]:
+                body[field] = resolve_image(runner, given, "boot", args.pool, args.name)
+        if isos := [
+            resolve_image(runner, given, "iso", args.pool, args.name) for given in args.iso or ()
+        ]:
             body |= {"iso": isos[0], "extra_isos": isos[1:] or None}
         body = drop_unset(body)
         if args.disk == 0 and args.os == "windows":
@@ -118,6 +121,13 @@ def create_vm(args: argparse.Namespace) -> int:
         return runner.run(
             [lambda client: client.post("vms", body)], partial(_format_created, runner)
         )
+
+
+def _catalog_name_for(vm_name: str, image: str) -> str:
+    """Have an image from the catalog stored in the project that the VM's name gives, if any."""
+    from novacron.vm.storage.images.names import is_catalog_name
+
+    return beside(vm_name, image) if is_catalog_name(image) else image
 
 
 def _shared_fields(args: argparse.Namespace) -> dict[str, Any]:
@@ -223,7 +233,7 @@ COMMANDS = [
             "novacron vm create db-2 --image debian-12 --away-from db": "on a different node from db",
         },
         create_vm,
-        argument("NAME", "VM name and guest host name", type=parse_name),
+        argument("NAME", "VM name and guest host name", type=parse_full_name),
         section(
             "boot source",
             option(
@@ -292,7 +302,7 @@ COMMANDS = [
         {"novacron vm clone web web-2 --start": ""},
         clone_vm,
         VM,
-        argument("NEW", "name of the clone", type=parse_name),
+        argument("NEW", "name of the clone", type=parse_full_name),
         option("--snapshot SNAPSHOT", "clone this snapshot, not the current state"),
         flag("--start", "start the clone"),
         TASK,
@@ -328,11 +338,14 @@ COMMANDS = [
     ),
     Command(
         "rename - Rename a VM",
-        "Rename a VM. The guest keeps its host name.",
-        {"novacron vm rename web web-old": "free the name web"},
+        "Rename a VM, or move it to another project. The guest keeps its host name and its networks.",
+        {
+            "novacron vm rename web web-old": "free the name web",
+            "novacron vm rename web shop_web": "move it to the project shop",
+        },
         Call("PATCH /vms/{name}", _format_renamed, lambda args: {"name": args.new}),
         argument("OLD", "current VM name", dest="name"),
-        argument("NEW", "new name", type=parse_name),
+        argument("NEW", "new name", type=parse_full_name),
         QUIET,
     ),
     Command(
@@ -340,7 +353,7 @@ COMMANDS = [
         "Release the name of a VM on an unreachable node, so that another VM can use it. Nothing is\ndeleted. If the old VM returns, both have the name: use NAME@NODE, and rename one.",
         {"novacron vm release-name web": "before web is imported from a backup"},
         Call("DELETE /cluster/vm-names/{name}", _format_released),
-        argument("NAME", "VM name", type=parse_name),
+        argument("NAME", "VM name", type=parse_full_name),
         QUIET,
     ),
 ]

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient
+from novacron.cli.current_project import shortener
 from novacron.cli.output.tables import cell
 from novacron.cli.vm.firewall import summarize_firewall
 from novacron.cli.vm.nics import format_bit_rate
@@ -61,8 +62,9 @@ def format_ports(client: NodeClient, vm: responses.Vm) -> list[str]:
     for nic in vm.get("nics", ()) if ports else ():
         if nic["kind"] == "private" and nic["network"]:
             with suppress(ApiError):
+                name = shortener(client, [vm["name"]])(nic["network"])
                 network: responses.GuestNetwork = client.get(
-                    f"networks/{quote_segment(nic['network'])}", timeout_seconds=_TIMEOUT_SECONDS
+                    f"networks/{quote_segment(name)}", timeout_seconds=_TIMEOUT_SECONDS
                 )
                 own = [one["publish"] for one in network["nics"] if one["mac"] == nic["mac"]]
                 for index, port in enumerate(ports):

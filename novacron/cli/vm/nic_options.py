@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.client_errors import NodeDeniedError, ResourceMissingError
+from novacron.cli.current_project import current_project
 from novacron.cli.options import Option, defaults, option, together
 from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import (
@@ -16,6 +17,7 @@ from novacron.cli.vm.arguments import (
     parse_network_name,
     parse_trunk,
 )
+from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of, relative_name
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -106,9 +108,23 @@ def fetch_networks(client: NodeClient) -> list[responses.GuestNetwork]:
     return listing["networks"]
 
 
+def networks_for(client: NodeClient, vm_name: str) -> dict[str, responses.GuestNetwork]:
+    """Return the networks to choose from for a VM, its project's first, by their names in a request."""
+    networks = fetch_networks(client)
+    current = current_project(client, [one["name"] for one in networks])
+    project = project_of(full_name(current, vm_name))
+    # Within a project, the node lists only those networks of others that are shared with it.
+    is_filtered = project == current != DEFAULT_PROJECT
+    return {
+        relative_name(current, one["name"]): one
+        for one in sorted(networks, key=lambda one: project_of(one["name"]) != project)
+        if is_filtered or project_of(one["name"]) == project
+    }
+
+
 def _network_names(args: argparse.Namespace) -> list[str]:
     try:
-        return [network["name"] for network in fetch_networks(client_for(args))]
+        return [*networks_for(client_for(args), args.name)]
     except (NodeDeniedError, ResourceMissingError):  # a narrow token, or an earlier release
         return []
 
@@ -135,11 +151,11 @@ def given_nics(args: argparse.Namespace) -> list[dict[str, Any]]:
     return nics
 
 
-def default_network(client: NodeClient, nic: dict[str, Any]) -> str:
+def default_network(client: NodeClient, vm_name: str, nic: dict[str, Any]) -> str:
     """Return the network for *nic*, whose options were given without ``--network``."""
-    for network in fetch_networks(client):
+    for name, network in networks_for(client, vm_name).items():
         if network["default"]:
-            return network["name"]
+            return name
     if nic.keys() - {"mac"}:
         raise ArgumentError(
             "--ip, --rate-limit, --trunk and --no-anti-spoofing need a guest network",

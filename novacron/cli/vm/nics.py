@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, cast
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.command import Command, Group
+from novacron.cli.current_project import project_option, shortener
 from novacron.cli.options import QUIET, TASK, argument, option, together
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
@@ -28,9 +29,9 @@ from novacron.cli.vm.nic_options import (
     RATE_HELP,
     TRUNK_HELP,
     USER_NETWORK,
-    fetch_networks,
     given_nics,
     network_option,
+    networks_for,
 )
 
 if TYPE_CHECKING:
@@ -51,10 +52,12 @@ def format_bit_rate(bits_per_second: int) -> str:
 
 
 def list_nics(args: argparse.Namespace) -> int:
-    nics = fetch_vm(client_for(args), args.name)["nics"]
+    client = client_for(args)
+    vm = fetch_vm(client, args.name)
+    nics, short = vm["nics"], shortener(client, [vm["name"]])
     rows = [
         [
-            network_of(nic),
+            short(network_of(nic)) if nic.get("network") else network_of(nic),
             nic["mac"],
             nic.get("addresses"),
             nic.get("mtu"),
@@ -94,11 +97,10 @@ def add_nic(args: argparse.Namespace) -> int:
 
 
 def _default_or_only_network(client: NodeClient, vm: str) -> str:
-    networks = fetch_networks(client)
-    names = [one["name"] for one in networks if one["default"] or len(networks) == 1]
-    if names:
+    networks = networks_for(client, vm)
+    if names := [name for name, one in networks.items() if one["default"] or len(networks) == 1]:
         return names[0]
-    choices = cell([*(one["name"] for one in networks), USER_NETWORK])
+    choices = cell([*networks, USER_NETWORK])
     raise ArgumentError(
         f"cannot add a NIC to {vm}",
         why="no network was given, and none is the default",
@@ -122,7 +124,7 @@ def _choose_nic(client: NodeClient, args: argparse.Namespace, *, guest_networks_
     if not nics:
         raise ArgumentError(
             f"{args.name} has no NIC{' on a guest network' if guest_networks_only else ''}",
-            remedy=f"add one with `novacron vm nic add {args.name} --network NAME`",
+            remedy=f"add one with `novacron vm nic add {args.name} --network NAME{project_option(args)}`",
         )
     raise ArgumentError(
         f"{args.name} has {len(nics)} NICs",

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from novacron.cli.client import NodeClient, ResourceMissingError, client_for
 from novacron.cli.command import Command
+from novacron.cli.current_project import shortener
 from novacron.cli.options import flag, option
 from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.result import print_result, prints_json
@@ -19,6 +20,7 @@ from novacron.cli.times import format_last_seen, format_time
 from novacron.cli.vm.arguments import VM, fetch_vm, parse_tags
 from novacron.cli.vm.network_summary import format_port, network_fields
 from novacron.errors import ApiError
+from novacron.parsing.project_names import DEFAULT_PROJECT
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -33,11 +35,24 @@ def with_tags(vms: list[responses.VmSummary], tags: list[str] | None) -> list[re
 
 
 def list_vms(args: argparse.Namespace) -> int:
-    document, vms, nodes = _fetch_vms(client_for(args), args.tags, here=args.here or args.at_node)
+    client = client_for(args)
+    document, vms, nodes = _fetch_vms(client, args.tags, here=args.here or args.at_node)
     if args.watch:
         states = [(vm["state"], vm["why"], vm["id"], _vm_table_row(vm)[:5]) for vm in vms]
         args.essence = states, [(node["name"], node["status"]) for node in nodes]
-    return print_result(args, document, lambda: _format_vm_list(vms, nodes, args.tags))
+    return print_result(
+        args, document, lambda: _format_vm_list(_with_short_names(client, vms), nodes, args.tags)
+    )
+
+
+def _with_short_names(
+    client: NodeClient, vms: list[responses.VmSummary]
+) -> list[responses.VmSummary]:
+    short = shortener(client, [vm["name"] for vm in vms])
+    return [
+        vm | {"name": short(vm["name"]), "networks": [*map(short, vm.get("networks", ()))]}
+        for vm in vms
+    ]
 
 
 def _fetch_vms(
@@ -179,6 +194,8 @@ def display_fields(vm: Mapping[str, object]) -> dict[str, Any]:
     shown: dict[str, Any] = {}
     for name, value in vm.items():
         if value in (None, "", [], {}) and name not in ("pid", "addresses"):
+            continue
+        if (name, value) == ("project", DEFAULT_PROJECT):
             continue
         shown[_LABELS.get(name, name)] = _format_field_for_display(name, value)
     return shown

@@ -58,7 +58,7 @@ def vm_view(
     targets: Sequence[tuple[Listing, Sequence[Finding]]],
     now: float,
 ) -> responses.VmBackupState:
-    covering = [one for _, one in sorted(schedules.items()) if one.covers(vm.id, vm.tags)]
+    covering = [one for _, one in sorted(schedules.items()) if one.covers(vm.id, vm.name, vm.tags)]
     active = [one for one in covering if not one.paused]
     expected = {*status.errors, *(one.target for one in active)}
     has_backup = any(vm.id in listing.by_vm for listing, _ in targets)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from novacron.orchestration.backups import core
+from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.vm.backups.index import Backup
 from novacron.vm.backups.manifest import Lineage
@@ -29,7 +30,9 @@ def is_own(backup: Backup, vm: Lineage) -> bool:
     until = vm.ancestors.get(backup.vm_id, -math.inf)
     if until == FOREVER and backup.cluster:
         return False  # The older release's VM was restored before its original was upgraded.
-    return backup.vm_id == vm.id or backup.created_at <= until
+    # An archive may claim any ancestor, and must not gain another project's backups by that.
+    is_inherited = backup.created_at <= until and project_of(backup.vm_name) == project_of(vm.name)
+    return backup.vm_id == vm.id or is_inherited
 
 
 def own_backups(backups: Iterable[Backup], vm: Lineage) -> list[Backup]:

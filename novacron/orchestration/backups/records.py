@@ -10,6 +10,7 @@ from pydantic import Field
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
 from novacron.cluster.state.store import Put
 from novacron.files.stored import OMITTED_IF_EMPTY
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.vm.backups.location import Location
 
 
@@ -46,8 +47,15 @@ class Schedule(SharedRecord):
     managed_by: Annotated[str | None, OMITTED_IF_EMPTY] = None
     """The name of the apply file that created it."""
 
-    def covers(self, vm_id: str, tags: Iterable[str]) -> bool:
+    def covers(self, vm_id: str, vm_name: str, tags: Iterable[str]) -> bool:
+        if not may_cover(self.name, vm_name):
+            return False
         return self.vms is None or vm_id in self.vms or any(tag in self.tags for tag in tags)
+
+
+def may_cover(schedule_name: str, vm_name: str) -> bool:
+    """A schedule without a project is the cluster's, so that no project is left out of "all"."""
+    return project_of(schedule_name) in (DEFAULT_PROJECT, project_of(vm_name))
 
 
 _INERT: Final[dict[str, object]] = {

@@ -136,7 +136,7 @@ def _new_networks(
             continue
         judged.add(name)
         known = {key: value for key, value in fields.items() if key in CreateNetwork.model_fields}
-        if any(one.default for one in networks.values()):
+        if any(definition.is_default_beside(name, one) for one in networks.values()):
             known["default"] = False
         try:
             request = CreateNetwork(**known)

@@ -14,6 +14,7 @@ from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.parsing.project_names import in_project, project_of
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
@@ -67,7 +68,7 @@ class BackupRestores:
     async def restore(self, request: RestoreBackup, caller: str) -> Task:
         await self._library.find_target(request.target)
         self._pools.get(request.pool or LOCAL)
-        name = request.name or request.source
+        name = _new_name(request, request.source)
         await self._check_name_free(name)
         arguments = RestoreTask(id=new_id(), request=request)
         task = await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
@@ -93,7 +94,7 @@ class BackupRestores:
             index, request.target, request.source, request.at, or_namesake=True
         )
         reader = await BackupReader.open(repository, index, backup, byte_progress(task))
-        await self._check_name_free(request.name or (changes or reader.manifest.vm).name)
+        await self._check_name_free(_new_name(request, (changes or reader.manifest.vm).name))
         pool = self._imports.pool_choice(task, arguments.id, request.pool)
         if request.live:
             await self._live.defer_disks(task, arguments.id, request, reader)
@@ -108,13 +109,17 @@ class BackupRestores:
         origin: responses.VmOrigin = {"backup": backup_view(request.target, reader.backup)}
         if notes:
             origin["warning"] = "; ".join(notes)
-        await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, origin)
+        await self._imports.create_vm(
+            task, arguments.id, request.name or "", pool, unpack, origin, project=request.project
+        )
 
     def _notes(self, request: RestoreBackup, index: Index, reader: BackupReader) -> list[str]:
         notes = reader.doubts + [
             f"network {one['name']} was created like this: `{create_command(one)}`"
             for one in reader.manifest.networks
             if one["name"] not in self._networks.networks
+            and project_of(_new_name(request, reader.manifest.vm.name))
+            == project_of(reader.manifest.vm.name)
         ]
         vm, cluster = reader.manifest.vm, reader.backup.cluster
         if cluster not in ("", self._library.cluster_id()):
@@ -127,6 +132,10 @@ class BackupRestores:
                 f"several VMs had the name {vm.name}, and this is the one with the id {vm.id[:8]}; `novacron backup list {vm.name}` shows the backups of all"
             )
         return notes
+
+
+def _new_name(request: RestoreBackup, former: str) -> str:
+    return request.name or (in_project(request.project, former) if request.project else former)
 
 
 async def run_subtask(

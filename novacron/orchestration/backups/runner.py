@@ -123,7 +123,7 @@ class ScheduleRunner:
         latest = core.latest_run(schedule, now)
         for vm in self._inventory.vms.values():
             is_here = vm.move is None or vm.move.state == "arrived"
-            if is_here and not schedule.paused and schedule.covers(vm.id, vm.tags):
+            if is_here and not schedule.paused and schedule.covers(vm.id, vm.name, vm.tags):
                 done = self._library.status(vm.id).done.get(schedule.name, 0.0)
                 # A clock that was once far ahead must not suspend the schedule.
                 known = (at for at in (done, schedule.since, vm.created_at) if at < now + 86400)

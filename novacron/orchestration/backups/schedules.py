@@ -13,7 +13,7 @@ import trio
 
 from novacron.orchestration.backups import core, findings
 from novacron.orchestration.backups.library import BackupLibrary
-from novacron.orchestration.backups.records import SCHEDULES, Schedule
+from novacron.orchestration.backups.records import SCHEDULES, Schedule, may_cover
 from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.host.inventory import Inventory
@@ -58,7 +58,7 @@ class BackupSchedules:
         new = Schedule(
             name=request.name.lower(),
             target=(await self._library.find_target(request.target)).name,
-            vms=None if request.all else await self._find_vms(request.vms),
+            vms=None if request.all else await self._find_vms(request.name, request.vms),
             tags=tuple(sorted(set(request.tags))),
             at=request.at.zfill(5),
             days=tuple(day for day in core.WEEKDAYS if day in request.days),
@@ -100,9 +100,9 @@ class BackupSchedules:
         names = {vm["id"]: vm["name"] for one in self._neighbours.cached() for vm in one.vms}
         return names | {id: vm.name for id, vm in self._inventory.vms.items()}
 
-    async def _find_vms(self, references: Sequence[str]) -> dict[str, str]:
+    async def _find_vms(self, schedule: str, references: Sequence[str]) -> dict[str, str]:
         await self._neighbours.query_all()
-        vms = {id: (id, name) for id, name in self._vm_names().items()}
+        vms = {id: (id, name) for id, name in self._vm_names().items() if may_cover(schedule, name)}
         return dict(
             find(one, vms, lambda vm: vm[1], "VM", "novacron vm list") for one in references
         )
@@ -122,14 +122,16 @@ class BackupSchedules:
         )
 
     def _view(self, schedule: Schedule) -> responses.BackupSchedule:
-        names = self._vm_names()
+        names = {
+            id: name for id, name in self._vm_names().items() if may_cover(schedule.name, name)
+        }
         tags: dict[str, Sequence[str]] = {
             vm["id"]: vm.get("tags", ()) for one in self._neighbours.cached() for vm in one.vms
         }
         tags |= {id: vm.tags for id, vm in self._inventory.vms.items()}
-        covered = {id: name for id, name in names.items() if schedule.covers(id, tags[id])}
+        covered = {id: name for id, name in names.items() if schedule.covers(id, name, tags[id])}
         covered |= schedule.vms or {}
-        unused = [tag for tag in schedule.tags if not any(tag in some for some in tags.values())]
+        unused = [tag for tag in schedule.tags if not any(tag in tags[id] for id in names)]
         errors = {names[id]: self._problem(schedule, id) for id in covered.keys() & names.keys()}
         return {
             "name": schedule.name,

@@ -86,7 +86,7 @@ class VerificationRunner:
             return
         for vm in self._inventory.vms.values():
             is_backed_up = self._library.status(vm.id).done.get(schedule.name, 0.0) >= run_at
-            if is_backed_up and schedule.covers(vm.id, vm.tags):
+            if is_backed_up and schedule.covers(vm.id, vm.name, vm.tags):
                 found = self._log.of(target, vm.id)
                 if findings.verification_due_at(schedule, found, time.time()) <= run_at:
                     yield vm

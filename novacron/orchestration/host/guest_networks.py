@@ -6,7 +6,7 @@ While that is down, a VM without a NIC in a guest network still starts, changes 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from typing import TYPE_CHECKING
 
 from novacron.vm.errors import VmUnavailableError
@@ -33,6 +33,10 @@ class Reservations:
 
     async def with_default_network(self, request: CreateVm) -> CreateVm:
         return await (await self._hook.get()).with_default_network(request)
+
+    async def shared_with(self, project: str) -> Collection[str]:
+        """Return the names of the other projects' networks that *project* may use."""
+        return await (await self._hook.get()).shared_with(project)
 
     async def check_request(self, request: CreateVm) -> None:
         await (await self._hook.get()).check_request(request)

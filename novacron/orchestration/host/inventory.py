@@ -16,6 +16,7 @@ from novacron.tasks.references import find, matching_ids
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.images.names import content_reference
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
 if TYPE_CHECKING:
@@ -269,7 +270,7 @@ class Inventory:
         """Look up an image by name, id or SHA-256. Raises VmNotFoundError, VmInvalidError."""
         known = {id: one for id, one in self._images.items() if not kinds or one.kind in kinds}
         for one in known.values():
-            if one.sha256 == reference.lower():
+            if content_reference(one) == reference.lower():
                 return one
         for one in self._images.values():
             if one.id not in known and reference.lower() in (one.id, one.name.lower()):

@@ -1,13 +1,16 @@
 """Pure functions for references between VMs: ``after``, ``near`` and ``away_from``.
 
 The settings hold names, which nodes of every release and the scheduler read. ``Vm.related_ids``
-binds each name to a VM id, so that references follow a rename.
+binds each name to a VM id, so that references follow a rename. They never leave the VM's project:
+when either VM moves to another, the short name remains, and means whichever VM has it there.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
+from novacron.parsing.project_names import in_project, project_of
+from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Vm
 
 _SETTINGS = ("after", "near", "away_from")
@@ -20,9 +23,13 @@ def with_current_names(vm: Vm, names: Mapping[str, str]) -> Vm:
     new one. *names* has every known VM's name by id; among duplicates the first wins.
     """
     ids: dict[str, str] = {}
+    project = project_of(vm.name)
 
     def current_name_of_vm(name: str) -> str:
         id = vm.related_ids.get(name)
+        if project_of(names.get(id or "", name)) != project:
+            id = None
+        name = in_project(project, name)
         if id not in names:
             id = next((one for one in names if names[one].lower() == name.lower()), id)
         if id is not None:
@@ -37,6 +44,27 @@ def with_current_names(vm: Vm, names: Mapping[str, str]) -> Vm:
     changes["related_ids"] = ids
     same = all(getattr(vm, field) == value for field, value in changes.items())
     return vm if same else vm.model_copy(update=changes)
+
+
+def renamed(vm: Vm, name: str) -> Vm:
+    """Return *vm*, or the spec of its copy, as *name*, which may be in another project."""
+    vm = vm.model_copy(update={"name": name})
+    project = project_of(name)
+    references = (one for setting in _SETTINGS for one in getattr(vm, setting))
+    if all(project_of(one) == project for one in references):
+        return vm
+    return with_current_names(vm, {})
+
+
+def check_same_project(name: str, references: Iterable[str]) -> None:
+    """Raise VmInvalidError if the VM *name* would refer to a VM of another project."""
+    for other in references:
+        if project_of(other) != project_of(name):
+            raise VmInvalidError(
+                f"{name} cannot refer to {other}",
+                why="--after, --near and --away-from apply only within a project",
+                remedy=f"name a VM of the project {project_of(name)}",
+            )
 
 
 def without_dependency(vm: Vm, deleted_id: str) -> Vm:

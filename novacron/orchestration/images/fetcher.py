@@ -20,6 +20,7 @@ from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import CreateVm
+from novacron.parsing.project_names import project_of, short_name
 from novacron.record import Record
 from novacron.tasks.children import run_child
 from novacron.tasks.record import check_done
@@ -28,7 +29,7 @@ from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import extents, file_streams
 from novacron.vm.storage.images.file_streams import PeerFile
-from novacron.vm.storage.images.names import is_catalog_name, stored_name
+from novacron.vm.storage.images.names import content_reference, is_catalog_name, stored_name
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import LOCAL
 
@@ -104,7 +105,7 @@ class ImageFetcher:
         try:
             await self._find_image_copies(stored_name(request.image), "disk")
         except VmNotFoundError:
-            await self._images.find_published(request.image)
+            await self._images.find_published(short_name(request.image))
             return request
         return request.model_copy(update={"image": stored_name(request.image)})
 
@@ -116,7 +117,9 @@ class ImageFetcher:
         progress(f"waiting for image {name}")
         async with self._locks[stored_name(name)]:
             if is_catalog_name((await self.resolve_catalog_name(request)).image):
-                wanted = ImportImage(url=name, kind="disk", pool=request.pool)
+                wanted = ImportImage(
+                    url=short_name(name), name=stored_name(name), kind="disk", pool=request.pool
+                )
                 task = await self._images.fetch(wanted, caller)
                 check_done(await run_child(self._tasks, task, progress=progress))
         return request.model_copy(update={"image": stored_name(name)})
@@ -162,7 +165,7 @@ class ImageFetcher:
         copies = await self._find_image_copies(reference, kind)
         if image := await self._best_local_copy(copies, pool):
             return image.id, None
-        return copies[0].image.sha256, await self._find_node_with_image(copies[0].image)
+        return content_reference(copies[0].image), await self._find_node_with_image(copies[0].image)
 
     async def _best_local_copy(self, copies: Sequence[Copy], pool: str) -> Image | None:
         meant, known = copies[0].image, self._inventory.images
@@ -179,7 +182,7 @@ class ImageFetcher:
         same = [
             image
             for image in known.values()
-            if (image.sha256, image.kind) == (meant.sha256, meant.kind)
+            if (content_reference(image), image.kind) == (content_reference(meant), meant.kind)
         ]
         absent = {one.id for one in same if self._pools.absence_error([one.pool])}
         # In the VM's pool it backs a thin clone, and in any shared pool it survives this node.
@@ -218,7 +221,7 @@ class ImageFetcher:
         progress(f"waiting for image {image.name}")
         async with self._locks[image.sha256]:
             await self._reconciler.use_in_place(image.sha256, image.id)
-            if any(one.sha256 == image.sha256 for one in self._inventory.images.values()):
+            if content_reference(image) in map(content_reference, self._inventory.images.values()):
                 return
             response = await SEND.call(
                 self._peers, source.node.id, ImageRequest(sha256=image.sha256, takes_extents=True)
@@ -242,7 +245,8 @@ class ImageFetcher:
                     LOCAL,
                     caller,
                     PeerFile(stream, f"image {image.name}", response.data_bytes, report),
-                    image.name,
+                    short_name(image.name),
+                    project_of(image.name),
                 )
             check_done(await self._tasks.wait_ended(task.id))
 

@@ -6,15 +6,16 @@ import json
 import re
 from collections.abc import AsyncIterable, Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 import trio
 
 from novacron.component import JsonObject
-from novacron.files.stored import Stored, new_id
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.images.requests import ImportImage, ListImages
+from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -26,6 +27,7 @@ from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.formats import Kind
 from novacron.vm.storage.images.incoming import Received, receive
 from novacron.vm.storage.images.names import (
+    content_reference,
     file_name_of,
     is_catalog_name,
     name_from_source,
@@ -47,6 +49,8 @@ class _NewImage(TaskArguments):
     kind: Kind | None = None
     sha256: str = ""
     """The SHA-256 or SHA-512 that the received file must have."""
+    project: Annotated[str | None, OMITTED_IF_EMPTY] = None
+    """That of a name which is derived from the file."""
 
 
 class _Upload(Stored):
@@ -189,7 +193,7 @@ class Images:
         """Return the VMs, replicas, trash entries and unfinished tasks that use *image*."""
         # A VM that is still being placed refers to its images by name or checksum.
         named = re.compile(
-            rf'{image.id}|("(image|iso|kernel|initrd)": |"extra_isos": [^]]*)"({re.escape(image.name)}|{image.sha256})"',
+            rf'{image.id}|("(image|iso|kernel|initrd)": |"extra_isos": [^]]*)"({re.escape(image.name)}|{content_reference(image)})"',
             re.IGNORECASE,
         )
         tasks = [
@@ -219,8 +223,12 @@ class Images:
         caller: str,
         content: AsyncIterable[bytes] | FileSource,
         file_name: str = "",
+        project: str = DEFAULT_PROJECT,
     ) -> Task:
-        """Receive an uploaded image and queue the task that imports it. Raises VmError."""
+        """Receive an uploaded image and queue the task that imports it. Raises VmError.
+
+        Without a *name*, it gets one from *file_name*, in *project*.
+        """
         checksum = await self._read_checksum(checksum, file_name, pool or "local")
         if name:
             self._names.check(name, pool or "local")
@@ -235,9 +243,10 @@ class Images:
                 "kind": kind or None,
                 "sha256": checksum,
                 "received": received._asdict(),
+                "project": None if name or project == DEFAULT_PROJECT else project,
             }
         )
-        subject = name or name_from_source(received.source)
+        subject = name or full_name(project, name_from_source(received.source))
         return await self._tasks.enqueue(arguments, subject, caller=caller)
 
     async def fetch(self, request: ImportImage, caller: str) -> Task:
@@ -246,7 +255,8 @@ class Images:
         address = parse((await self.find_published(published)).url if published else request.url)
         checksum = request.checksum or request.sha256
         await self._pools.require_present([self._pools.get(request.pool).name])
-        name = request.name or stored_name(published) or name_from_source(request.url)
+        derived = stored_name(published) or name_from_source(request.url)
+        name = request.name or full_name(request.project or DEFAULT_PROJECT, derived)
         self._names.check(name, request.pool)
         arguments = FetchTask(
             id=new_id(),
@@ -338,6 +348,8 @@ class Images:
                 id=task.id,
                 progress=lambda step, done, total: context.progress(step, done, total, "bytes"),
             )
+        if task.project:
+            image = image.model_copy(update={"name": full_name(task.project, image.name)})
         known = await self._names.find_duplicate(image)
         if known and await self._is_spare_copy(image, known):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))
@@ -371,6 +383,7 @@ def image_view(image: Image) -> responses.ImageFile:
     return {
         "id": image.id,
         "name": image.name,
+        "project": project_of(image.name),
         "kind": image.kind,
         "pool": image.pool,
         "format": image.format,

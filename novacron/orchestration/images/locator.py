@@ -26,6 +26,7 @@ from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Image
+from novacron.vm.storage.images.names import content_reference
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 
@@ -249,7 +250,7 @@ def resolve(reference: str, copies: Sequence[Copy]) -> list[Copy]:
     Raises VmNotFoundError, VmInvalidError: no image matches, or several with different content.
     """
     key, at, node = reference.lower().partition("@")
-    found = [copy for copy in copies if copy.image.sha256 == key] or [
+    found = [copy for copy in copies if content_reference(copy.image) == key] or [
         copy for copy in copies if copy.image.name.lower() == key
     ]
     if not found:

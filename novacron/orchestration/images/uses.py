@@ -21,6 +21,7 @@ from novacron.orchestration.vms.trash.entries import trash_entries_of_folder
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.orchestration.watches import watch_events
 from novacron.tasks.events import Events
+from novacron.vm.storage.images.names import content_reference
 
 VM: Final = "vm"
 TRASH: Final = "trash"
@@ -35,7 +36,7 @@ class ReplicaImages(Protocol):
         """Return the ids of the VMs that have a replica here."""
 
     def needs(self, vm_id: str) -> tuple[str, set[str]]:
-        """Return the VM's name, and the checksums of the images that its replica needs."""
+        """Return the VM's name, and the content references of the images that its replica needs."""
 
 
 class ImageUses:
@@ -129,9 +130,13 @@ class ImageUses:
             entries = ", ".join(entry.id[:8] for entry in trash_entries_of_folder(folder))
             user, ids = f"the trash entry {entries}", images_of(folder.vm)
         elif kind == REPLICA:
-            name, hashes = self._replicas.needs(id)
+            name, contents = self._replicas.needs(id)
             user = f"the replica of {name}"
-            ids = {one.id for one in self._inventory.images.values() if one.sha256 in hashes}
+            ids = {
+                one.id
+                for one in self._inventory.images.values()
+                if content_reference(one) in contents
+            }
         if not (images := tuple(sorted(filter(None, ids)))):
             return None
         own = self._locator.own

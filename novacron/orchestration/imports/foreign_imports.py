@@ -16,6 +16,7 @@ from novacron.orchestration.imports.requests import ImportOptions, PlanImport, S
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.addresses import parse_mac
 from novacron.orchestration.requests import CreateVm, NewNic
+from novacron.parsing.project_names import DEFAULT_PROJECT, in_project
 from novacron.parsing.text import format_size
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
@@ -93,7 +94,9 @@ class ForeignImports:
             why = "an export keeps its networks, vCPUs and memory"
             raise import_error(why, "change them after the import")
         pool = request.pool if "pool" in request.model_fields_set else None
-        vm, omitted = await self._imports.preview(request.descriptor, request.name or "", pool)
+        vm, omitted = await self._imports.preview(
+            request.descriptor, request.name or "", pool, request.project or DEFAULT_PROJECT
+        )
         disks: list[responses.ImportedDisk] = [
             {
                 "name": disk.name,
@@ -249,8 +252,9 @@ def _with_boot_order(vm: Vm, source: ForeignVm, omitted: list[str]) -> Vm:
 
 def _build_vm(source: ForeignVm, options: ImportOptions, cpu_model: str, machine_type: str) -> Vm:
     """Return the VM without NICs. It has no cloud-init seed, which would provision the guest anew."""
-    if not (name := options.name or source.name):
+    if not (options.name or source.name):
         raise import_error("the descriptor has no usable name", "give one with --name")
+    name = options.name or in_project(options.project or DEFAULT_PROJECT, source.name)
     cpus, memory_bytes = options.cpus or source.cpus, options.memory_bytes or source.memory_bytes
     try:
         ImportOptions(cpus=cpus, memory_bytes=memory_bytes)

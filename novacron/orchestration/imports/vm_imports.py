@@ -12,11 +12,19 @@ from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.imports.project_moves import moved_into, named_networks
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
 from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.orchestration.vms.views import summary
+from novacron.parsing.project_names import (
+    DEFAULT_PROJECT,
+    full_name,
+    in_project,
+    project_of,
+    with_suffix,
+)
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm import archive
@@ -56,7 +64,9 @@ class Import(TaskArguments):
     KIND = "vm.import"
     id: str
     name: str
-    """Empty: the name in the archive."""
+    """Empty: the short name in the archive."""
+    project: str = DEFAULT_PROJECT
+    """That of the VM if it has no name."""
     received: archive.StoredUpload
     former_pools: bool = False
     """Whether disks return to their pools, and do not go to the one that has the archive."""
@@ -88,35 +98,42 @@ class VmImports:
         caller: str,
         content: AsyncIterable[bytes] | FileSource,
         pool: str | None = None,
+        project: str = DEFAULT_PROJECT,
     ) -> Task:
         """Receive an archive, and queue a task that creates a stopped VM in *pool* or its former pools.
 
-        The VM gets a new id, and the archive's name if *name* is empty. Raises VmError: the name is
-        taken, the node is cordoned, or the pool is unknown, absent or full.
+        The VM gets a new id, and if *name* is empty, the archive's short name in *project*. Raises
+        VmError: the name is taken, the node is cordoned, or the pool is unknown, absent or full.
         """
-        subject = name or "a VM"
+        subject = name or full_name(project, "a VM")
         self._admission.check_new(subject)
         if name:
             await self._admission.names.check(name)
         target = self._pools.get(pool or LOCAL)
         received = await receive(self._pools, target, content, name or "the archive", size=size)
         upload = archive.upload_to_dict(received)
-        arguments = Import(id=new_id(), name=name, received=upload, former_pools=pool is None)
+        arguments = Import(
+            id=new_id(), name=name, project=project, received=upload, former_pools=pool is None
+        )
         return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
 
-    async def preview(self, spec: str, name: str, pool: str | None) -> tuple[Vm, list[str]]:
+    async def preview(
+        self, spec: str, name: str, pool: str | None, project: str
+    ) -> tuple[Vm, list[str]]:
         """Return the VM that an export with this ``machine.json`` would become, and what changes.
 
         Reserves nothing. Raises VmError if the import would be refused.
         """
         choice = PoolChoice(self._pools.get(pool) if pool else None)
         original, vm = await archive.preview(self._pools, spec.encode(), choice, new_id())
+        notes: list[str] = []
+        vm = await self._move_into(project_of(name) if name else project, vm, notes)
         vm = vm.model_copy(update={"name": name or vm.name})
         self._admission.check_new(vm.name)
         await self._admission.names.check(vm.name)
         await self._admission.admit_stopped(vm)
         former = {disk.name: disk.pool for disk in original.disks}
-        notes = [
+        notes += [
             f"pool {former[disk.name]}, which is not usable: {disk.name} goes to {disk.pool}"
             for disk in vm.disks
             if disk.pool != former[disk.name] and not pool
@@ -143,7 +160,16 @@ class VmImports:
             arguments.id,
             progress=lambda done, total: task.progress("unpacking", done, total, "bytes"),
         )
-        await self.create_vm(task, arguments.id, arguments.name, pool, unpack, {})
+        await self.create_vm(
+            task,
+            arguments.id,
+            arguments.name,
+            pool,
+            unpack,
+            {},
+            project=arguments.project,
+            is_archive=True,
+        )
 
     def pool_choice(self, task: TaskContext, id: str, requested: str | None) -> PoolChoice:
         """Return the choice of pools for the new VM *id*, in which *task* then cleans up."""
@@ -160,15 +186,27 @@ class VmImports:
         pool: Pool | PoolChoice,
         unpack: Unpack,
         origin: responses.VmOrigin,
+        *,
+        project: str | None = None,
+        is_archive: bool = False,
     ) -> None:
         """Create the stopped VM *id*, which *task* holds, and commit with more than *origin*.
 
         The VM need not be able to run here; the result's ``before_start`` says what it lacks.
+        Without a *name* it keeps its short one, in *project* or else in its former project.
         """
         if isinstance(pool, Pool):
             await task.record_undo(RemoveImport(id=id, pool=pool.name))
         notes: list[str] = [*filter(None, [origin.get("warning")])]
-        vm, unpacked_images = await unpack(partial(self._assign_identity, name, notes))
+
+        async def adapt(vm: Vm) -> Vm:
+            target = project_of(name) if name else project or project_of(vm.name)
+            # Anyone can write an archive, and name the networks of any project in it.
+            if is_archive or target != project_of(vm.name):
+                vm = await self._move_into(target, vm, notes)
+            return await self._assign_identity(name, notes, vm)
+
+        vm, unpacked_images = await unpack(adapt)
         # Unpacking is slow: the name may have been taken meanwhile.
         await self._admission.admit_stopped(vm)
         notes += pool.notes if isinstance(pool, PoolChoice) else ()
@@ -177,6 +215,8 @@ class VmImports:
         new_images: list[Image] = []
         duplicates = {}
         for image in unpacked_images:
+            former = image.name and in_project(project_of(vm.name), image.name)
+            image = image.model_copy(update={"name": former})
             if (known := await self._find_identical_image(image, vm, new_images)) is not None:
                 vm = with_image(vm, image.id, known)
                 duplicates[image] = known
@@ -228,6 +268,18 @@ class VmImports:
         except VmUnavailableError as exc:
             needs.append(str(exc))
         return needs
+
+    async def _move_into(self, project: str, vm: Vm, notes: list[str]) -> Vm:
+        """Return *vm* in *project*, and append to *notes* which networks it changes."""
+        is_inside = all(project_of(name) == project for name in named_networks(vm))
+        shared = () if is_inside else await self._reservations.shared_with(project)
+        moved = moved_into(project, vm, shared)
+        notes += [
+            f"network {old.network} is of another project: the NIC is in {new.network}"
+            for old, new in zip(vm.nics, moved.nics, strict=True)
+            if old.network != new.network
+        ]
+        return moved
 
     async def _assign_identity(self, name: str, notes: list[str], vm: Vm) -> Vm:
         """Give an imported VM its name, unique addresses and, if it is a copy, a new instance id.
@@ -297,13 +349,17 @@ class VmImports:
     async def _find_identical_image(
         self, image: Image, vm: Vm, new: Iterable[Image]
     ) -> Image | None:
-        """Return an image with the same content, to use in place of *image*.
+        """Return an image of the VM's project with the same content, to use in place of *image*.
 
         A VM in a shared pool needs it there. A copy under another name serves only if the former
         name is unknown or taken, because apply files name images.
         """
         shared = all(self._pools.get(pool).shared for pool in (vm.pool, image.pool))
-        images = [*self._inventory.images.values(), *new]
+        images = [
+            one
+            for one in (*self._inventory.images.values(), *new)
+            if project_of(one.name) == project_of(vm.name)
+        ]
         identical = [
             one
             for one in images
@@ -334,4 +390,4 @@ class VmImports:
 def _invented_name(vm: Vm, image: Image) -> str:
     """Return a name for an image whose former one is unknown, such as ``web-kernel``."""
     uses = {vm.kernel: "kernel", vm.initrd: "initrd"} | {one.image: one.name for one in vm.disks}
-    return f"{vm.name[:50].rstrip('-.')}-{uses[image.id][:12].rstrip('-')}"
+    return with_suffix(vm.name, uses[image.id][:12].rstrip("-"))

@@ -11,6 +11,7 @@ from novacron.vm.devices.registry import drive_of, required_images
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Hardware, Image, Snapshot, Vm
 from novacron.vm.storage import volumes
+from novacron.vm.storage.images.names import content_reference
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import LOCAL
@@ -28,10 +29,10 @@ class StorageMapping:
         proven = offer.same_storage
         self.shared_pools = {name: name for name in self.declared} if proven is None else proven
         by_id = {image.id: image for image in images}
-        known = {(image.kind, image.sha256): image for image in by_id.values()}
+        known = {(image.kind, content_reference(image)): image for image in by_id.values()}
         # The same id is the same file in a shared pool, which fail-over needs.
         self._local_images = {
-            image.id: by_id.get(image.id) or known.get((image.kind, image.sha256))
+            image.id: by_id.get(image.id) or known.get((image.kind, content_reference(image)))
             for image in offer.images
         }
 

@@ -18,6 +18,7 @@ from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import Node, Peers, call_handler, name_of, unwrap_response
+from novacron.parsing.project_names import project_of, short_name
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import check_done
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
@@ -185,7 +186,8 @@ class FileReceiver:
             self._fit().pool(image.pool),
             self._caller,
             source,
-            image.name,
+            short_name(image.name),
+            project_of(image.name),
         )
         check_done(await self._tasks.wait_ended(taken.id))
 

@@ -18,6 +18,7 @@ from novacron.orchestration.networks.addresses import (
     why_not_a_host,
 )
 from novacron.orchestration.networks.records import GuestNetwork
+from novacron.parsing.project_names import name_for, project_of, short_name
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.networks.drivers import USER_NETWORK
 
@@ -53,7 +54,7 @@ def define(request: CreateNetwork) -> GuestNetwork:
     """Build a network, whose MTU and encryption still depend on the hosts. Raises VmInvalidError."""
     name = request.name.lower()
     what = f"cannot create network {name}"
-    if name == USER_NETWORK:
+    if short_name(name) == USER_NETWORK:
         raise VmInvalidError(
             what, why="that name stands for the user network", remedy="choose another name"
         )
@@ -122,6 +123,11 @@ def edited(network: GuestNetwork, request: EditNetwork) -> GuestNetwork:
     return network.model_copy(update=changes)
 
 
+def is_default_beside(name: str, other: GuestNetwork) -> bool:
+    """Return whether *other* is the default network in the project of the network or VM *name*."""
+    return other.default and project_of(other.name) == project_of(name)
+
+
 def check_ipv6_mtu(network: GuestNetwork, what: str) -> None:
     if network.mtu < MIN_IPV6_MTU and subnet_of(network, 6):
         raise VmInvalidError(
@@ -143,21 +149,21 @@ def check_new(network: GuestNetwork, others: Collection[GuestNetwork], what: str
             vlan = f"VLAN {network.vlan} of " if network.vlan else ""
             raise VmConflictError(
                 what,
-                why=f"network {other.name} already uses {vlan}bridge {network.bridge}",
-                remedy=f"use network {other.name}, or choose another bridge or VLAN",
+                why=f"{_title(other, network)} already uses {vlan}bridge {network.bridge}",
+                remedy="choose another bridge or VLAN, or use that network",
             )
         for subnet in map(ip_network, network.subnets):
             theirs = subnet_of(other, subnet.version)
             if theirs is not None and _overlap(subnet, theirs):
                 raise VmConflictError(
                     what,
-                    why=f"{subnet} overlaps {theirs} of network {other.name}",
+                    why=f"{subnet} overlaps {theirs} of {_title(other, network)}",
                     remedy="choose another subnet; `novacron network list` shows those in use",
                 )
         if network.kind == "private" and (inside := _first_inside(other, network)):
             raise VmConflictError(
                 what,
-                why=f"its subnet contains {inside}, the outside address of network {other.name}",
+                why=f"its subnet contains {inside}, the outside address of {_title(other, network)}",
                 remedy="choose a subnet that the hosts' LAN does not use",
             )
     check_outside_addresses(network, others, what)
@@ -173,9 +179,14 @@ def check_outside_addresses(
         if used := min(shared, default=inside):
             raise VmConflictError(
                 what,
-                why=f"the outside address {used} is in use by network {other.name}",
+                why=f"the outside address {used} is in use by {_title(other, network)}",
                 remedy="choose a free address on the hosts' LAN",
             )
+
+
+def _title(other: GuestNetwork, subject: GuestNetwork) -> str:
+    name = name_for(subject.name, other.name, "network")
+    return f"network {name}" if name == other.name else name
 
 
 def _first_inside(owner: GuestNetwork, network: GuestNetwork) -> str | None:

@@ -34,6 +34,8 @@ class EffectiveRule(Record):
     nic: Nic | None = None
     """The only NIC to which it applies."""
     reason: str = ""
+    publisher: str = ""
+    """The VM whose published port it closes, and so the subject of :attr:`reason`."""
 
 
 class EffectiveFirewall(Record):
@@ -157,8 +159,8 @@ def _resolve(
                 protocol=port.protocol,
                 ports=(port.host_port, port.host_port),
             )
-            reason = f"where {record.vm_name} publishes {format_published(port)}"
-            yield EffectiveRule(published, number, source, reason=reason)
+            reason = f"publishes {format_published(port)}"
+            yield EffectiveRule(published, number, source, reason=reason, publisher=record.vm_name)
 
 
 def _macs(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.firewall_rules import (
@@ -20,9 +21,11 @@ from novacron.orchestration.networks.firewall_rules import (
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.ledger import NicLedger
 from novacron.orchestration.networks.port_settings import PortSettings
+from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.requests import OfVm
+from novacron.parsing.project_names import full_name, project_of
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import managed_nics
 from novacron.vm.spec import Firewall, FirewallRule, Vm
@@ -67,11 +70,12 @@ class Firewalls:
 
     async def add_rule(self, request: AddFirewallRule) -> responses.VmFirewall:
         """Add a rule, unless the VM already has it. Raises VmError."""
-        _check_has_filtered_nic(self._inventory.find_vm(request.vm))
-        rule = await self._build_rule(request)
+        vm = self._inventory.find_vm(request.vm)
+        _check_has_filtered_nic(vm)
+        rule = await self._build_rule(vm, request)
         return await self._change(request, lambda now, _: with_rule(now, rule, request.position))
 
-    async def _build_rule(self, request: NewFirewallRule) -> FirewallRule:
+    async def _build_rule(self, vm: Vm, request: NewFirewallRule) -> FirewallRule:
         protocol, ports = parse_traffic(request.traffic)
         governs = (request.action, request.direction) == ("allow", "in") and ports is not None
         return FirewallRule(
@@ -80,7 +84,7 @@ class Firewalls:
             protocol=protocol,
             ports=ports,
             governs=governs,
-        ).model_copy(update=await self._peer_fields((request.peer or "any").strip()))
+        ).model_copy(update=await self._peer_fields(vm, (request.peer or "any").strip()))
 
     async def remove_rule(self, request: RemoveFirewallRule) -> responses.VmFirewall:
         """Remove a rule. The policy stays, so that removing the last allow opens nothing."""
@@ -100,9 +104,10 @@ class Firewalls:
     async def edit(self, request: EditFirewall) -> responses.VmFirewall:
         """Set the policies and rules, after removing everything if asked to. Raises VmError."""
         policies = request.model_dump(include={"inbound", "outbound"}, exclude_none=True)
+        vm = self._inventory.find_vm(request.vm)
         if request.rules or "deny" in policies.values():
-            _check_has_filtered_nic(self._inventory.find_vm(request.vm))
-        rules = [await self._build_rule(one) for one in request.rules or ()]
+            _check_has_filtered_nic(vm)
+        rules = [await self._build_rule(vm, one) for one in request.rules or ()]
 
         def edited(firewall: Firewall, _: Vm) -> Firewall:
             firewall = (Firewall() if request.reset else firewall).model_copy(update=policies)
@@ -124,12 +129,13 @@ class Firewalls:
                 await trio.sleep(POLL_SECONDS)
         return self._view(vm)
 
-    async def _peer_fields(self, text: str) -> dict[str, str]:
-        """Return the fields of a rule for the peer *text*. Raises VmError."""
+    async def _peer_fields(self, vm: Vm, text: str) -> dict[str, str]:
+        """Return the fields of a rule for the peer *text*, in the VM's project. Raises VmError."""
+        project = project_of(vm.name)
         await self._topology.cluster.load()
         kind, colon, name = (part.strip() for part in text.partition(":"))
         if colon and kind.lower() in ("network", "net"):
-            network = self._topology.find(name)
+            network = self._peer_network(vm, name.lower())
             if not network.subnets:
                 raise VmInvalidError(
                     f"cannot use network {network.name} as a peer",
@@ -138,9 +144,9 @@ class Firewalls:
                 )
             return {"peer_network": network.name}
         if colon and kind.lower() == "vm":
-            return self._peer_vm_fields(name)
+            return self._peer_vm_fields(project, name)
         if text.lower() in ("any", "all", "anywhere", "*"):
-            if self._addressed_vms(text):
+            if self._addressed_vms(project, text):
                 raise VmInvalidError(
                     f"the peer {text} is ambiguous",
                     why="a VM has that name",
@@ -148,20 +154,39 @@ class Firewalls:
                 )
             return {}
         subnet = parse_subnet(text)
-        return {"peer_cidr": subnet} if subnet else self._peer_vm_fields(text)
+        return {"peer_cidr": subnet} if subnet else self._peer_vm_fields(project, text)
 
-    def _addressed_vms(self, reference: str) -> dict[str, str]:
-        """Return the names, by id, of the VMs on any node that match and have a reserved address."""
-        if local := self._inventory.vms_named(reference):
+    def _peer_network(self, vm: Vm, text: str) -> GuestNetwork:
+        """Return a network of the VM's project, or another that it may use or is in."""
+        project = project_of(vm.name)
+        name, others = (
+            full_name(project, text),
+            {*self._topology.shared_with(project), *networks_of(vm)},
+        )
+        if name not in self._topology.networks and text in others:
+            name = text
+        if project_of(name) != project and name not in others:
+            raise _other_project_error(f"network {name}", project)
+        return self._topology.find(name)
+
+    def _addressed_vms(self, project: str, reference: str) -> dict[str, str]:
+        """Return the names, by id, of the project's VMs that match and have a reserved address."""
+        name = full_name(project, reference)
+        if local := self._inventory.vms_named(name):
             return {vm.id: vm.name for vm in local if any(n.ipv4 or n.ipv6 for n in vm.nics)}
         return {
             nic.vm_id: nic.vm_name
             for nic in self._topology.nics.values()
-            if nic.addresses and reference.lower() in (nic.vm_name.lower(), nic.vm_id)
+            if nic.addresses
+            and project_of(nic.vm_name) == project
+            and (name.lower() == nic.vm_name.lower() or reference.lower() == nic.vm_id)
         }
 
-    def _peer_vm_fields(self, reference: str) -> dict[str, str]:
-        found = self._addressed_vms(reference)
+    def _peer_vm_fields(self, project: str, reference: str) -> dict[str, str]:
+        wanted = full_name(project, reference)
+        if project_of(wanted) != project:
+            raise _other_project_error(reference, project)
+        found = self._addressed_vms(project, reference)
         what = f"cannot use {reference} as a peer"
         if len(found) > 1:
             raise VmInvalidError(
@@ -172,13 +197,13 @@ class Firewalls:
         for id, name in found.items():
             return {"peer_vm": id, "peer_vm_name": name}
         names = {nic.vm_name.lower() for nic in self._topology.nics.values()}
-        if self._inventory.vms_named(reference) or reference.lower() in names:
+        if self._inventory.vms_named(wanted) or wanted.lower() in names:
             raise VmInvalidError(
                 what,
                 why="that VM has no reserved address: it is in no private network, and in no lan with --ip",
                 remedy="give its address or subnet instead",
             )
-        is_network = reference.lower() in self._topology.networks
+        is_network = wanted.lower() in self._topology.networks
         raise VmNotFoundError(
             what,
             why="no VM of that name has an address in a guest network",
@@ -194,6 +219,10 @@ class Firewalls:
         topology = self._topology
         names = {nic.vm_id: nic.vm_name for nic in topology.nics.values()}
         names |= {id: one.name for id, one in self._inventory.vms.items()}
+        # A rule keeps applying to a peer that has moved to another project, under its former name.
+        for rule in vm.firewall.rules if vm.firewall else ():
+            if rule.peer_vm in names and project_of(names[rule.peer_vm]) != project_of(vm.name):
+                names[rule.peer_vm] = f"{rule.peer_vm_name} (in another project)"
         reservations, vms = NicLedger(topology).in_force(), self._vms.all()
         directory = Directory(topology.networks, reservations, topology.nodes.values(), vms)
         view = firewall_view(vm, directory, names)
@@ -227,6 +256,14 @@ class Firewalls:
             for firewall in (shared, vm.firewall)
             for nic in vm.nics
         )
+
+
+def _other_project_error(peer: str, project: str) -> VmInvalidError:
+    return VmInvalidError(
+        f"cannot use {peer} as a peer",
+        why=f"it is not in the project {project}",
+        remedy="give an address or a subnet instead",
+    )
 
 
 def _check_has_filtered_nic(vm: Vm) -> None:

@@ -14,6 +14,7 @@ from novacron.orchestration.networks.effective_firewall import (
 )
 from novacron.orchestration.networks.firewall_rules import format_published, format_traffic
 from novacron.orchestration.networks.host_description import describe_ports
+from novacron.parsing.project_names import name_for
 from novacron.vm.networks.description import Policy, Port, PrivateNetwork, Rule
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.networks.implied_rules import (
@@ -42,12 +43,15 @@ def firewall_view(
     notes = []
     try:
         effective = effective_firewall(firewall, nics, directory)
-        lines = [_rule_line(one, nics, vm_names) for one in effective.rules]
+        lines = [_rule_line(one, vm.name, nics, vm_names) for one in effective.rules]
     except ValueError:
         lines = [_line("implied", "deny", "both", "any", "a rule is invalid")]
         notes.append("a rule or the record of its peer is invalid; the node's log names it")
     ports = describe_ports(nics, firewall, directory)
-    notes += [*_notes_on_networks(nics, directory), *_notes_on_rules(firewall, nics, directory)]
+    notes += [
+        *_notes_on_networks(nics, directory),
+        *_notes_on_rules(firewall, nics, directory, vm_names),
+    ]
     return {
         "vm": vm.name,
         "inbound": firewall.inbound,
@@ -122,15 +126,20 @@ def _implied_lines(ports: _Ports, nics: Sequence[Nic]) -> Iterator[Line]:
                 yield line | {"peer": "gateway", "addresses": addresses, "nics": names}
 
 
-def _rule_line(effective: EffectiveRule, nics: Sequence[Nic], vm_names: Mapping[str, str]) -> Line:
+def _rule_line(
+    effective: EffectiveRule, vm_name: str, nics: Sequence[Nic], vm_names: Mapping[str, str]
+) -> Line:
     rule, source = effective.rule, effective.source
     traffic = format_traffic(FirewallRule(protocol=rule.protocol, ports=rule.ports))
+    reason = effective.reason
+    if effective.publisher:
+        reason = f"where {name_for(vm_name, effective.publisher, 'VM')} {reason}"
     line = _line(
         "published" if source is None else "rule",
         rule.action,
         rule.direction,
         traffic,
-        effective.reason,
+        reason,
     )
     return line | {
         "number": effective.number,
@@ -173,7 +182,9 @@ def _notes_on_networks(nics: Iterable[Nic], directory: Directory) -> Iterator[st
             yield f"whatever the rules allow, only published ports lead into {network.name}, and nothing leads out: it has no NAT"
 
 
-def _notes_on_rules(firewall: Firewall, nics: Sequence[Nic], directory: Directory) -> Iterator[str]:
+def _notes_on_rules(
+    firewall: Firewall, nics: Sequence[Nic], directory: Directory, vm_names: Mapping[str, str]
+) -> Iterator[str]:
     """Yield where a rule does less than it seems to."""
     published = [port for nic in nics for port in nic.publish]
     names_guests = any(
@@ -188,7 +199,7 @@ def _notes_on_rules(firewall: Firewall, nics: Sequence[Nic], directory: Director
                     yield f"rule {number} does not match the published port {port.host_port}: rules name the guest's port, {format_published(port)}"
         peer = directory.vms.get(rule.peer_vm or "") if rule.action == "deny" else None
         for nic in peer.nics if peer else ():
-            name = next((one.vm_name for _, one in directory.by_vm[rule.peer_vm or ""]), "its peer")
+            name = vm_names.get(rule.peer_vm or "", "its peer")
             if nic.kind == "user":
                 yield f"{name} is not recognised on its user NIC, where it has its host's address"
             elif not (nic.network and nic.anti_spoofing):

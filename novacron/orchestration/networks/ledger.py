@@ -22,6 +22,7 @@ from novacron.orchestration.networks.records import (
 )
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.parsing.address import join_address
+from novacron.parsing.project_names import name_for
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic, Publish, Vm
 
@@ -41,10 +42,12 @@ class NetworkChangedError(VmConflictError):
     """The network was edited or deleted after the NIC had been checked against it."""
 
 
-def taken_error(vm_name: str, taken: str, kind: str, holder_name: str) -> TakenError:
+def taken_error(vm_name: str, taken: str, kind: str, holder_name: str | None) -> TakenError:
+    """*holder_name* is None if the VM itself has it."""
+    holder = "another of its NICs" if holder_name is None else name_for(vm_name, holder_name, "VM")
     error = TakenError(
         f"cannot give {vm_name} the {kind} {taken}",
-        why=f"the {kind} is in use by {holder_name}",
+        why=f"the {kind} is in use by {holder}",
         remedy=f"choose another {kind}",
     )
     error.taken = taken

@@ -9,6 +9,7 @@ import trio
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Delete, Put
+from novacron.orchestration.networks.definition import is_default_beside
 from novacron.orchestration.networks.ledger import nics_guard
 from novacron.orchestration.networks.records import (
     GATEWAYS,
@@ -31,7 +32,7 @@ Change = Callable[[Mapping[str, GuestNetwork], Sequence[NicRecord]], GuestNetwor
 async def change_network(
     topology: NetworkTopology, name: str, change: Change, *, with_nics: bool = False
 ) -> None:
-    """Atomically replace or delete one network. A new default displaces the previous one.
+    """Atomically replace or delete one network. A new default displaces that of its project.
 
     *with_nics*: the decision depends on the network's NICs, so none may be reserved meanwhile.
     """
@@ -55,7 +56,7 @@ async def change_network(
             changes += [
                 NETWORKS.put(key, other.model_copy(update={"default": False}))
                 for key, other in networks.items()
-                if new.default and other.default and key != name
+                if new.default and is_default_beside(name, other) and key != name
             ]
         if await collections.commit(expected, changes):
             return

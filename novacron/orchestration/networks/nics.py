@@ -22,6 +22,7 @@ from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.requests import NewNic
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.views import nic_view
+from novacron.parsing.project_names import full_name, project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.cloud_init.network_config import network_config
@@ -280,9 +281,10 @@ def find_nic(vm: Vm, reference: str) -> Nic:
     """Return the NIC with this MAC or in this network. Raises VmNotFoundError, VmInvalidError."""
     text = reference.strip().lower()
     digits = re.sub(r"[:.-]", "", text)
-    found = [nic for nic in vm.nics if nic.mac.lower().replace(":", "") == digits] or [
-        nic for nic in vm.nics if driver_of(nic).network_name.lower() == text
-    ]
+    found = [nic for nic in vm.nics if nic.mac.lower().replace(":", "") == digits]
+    # The API cannot add the project to a text that may be a MAC address.
+    for name in (full_name(project_of(vm.name), text), text):
+        found = found or [nic for nic in vm.nics if driver_of(nic).network_name.lower() == name]
     if len(found) == 1:
         return found[0]
     listed = ", ".join(f"{driver_of(nic).network_name} ({nic.mac})" for nic in found or vm.nics)

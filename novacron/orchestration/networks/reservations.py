@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -91,12 +91,15 @@ class NicReservations:
         """Return *request* with a NIC in the default network, if it asks for no other."""
         with trio.move_on_after(LOAD_SECONDS):
             await self._topology.cluster.load()
-        defaults = [one for one in self._topology.networks.values() if one.default]
-        if request.nics or request.bridge or not defaults:
+        default = self._topology.default_for(request.name)
+        if request.nics or request.bridge or default is None:
             return request
-        # Restoring a backup may bring an earlier default back.
-        newest = max(defaults, key=lambda one: one.created_at)
-        return request.model_copy(update={"nics": (NewNic(network=newest.name),)})
+        return request.model_copy(update={"nics": (NewNic(network=default.name),)})
+
+    async def shared_with(self, project: str) -> Collection[str]:
+        with trio.move_on_after(LOAD_SECONDS):
+            await self._topology.cluster.load()
+        return self._topology.shared_with(project)
 
     async def check_request(self, request: CreateVm) -> None:
         """Raise VmError if no node could give a new VM its NICs, before images are fetched."""
@@ -276,7 +279,7 @@ class NicReservations:
             )
         mac = parse_mac(request.mac, what) if request.mac else new_mac()
         if any(nic.mac.lower() == mac for nic in vm.nics):
-            raise taken_error(vm.name, mac, "MAC address", "another of its NICs")
+            raise taken_error(vm.name, mac, "MAC address", None)
         default: NicModel = "e1000e" if vm.os == "windows" else "virtio"
         model = request.model or (vm.nics[0].model if vm.nics else default)
         if name == USER_NETWORK:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping
 
-from novacron.orchestration.networks.definition import check_new
+from novacron.orchestration.networks.definition import check_new, is_default_beside
 from novacron.orchestration.networks.ledger import address_key, nics_guard
 from novacron.orchestration.networks.records import (
     CLAIMS,
@@ -29,7 +29,7 @@ def without_conflicts(
         if why := _conflict(network, list(current)):
             skipped.append(f"network {name}: {why}")
             records = {key: one for key, one in records.items() if not _belongs(key, one, name)}
-        elif network.default and any(other.default for other in current):
+        elif network.default and any(is_default_beside(name, other) for other in current):
             put = NETWORKS.put(name, network.model_copy(update={"default": False}))
             records[put.key] = put.value
     return records, skipped

@@ -26,8 +26,9 @@ from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.views import port_view
 from novacron.parsing.address import host_of
+from novacron.parsing.project_names import project_of
 from novacron.vm.errors import VmConflictError, VmNotFoundError
-from novacron.vm.networks.description import DNS_SUFFIX
+from novacron.vm.networks.description import domain_of
 from novacron.vm.networks.trunks import format_trunk
 
 if TYPE_CHECKING:
@@ -204,7 +205,8 @@ class NetworkAdministration:
         # The record's fields are public as they are, and in their order, which depends on the values.
         stored = network.model_dump(mode="json", include=set(GuestNetwork.model_fields))
         return cast("responses.GuestNetwork", stored) | {
-            "domain": f"{network.name}.{DNS_SUFFIX}" if private else None,
+            "project": project_of(network.name),
+            "domain": domain_of(network.name) if private else None,
             "gateway_node": gateway.node_name if gateway else None,
             "encryption_why": network.encryption_why
             if private

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.cluster_records import ClusterRecords
@@ -18,6 +18,8 @@ from novacron.orchestration.networks.records import (
     NicRecord,
     NodeRecord,
 )
+from novacron.orchestration.projects.records import PROJECTS
+from novacron.parsing.project_names import project_of
 from novacron.vm.errors import VmNotFoundError
 
 
@@ -56,6 +58,20 @@ class NetworkTopology:
     @property
     def gateways(self) -> Mapping[str, GatewayRecord]:
         return self.cluster.view(GATEWAYS)
+
+    def shared_with(self, project: str) -> Collection[str]:
+        """Return the names of the other projects' networks that *project* may use."""
+        record = self.cluster.view(PROJECTS).get(project)
+        return record.networks if record else ()
+
+    def default_for(self, vm_name: str) -> GuestNetwork | None:
+        """Return the default network of a VM's project, or else one that is shared with it."""
+        project = project_of(vm_name)
+        defaults = [one for one in self.networks.values() if one.default]
+        own = [one for one in defaults if project_of(one.name) == project]
+        usable = own or [one for one in defaults if one.name in self.shared_with(project)]
+        # Restoring a backup may bring an earlier default back.
+        return max(usable, key=lambda one: one.created_at, default=None)
 
     def find(self, name: str) -> GuestNetwork:
         """Return the network *name*, in any letter case. Raises VmNotFoundError."""

@@ -41,6 +41,7 @@ from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import NAME_PATTERN, Disk, Vm
 from novacron.vm.storage import replica_files, transfer, volumes
 from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.images.names import content_reference
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import LOCAL
 from novacron.vm.versions import SPEC_VERSION, check_receiver
@@ -319,7 +320,7 @@ class ReplicaStore:
 
     def _spec_from_replica(self, vm: Vm, round: Round) -> Vm:
         then = round.machine
-        images = {one.id: self._inventory.image(one.sha256) for one in round.images}
+        images = {one.id: self._inventory.image(content_reference(one)) for one in round.images}
         disks = []
         for disk in then.disks:
             here: dict[str, Any]

@@ -12,6 +12,7 @@ from novacron.errors import NovaCronError, RemoteProtocolError
 from novacron.files.stored import Stored
 from novacron.orchestration.host import Host as LocalHost
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.relations import check_same_project
 from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HeldImage
@@ -44,7 +45,7 @@ from novacron.vm.errors import (
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
-from novacron.vm.storage.images.names import is_catalog_name
+from novacron.vm.storage.images.names import content_reference, is_catalog_name
 from novacron.vm.versions import PROJECTS_SPEC_VERSION
 
 if TYPE_CHECKING:
@@ -166,7 +167,9 @@ class Scheduler:
             host_of_neighbour(one, vms=one.vms.relevant_to(request.name, related))
             for one in neighbours
         ]
-        request = with_references(request, {key: image.sha256 for key, image in images.items()})
+        request = with_references(
+            request, {key: content_reference(image) for key, image in images.items()}
+        )
         request = request.model_copy(update={"cpu_model": model})
         need = Need(
             request.name,
@@ -227,7 +230,8 @@ class Scheduler:
         return model
 
     def _resolve_affinity(self, request: CreateVm, neighbours: Sequence[Neighbour]) -> CreateVm:
-        """Normalise the VM names in a request's affinity rules. Raises VmNotFoundError."""
+        """Normalise the VM names in a request's affinity rules. Raises VmError."""
+        check_same_project(request.name, (*request.near, *request.away_from))
         lists = [self._own.vms(), *(one.vms for one in neighbours)]
         names = {
             name.lower(): vm["name"]

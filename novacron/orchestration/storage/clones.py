@@ -14,6 +14,7 @@ from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.relations import renamed
 from novacron.orchestration.storage.capture import Capture, capture
 from novacron.orchestration.storage.requests import CloneVm
 from novacron.orchestration.storage.snapshots import Snapshots, vm_at_snapshot
@@ -131,13 +132,12 @@ def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
     drives = (registry.drive_of(disk).spec_for_vm_copy(id, disk.pool) for disk in vm.disks)
     own = {
         "id": id,
-        "name": name,
         "instance_id": None,
         "protect": False,
         "disks": [disk.model_copy(update={"id": new_id()}) for disk in drives if disk is not None],
         "nics": [_nic_of_clone(nic) for nic in vm.nics],
     }
-    return Vm.model_validate(vm.model_dump(include=set(VmSpec.model_fields)) | own)
+    return Vm.model_validate(renamed(vm, name).model_dump(include=set(VmSpec.model_fields)) | own)
 
 
 def _nic_of_clone(nic: Nic) -> Nic:

@@ -24,6 +24,7 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry
+from novacron.parsing.project_names import short_name
 from novacron.parsing.text import format_size
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -164,6 +165,8 @@ class Disks:
         """Check that a trashed disk can be reattached to its VM, and return the disk record."""
         assert entry.vm is not None
         [old] = entry.disks
+        # The same field names a restored VM, so the API has added the call's project.
+        name = name and short_name(name)
         _check_new_disk_name(entry.vm, name or old.name)
         # A restore may have brought back an earlier state of the disk under its old id.
         changes = {"id": entry.id, "name": name or old.name, "slot": free_disk_slot(entry.vm)}

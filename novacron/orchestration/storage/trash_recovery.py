@@ -10,11 +10,13 @@ import trio
 from novacron.database.host_records import Remove
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.relations import renamed
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
 from novacron.orchestration.vms.trash.entries import Folder, TrashEntry, without_snapshot
 from novacron.orchestration.vms.trash.store import FOLDER_RECORD, TrashStore
+from novacron.parsing.project_names import with_suffix
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.vm.devices import registry, state_files
@@ -53,8 +55,8 @@ class FolderRecovery:
         assert entry.vm is not None
         assert entry.snapshot is not None
         # After a fail-over the original runs elsewhere, under its name and with its addresses.
-        default = f"{entry.vm.name[:45].rstrip('.-')}-restored-{entry.id[:8]}"
-        vm = _as_new_vm(entry.vm, vm_id, name or default)
+        default = with_suffix(entry.vm.name, f"restored-{entry.id[:8]}")
+        vm = _as_new_vm(renamed(entry.vm, name or default), vm_id)
         snapshot = next(one for one in vm.snapshots if one.id == entry.id)
         vm = without_snapshot(vm_at_snapshot(vm, snapshot), entry.id)
         await self._admission.admit_stopped(vm)
@@ -147,13 +149,12 @@ class FolderRecovery:
             self.store.forget(folder.id)
 
 
-def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:
+def _as_new_vm(old: Vm, vm_id: str) -> Vm:
     """Return a stopped copy of *old* with a new identity that cannot clash with the original."""
     every_hardware = [old, *(one.hardware for one in old.snapshots if one.hardware)]
     macs = {nic.id: new_mac() for hardware in every_hardware for nic in hardware.nics}
     changes = {
         "id": vm_id,
-        "name": name,
         # The disks are already provisioned: cloud-init must not run again.
         "instance_id": old.instance_id or old.id,
         "ancestors": old.ancestors_of_copy(time.time()),

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from novacron.files.stored import new_id
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.relations import check_same_project
 from novacron.orchestration.vms.device_models import (
     check_boot_disk,
     with_checked_boot_order,
@@ -58,7 +59,7 @@ def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
         )
     if image is not None or kernel is not None or request.ssh_keys or request.user_data:
         disks.append(cloud_init_seed_disk(id, request.pool))
-    settings = _requested_settings(request, inventory)
+    settings = _requested_settings(request, request.name, inventory)
     settings.setdefault("cpu_model", CPU_MODEL)
     settings.setdefault("display", "vnc" if iso or request.os == "windows" else "none")
     settings["append"] = request.append or ("console=ttyS0" if kernel else "")
@@ -90,7 +91,7 @@ def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
 
 def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     """Return *vm* with *request* applied; VmNotFoundError, VmInvalidError for a bad ``after``."""
-    changes = _requested_settings(request, inventory)
+    changes = _requested_settings(request, request.name or vm.name, inventory)
     if request.name is not None:
         changes["name"] = request.name
     if request.publish is not None and vm.nics:
@@ -148,7 +149,9 @@ def _as_launched(nic: Nic) -> Nic:
     return nic.model_copy(update=live | {"publish": () if nic.kind == "private" else nic.publish})
 
 
-def _requested_settings(request: CreateVm | EditVm, inventory: Inventory) -> dict[str, Any]:
+def _requested_settings(
+    request: CreateVm | EditVm, name: str, inventory: Inventory
+) -> dict[str, Any]:
     settings = request.model_dump(include=set(SETTINGS), exclude_none=True)
     if "memory_bytes" in settings:
         settings["memory_bytes"] -= settings["memory_bytes"] % MIB
@@ -158,6 +161,8 @@ def _requested_settings(request: CreateVm | EditVm, inventory: Inventory) -> dic
         settings["after"] = tuple(
             inventory.find_vm(reference).name for reference in settings["after"]
         )
+    related = (one for key in ("after", "near", "away_from") for one in settings.get(key, ()))
+    check_same_project(name, related)
     return settings
 
 

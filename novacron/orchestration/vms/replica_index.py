@@ -14,6 +14,7 @@ from novacron.files.stored import Stored
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.devices.firmware import VARIABLES_NAME
 from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.images.names import content_reference
 
 KIND: Final = "replica"
 
@@ -80,16 +81,16 @@ class ReplicaIndex:
         return self.by_vm.keys()
 
     def needs(self, vm_id: str) -> tuple[str, set[str]]:
-        """Return the VM's name and the hashes of the images that its replica needs."""
+        """Return the VM's name and the content references of the images that its replica needs."""
         replica = self.by_vm.get(vm_id)
         if replica is None or replica.round is None:
             return "", set()
-        return replica.round.machine.name, {image.sha256 for image in replica.round.images}
+        return replica.round.machine.name, set(map(content_reference, replica.round.images))
 
     def users(self, image: Image) -> list[str]:
         """Return the names of the replicas that need *image*."""
         return [
             f"the replica of {one.machine.name}"
             for one in self.rounds()
-            if any(needed.sha256 == image.sha256 for needed in one.images)
+            if content_reference(image) in map(content_reference, one.images)
         ]

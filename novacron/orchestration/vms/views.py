@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Never, cast
 
 from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
+from novacron.parsing.project_names import project_of
 from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.networks.trunks import format_trunk
 from novacron.vm.qemu import loopback_guard
@@ -53,6 +54,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
     return {
         "id": vm.id,
         "name": vm.name,
+        "project": project_of(vm.name),
         "state": guest.state if guest else _STATE_BY_TASK.get(busy, "stopped"),
         "why": guest.why if guest else power.waiting.get(vm.id, ""),
         "image": vm.image,

@@ -16,6 +16,7 @@ from typing import Any
 
 import trio
 
+from novacron.parsing.project_names import short_name
 from novacron.vm.cloud_init.conflicts import repaired_keys
 from novacron.vm.cloud_init.guest_scripts import INSTALL_AGENT_SCRIPT, RENEW_MACHINE_ID_SCRIPT
 from novacron.vm.cloud_init.iso9660 import build_iso
@@ -51,7 +52,9 @@ def seed_files(vm: Vm) -> dict[str, bytes]:
     """Return the content of the VM's cloud-init seed files, by name. Pure."""
     # JSON is valid YAML except for surrogate escapes, so non-ASCII text is not escaped.
     files = {
-        "meta-data": _encode_json({"instance-id": instance_id(vm), "local-hostname": vm.name}),
+        "meta-data": _encode_json(
+            {"instance-id": instance_id(vm), "local-hostname": short_name(vm.name)}
+        ),
         "user-data": _merged_user_data(vm),
     }
     if (network := network_config(vm)) is not None:

@@ -16,6 +16,8 @@ from typing import Annotated, Final, Literal, TypeVar
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
+from novacron.parsing.project_names import short_name
+
 PORT_PREFIX: Final = "ncp"
 BRIDGE_PREFIX: Final = "ncb"
 VXLAN_PREFIX: Final = "ncx"
@@ -199,6 +201,11 @@ class HostDescription(Strict):
 
     def private_networks(self) -> list[PrivateNetwork]:
         return [network for network in self.networks if isinstance(network, PrivateNetwork)]
+
+
+def domain_of(network: str) -> str:
+    """Return the DNS domain of a private network. Guests know nothing of projects."""
+    return f"{short_name(network)}.{DNS_SUFFIX}".lower()
 
 
 def port_name(mac: str) -> str:

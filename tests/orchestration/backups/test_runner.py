@@ -148,7 +148,7 @@ def test_an_older_node_reads_a_paused_schedule_as_one_without_vms_and_retention(
         paused = Schedule(name="n", target="t", keep_daily=7, paused=True, **times | selection)
         stored = SCHEDULES.put("n", paused).value
         as_read_before = Schedule.model_validate_json(stored)
-        assert not as_read_before.covers("1", ["prod"])
+        assert not as_read_before.covers("1", "db", ["prod"])
         assert core.retention_rules(as_read_before) == []
         assert SCHEDULES.decode(stored) == paused
 

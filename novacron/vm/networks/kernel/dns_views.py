@@ -1,7 +1,8 @@
-"""Lets a gateway answer each guest for all of that guest's networks, and for no other.
+"""Lets a gateway answer each guest for all of that guest's networks, with its project's VMs only.
 
-dnsmasq gives every client the same answers. So the guests that share the same further networks get
-a DNS server of their own, a *view*, to which their queries are redirected by source address.
+dnsmasq gives every client the same answers. So the guests that share a project and the same further
+networks get a DNS server of their own, a *view*, to which their queries are redirected by source
+address.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
+from novacron.parsing.project_names import full_name, project_of, short_name
 from novacron.record import Record
 from novacron.vm.networks.description import Address, Gateway, Zone
 from novacron.vm.networks.kernel.gateway_plan import DNS_PORT, GatewayPlan
@@ -18,7 +20,8 @@ from novacron.vm.networks.kernel.nat import IP
 from novacron.vm.networks.kernel.nftables import chain_text
 
 MAX_VIEWS: Final = 128
-"""Per gateway, since each is a process. The guests of further ones get the network's own names."""
+"""Per gateway, since each is a process. The guests of further ones get their project's names in the
+network itself, and those of further projects no names of VMs."""
 FIRST_VIEW_PORT: Final = 10400
 
 
@@ -27,22 +30,48 @@ class View(Record):
     clients: tuple[Address, ...]
     zones: tuple[Zone, ...]
     """The other networks whose names it has."""
+    project: str | None
+    """The project whose VMs it knows, if any."""
+
+
+def main_view(plan: GatewayPlan) -> View:
+    """Return the view of all clients that have no other.
+
+    Any guest can reach it, as from a link-local address. So in a network that several projects
+    share, it knows no VM.
+    """
+    projects = _projects_of(plan.gateway) or {project_of(plan.network.name)}
+    return View(DNS_PORT, (), (), min(projects) if len(projects) == 1 else None)
+
+
+def _projects_of(gateway: Gateway) -> set[str]:
+    return {project_of(host.name) for host in gateway.hosts}
 
 
 def plan_views(gateway: Gateway) -> tuple[View, ...]:
     zones = {zone.network: zone for zone in gateway.other_zones}
-    clients: dict[tuple[str, ...], list[Address]] = defaultdict(list)
-    for host in gateway.hosts:
-        if names := tuple(sorted(zones.keys() & host.other_networks)):
-            clients[names] += host.addresses
+    keys = [
+        (tuple(sorted(zones.keys() & host.other_networks)), project_of(host.name))
+        for host in gateway.hosts
+    ]
+    wanted = {(names, project) for names, project in keys if names}
+    if len(projects := _projects_of(gateway)) > 1:
+        # These sort first, so that no project can use up the views of the others.
+        wanted |= {((), project) for project in projects}
+    chosen = set(sorted(wanted)[:MAX_VIEWS])
+    clients: dict[tuple[tuple[str, ...], str], list[Address]] = defaultdict(list)
+    for host, (names, project) in zip(gateway.hosts, keys, strict=True):
+        key = (names if (names, project) in chosen else (), project)
+        if key in chosen:
+            clients[key] += host.addresses
     views: dict[int, View] = {}
-    for names in sorted(clients)[:MAX_VIEWS]:
+    for names, project in sorted(clients):
         # From the names, so that a view rarely changes its port when others come and go.
-        slot = zlib.crc32(" ".join(names).encode()) % MAX_VIEWS
+        slot = zlib.crc32(full_name(project, " ".join(map(short_name, names))).encode()) % MAX_VIEWS
         while slot in views:
             slot = (slot + 1) % MAX_VIEWS
         served = tuple(zones[name] for name in names)
-        views[slot] = View(FIRST_VIEW_PORT + slot, tuple(clients[names]), served)
+        views[slot] = View(FIRST_VIEW_PORT + slot, tuple(clients[names, project]), served, project)
     return tuple(views.values())
 
 

@@ -20,17 +20,18 @@ from pathlib import Path
 from typing import Final
 
 from novacron.durable import make_directory, write_atomically
+from novacron.parsing.project_names import project_of, short_name
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.description import (
-    DNS_SUFFIX,
     Gateway,
     PrivateNetwork,
     Zone,
     bridge_name,
+    domain_of,
 )
 from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS, require_program
-from novacron.vm.networks.kernel.dns_views import View, plan_views
-from novacron.vm.networks.kernel.gateway_plan import DNS_PORT, GatewayPlan
+from novacron.vm.networks.kernel.dns_views import View, main_view, plan_views
+from novacron.vm.networks.kernel.gateway_plan import GatewayPlan
 from novacron.vm.networks.kernel.isolation import ROUTER_LIFETIME_SECONDS
 from novacron.vm.networks.kernel.probe_packets import PROBE_MAC
 
@@ -73,12 +74,9 @@ def files_directory(state_directory: Path) -> Path:
     return _PUBLIC_DIRECTORY / hashlib.sha256(os.fsencode(path)).hexdigest()[:16]
 
 
-def _domain(network: str) -> str:
-    return f"{network}.{DNS_SUFFIX}".lower()
-
-
 def _dns_files(plan: GatewayPlan, networks: Sequence[PrivateNetwork], view: View) -> _Files:
-    """Return the files of a DNS server that passes on no question about any of *networks*."""
+    """Return the files of a DNS server that passes on no question about its project's names, or
+    about an address in any of *networks*."""
     gateway = plan.gateway
     options = [
         f"interface={plan.bridge}",
@@ -95,21 +93,25 @@ def _dns_files(plan: GatewayPlan, networks: Sequence[PrivateNetwork], view: View
     if gateway.dns or not gateway.nat:  # the host's resolver would be a way out
         options.append("no-resolv")
     # Not among the options, so that a new network needs no restart.
-    local = [f"server=/{_domain(network.name)}/" for network in networks]
+    known = [one.name for one in networks if project_of(one.name) == view.project]
+    known += [plan.network.name, *(zone.network for zone in view.zones)]
+    local = [f"server=/{domain}/" for domain in dict.fromkeys(map(domain_of, known))]
     local += [f"rev-server={router.network}" for one in networks for router in one.routers]
     names = []
     taken: set[str] = set()
     for zone in (Zone(network=plan.network.name, hosts=gateway.hosts), *view.zones):
-        for host in zone.hosts:
+        hosts = [host for host in zone.hosts if project_of(host.name) == view.project]
+        for host in hosts:
+            name = short_name(host.name)
             # Without the domain, a VM named like a public host would receive that host's traffic.
-            short = "" if "." in host.name or host.name.lower() in taken else f" {host.name}"
-            names += [f"{a} {host.name}.{_domain(zone.network)}{short}" for a in host.addresses]
-        taken |= {host.name.lower() for host in zone.hosts}
+            short = "" if "." in name or host.name.lower() in taken else f" {name}"
+            names += [f"{a} {name}.{domain_of(zone.network)}{short}" for a in host.addresses]
+        taken |= {host.name.lower() for host in hosts}
     return {_OPTIONS: options, "servers-file": local, "addn-hosts": names}
 
 
 def _with_dhcp(files: _Files, network: PrivateNetwork, gateway: Gateway) -> _Files:
-    bridge, domain = bridge_name(network.id), _domain(network.name)
+    bridge, domain = bridge_name(network.id), domain_of(network.name)
     options = [
         *files[_OPTIONS],
         "leasefile-ro",
@@ -153,7 +155,7 @@ def _with_dhcp(files: _Files, network: PrivateNetwork, gateway: Gateway) -> _Fil
         fields += [str(a) if a.version == 4 else f"[{a}]" for a in host.addresses]
         reservations.append(",".join(fields))
         # Not in the reservation, where dnsmasq would misread names such as "ignore", "5m" or "a.b".
-        host_options.append(f'tag:{tag},12,"{host.name}"')
+        host_options.append(f'tag:{tag},12,"{short_name(host.name)}"')
     return files | {_OPTIONS: options, _RESERVATIONS: reservations, "dhcp-optsfile": host_options}
 
 
@@ -180,7 +182,7 @@ class Dnsmasq:
         views = {f"view-{view.port}": view for view in plan_views(plan.gateway)}
         for name in self._views.keys() - views.keys():
             self._views.pop(name).stop()
-        files = _dns_files(plan, networks, View(DNS_PORT, (), ()))
+        files = _dns_files(plan, networks, main_view(plan))
         files = _with_dhcp(files, plan.network, plan.gateway)
         self._main.sync(files, plan.network, remaining_seconds)
         for name, view in views.items():

@@ -21,7 +21,7 @@ from typing import Final
 from novacron.record import Record
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.networks import tap
-from novacron.vm.networks.description import DNS_SUFFIX, Address, Subnet, gateway_mac
+from novacron.vm.networks.description import Address, Subnet, domain_of, gateway_mac
 from novacron.vm.networks.kernel import foreign_firewall, interfaces, probe_packets
 from novacron.vm.networks.kernel.commands import find_program, run
 from novacron.vm.networks.kernel.foreign_firewall import Loss, Passage
@@ -168,7 +168,7 @@ class _Probe:
         neighbours = json.loads(run("ip", "-json", "neighbour", "show", "dev", self._bridge))
         taken = {ip_address(one["dst"]) for one in neighbours}
         taken |= {address for host in gateway.gateway.hosts for address in host.addresses}
-        domain, id = f"{gateway.network.name}.{DNS_SUFFIX}", self._id
+        domain, id = domain_of(gateway.network.name), self._id
         for router in gateway.network.routers:
             if not (free := _free_addresses(router.network, {router.ip, *taken})):
                 self._untested.append(f"{router.network} has no free address for a probe")

@@ -4,6 +4,19 @@ from __future__ import annotations
 
 import re
 import urllib.parse
+from typing import TYPE_CHECKING
+
+from novacron.parsing.project_names import full_name, project_of
+
+if TYPE_CHECKING:
+    from typing import Protocol
+
+    class _Content(Protocol):
+        @property
+        def name(self) -> str: ...
+        @property
+        def sha256(self) -> str: ...
+
 
 _PART = r"[A-Za-z0-9](?:[A-Za-z0-9.-]{0,29}[A-Za-z0-9])?"
 CATALOG_NAME = f"{_PART}/{_PART}"
@@ -28,6 +41,15 @@ def name_from_source(source: str) -> str:
 def is_catalog_name(reference: str | None) -> bool:
     """Return whether *reference* is like ``debian/13``, or ``shop_debian/13`` in a project."""
     return bool(re.fullmatch(PROJECT_PREFIX + CATALOG_NAME, reference or ""))
+
+
+def content_reference(image: _Content) -> str:
+    """Return the reference that means an image's content on any node, such as ``shop_SHA256``.
+
+    Equal content is one image only within a project. Otherwise a project's VMs would come to depend
+    on the image of another, which could not delete it, and would see their names.
+    """
+    return full_name(project_of(image.name), image.sha256)
 
 
 def stored_name(reference: str) -> str:
