@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 from novacron.cli.calls import Call
 from novacron.cli.command import POLLED, Command, Group
+from novacron.cli.current_project import parse_project
 from novacron.cli.options import argument, option, section, together
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.sizes import parse_disk_size, parse_memory
 from novacron.cli.stored import ArgumentError
-from novacron.parsing.project_names import PROJECT_PATTERN
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -25,22 +25,12 @@ HOST_ACCESS: Final = (
     "downloads",
     "host-cpu",
     "loopback",
-    "other-vms",
     "pci",
     "ports",
     "spoofing",
     "user-network",
 )
 _LIMITS: Final = ("vms", "cpus", "memory_bytes", "disk_bytes")
-
-
-def parse_project(text: str) -> str:
-    name = text.strip().lower()
-    if not re.fullmatch(PROJECT_PATTERN, name):
-        raise argparse.ArgumentTypeError(
-            f"invalid project name {text!r}: use up to 32 letters and digits, with - between them"
-        )
-    return name
 
 
 def _parse_count(text: str) -> int:
@@ -87,7 +77,7 @@ def _settings(args: argparse.Namespace) -> dict[str, object]:
 def _changes(args: argparse.Namespace) -> dict[str, object]:
     if not (changes := _settings(args)):
         raise ArgumentError(
-            f"cannot change project {args.project}",
+            f"cannot change project {args.name}",
             why="no setting was given",
             remedy="see `novacron project edit --help`",
         )
@@ -136,7 +126,7 @@ def _format_changed(args: argparse.Namespace, project: responses.Project) -> str
     return f"changed project {cell(project['name'])}\n{_format_project(args, project)}"
 
 
-_PROJECT = argument("NAME", "project name", dest="project", type=parse_project)
+_PROJECT = argument("NAME", "project name", type=parse_project)
 _SETTINGS = together(
     option("--description TEXT", "a note of up to 1000 characters"),
     section(
@@ -196,7 +186,7 @@ COMMANDS = [
             "show - Show a project",
             "Show a project's use against its quota, and what it allows.",
             {"novacron project show shop": ""},
-            Call("GET /projects/{project}", _format_project),
+            Call("GET /projects/{name}", _format_project),
             _PROJECT,
         ),
         Command(
@@ -208,8 +198,8 @@ COMMANDS = [
             },
             Call(
                 "POST /projects",
-                "created project {project}",
-                lambda args: {"name": args.project, **_settings(args)},
+                "created project {name}",
+                lambda args: {"name": args.name, **_settings(args)},
             ),
             _PROJECT,
             _SETTINGS,
@@ -221,7 +211,7 @@ COMMANDS = [
                 "novacron project edit shop --cpus 64 --disk none": "raise one limit, remove another",
                 "novacron project edit default --vms 100": "",
             },
-            Call("PATCH /projects/{project}", _format_changed, _changes),
+            Call("PATCH /projects/{name}", _format_changed, _changes),
             _PROJECT,
             _SETTINGS,
         ),
@@ -229,7 +219,7 @@ COMMANDS = [
             "delete - Delete an empty project",
             "Delete a project that has no VMs, networks, images or trash. All nodes must be up.",
             {"novacron project delete shop": ""},
-            Call("DELETE /projects/{project}", "deleted project {project}"),
+            Call("DELETE /projects/{name}", "deleted project {name}"),
             _PROJECT,
         ),
         default="list",

@@ -6,7 +6,7 @@ While that is down, a VM without a NIC in a guest network still starts, changes 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from typing import TYPE_CHECKING
 
 from novacron.vm.errors import VmUnavailableError
@@ -34,10 +34,14 @@ class Reservations:
         self._projects = hooks.projects
 
     async def with_default_network(self, request: CreateVm) -> CreateVm:
-        if project_of(request.name) != DEFAULT_PROJECT and not (request.nics or request.bridge):
-            await self._hook.get()  # The later steps need it loaded.
-            return await (await self._projects.get()).with_default_network(request)
-        return await (await self._hook.get()).with_default_network(request)
+        request = await (await self._hook.get()).with_default_network(request)
+        if request.nics or request.bridge or project_of(request.name) == DEFAULT_PROJECT:
+            return request
+        return await (await self._projects.get()).with_default_network(request)
+
+    async def shared_with(self, project: str) -> Collection[str]:
+        """Return the names of the other projects' networks that *project* may use."""
+        return await (await self._hook.get()).shared_with(project)
 
     async def check_request(self, request: CreateVm) -> None:
         await (await self._hook.get()).check_request(request)

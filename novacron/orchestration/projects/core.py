@@ -155,9 +155,6 @@ def needs_of(vm: Vm) -> Iterator[Need]:
         name, _, value = flag.removeprefix("+").partition("=")
         if name in _HOST_FLAGS and value != "off":
             yield Need(f"the CPU flag {name}", "host-cpu")
-    # They delay the autostart of a node's VMs, and keep the other VM off this one's node.
-    if any(project_of(name) != project for name in (*vm.after, *vm.near, *vm.away_from)):
-        yield Need("a start order or affinity with a VM of another project", "other-vms")
 
 
 def _needs_of_nic(project: str, nic: Nic) -> Iterator[Need]:

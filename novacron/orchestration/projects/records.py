@@ -15,13 +15,12 @@ HostAccess = Literal[
     "downloads",
     "host-cpu",
     "loopback",
-    "other-vms",
     "pci",
     "ports",
     "spoofing",
     "user-network",
 ]
-"""The ways in which a VM or an import can reach its host, the host's network or its other VMs."""
+"""The ways in which a VM or an import can reach its host or the host's network."""
 
 
 class Quota(SharedRecord):

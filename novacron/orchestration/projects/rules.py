@@ -87,11 +87,9 @@ class ProjectAdmission:
             if (need := network_need(name, one.name, is_lan=one.kind == "lan")) is None
             or need.is_met(project)
         ]
-        if not usable:
+        if not usable or "user-network" in project.allows:
             return request
-        best = min(
-            usable, key=lambda one: (not one.default, project_of(one.name) != name, one.created_at)
-        )
+        best = min(usable, key=lambda one: (project_of(one.name) != name, one.created_at))
         return request.model_copy(update={"nics": (NewNic(network=best.name),)})
 
     async def allows_user_network(self, name: str) -> bool:
@@ -127,10 +125,11 @@ class ProjectAdmission:
     async def _check(self, claim: Claim, needs: Sequence[Need]) -> None:
         """Judge by this node's replica, but refuse only after it has had a chance to catch up."""
         if claim.before is not None and claim.growth == NOTHING and not needs:
-            return None
+            return
         await self._cluster.load(BRIEF_SECONDS)
         try:
-            return self._judge(claim, needs)
+            self._judge(claim, needs)
+            return
         except ProjectQuotaError:
             await trio.sleep(SETTLE_SECONDS)
         except VmError:
@@ -166,5 +165,5 @@ class ProjectAdmission:
 
 
 def _image_claim(name: str, file_bytes: int) -> Claim:
-    what = f"cannot import image {name}".rstrip()
+    what = f"cannot import image {name}"
     return Claim(image_key(name), name, Use(disk_bytes=file_bytes), None, what)
