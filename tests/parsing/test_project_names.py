@@ -2,8 +2,14 @@ import re
 
 import pytest
 
-from novacron.parsing.project_names import full_name, project_of, short_name
-from novacron.vm.settings import NAME_PATTERN
+from novacron.parsing.project_names import (
+    full_name,
+    project_of,
+    relative_name,
+    short_name,
+    with_suffix,
+)
+from novacron.vm.settings import FULL_NAME_PATTERN, NAME_PATTERN
 
 
 @pytest.mark.parametrize(
@@ -19,6 +25,14 @@ from novacron.vm.settings import NAME_PATTERN
 def test_a_full_name_says_the_project(project, typed, name, owner):
     assert full_name(project, typed) == name
     assert (project_of(name), short_name(name)) == (owner, "web")
+    assert full_name(project, relative_name(project, name)) == name
+
+
+def test_a_derived_name_is_valid_and_stays_in_its_project():
+    project = "p" * 32
+    name = with_suffix(f"{project}_{'n' * 63}", "restored")
+    assert re.fullmatch(FULL_NAME_PATTERN, name)
+    assert name == f"{project}_{'n' * 54}-restored"
 
 
 def test_no_name_of_an_earlier_release_looks_like_one_in_a_project():

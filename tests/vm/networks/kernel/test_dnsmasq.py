@@ -158,6 +158,26 @@ def test_names_resolve_beside_the_hosts_own_dns_server(site: Site) -> None:
     assert resolve(site, web, "web") == b""
 
 
+def test_on_a_shared_network_a_guest_resolves_only_its_own_project(site: Site) -> None:
+    shop, blog, stranger = (site.guest(site.b, number) for number in (5, 6, 8))
+    hosts = [reservation("shop_web", 5), reservation("shop_db", 7)]
+    site.a.serve(network(BACKEND, gateway(hosts=hosts)))
+    assert resolve(site, shop, "db") == socket.inet_aton(private(4, 7))
+    assert offer(site, shop, mac(5))[1][12] == b"web"
+
+    site.a.serve(network(BACKEND, gateway(hosts=[*hosts, reservation("blog_web", 6)])))
+    for version, kind in (4, A), (6, AAAA):
+        for guest, number in (shop, 5), (blog, 6):
+            own = ip_address(private(version, number)).packed
+            assert resolve(site, guest, "web.backend.internal", kind, version) == own
+        reverse = ip_address(private(version, 7)).reverse_pointer
+        assert resolve(site, shop, reverse, PTR) == labels("db.backend.internal")
+        assert resolve(site, blog, reverse, PTR) == b""
+    for name in "db", "db.backend.internal", "shop_db", "shop_db.backend.internal":
+        assert resolve(site, blog, name) == b""
+    eventually(lambda: resolve(site, stranger, "db") == b"")
+
+
 def test_a_guest_resolves_the_names_of_its_own_networks_and_no_others(site: Site) -> None:
     web, proxy = site.guest(site.b, 5), site.guest(site.b, 6)
     upstream = site.listen(site.outside, 53, UDP)
