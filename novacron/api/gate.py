@@ -186,7 +186,7 @@ class ApiGate:
         # A gRPC call supplies its own routing function.
         route = call.scope["state"].pop("route", self._route_rest_call)
         template, action, app = stream or route(call, path)
-        decision = decide(call.principal, action)
+        decision = decide(call.principal, action, open_to_members=call.open_to_members)
         call.route = template
         why, remedy = decision.why, decision.remedy
         if decision.allowed:
@@ -324,10 +324,12 @@ class ApiGate:
         if found is None or not (opens or (found[0].downloads if downloads else found[0].uploads)):
             return None
         row, in_path = found
+        call.open_to_members = row.access.is_open
         return PREFIX + row.path, row.action, partial(self.streams.serve, row, in_path)
 
     def _route_rest_call(self, call: ApiCall, path: str) -> tuple[str, str, AsgiApp]:
         if path == SESSION_PATH:
+            call.open_to_members = True
             return SESSION_PATH, "access.read", self._browser_sessions.handle_request
         try:
             operation, in_path = self.router.find(call.method, path)
@@ -339,6 +341,7 @@ class ApiGate:
                 ) from None
             raise
         call.operation, call.dry_run = operation, operation.dry_run == "always"
+        call.open_to_members = operation.access.is_open
         handler = partial(self.router.handle_request, operation, in_path)
         return PREFIX + operation.path, operation.action, handler
 

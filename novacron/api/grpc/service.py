@@ -104,6 +104,7 @@ class _GrpcCall:
                 remedy="list the methods with gRPC server reflection",
             )
         self._update_dry_run_flag()
+        call.open_to_members = self._method is None or self._method.row.access.is_open
         return (
             path,
             self._method.row.action if self._method else "access.read",

@@ -8,7 +8,9 @@ To add an operation:
    the response in ``novacron/responses/``. The handler's annotations name both.
 3. If its action is new, give it a role in ``novacron/security/access/policy.py``, with
    ``changes=True`` unless the method is GET.
-4. Run ``make docs``, which extends ``novacron.proto``. For a command see :mod:`novacron.cli`.
+4. Below ``@operation``, declare it ``@closed()`` to the members of projects, or open it with
+   ``@members(fields)``.
+5. Run ``make docs``, which extends ``novacron.proto``. For a command see :mod:`novacron.cli`.
 
 Every boot imports this package, so it imports no Pydantic records.
 """

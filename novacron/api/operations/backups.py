@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, members, operation
 from novacron.orchestration.backups.component import Backups
 
 if TYPE_CHECKING:
@@ -21,11 +21,13 @@ class BackupOperations(Group):
     orchestrated = True
 
     @operation("backup.target.list", "GET /backup-targets", action="backup.read")
+    @members(shows="backup_targets")
     async def list_targets(self, caller: Caller, request: Nothing) -> responses.BackupTargetList:
         """List the cluster's backup targets, without their secrets."""
         return await (await self._use(Backups)).targets.list()
 
     @operation("backup.schedule.list", "GET /backup-schedules", action="backup.read")
+    @members(shows="backup_schedules")
     async def list_schedules(
         self, caller: Caller, request: Nothing
     ) -> responses.BackupScheduleList:
@@ -33,6 +35,7 @@ class BackupOperations(Group):
         return await (await self._use(Backups)).schedules.list()
 
     @operation("backup.status", "GET /backup-status", action="backup.read")
+    @members("source:vm", shows="backup_status")
     async def status(
         self, caller: Caller, request: requests.ReadBackupStatus
     ) -> responses.BackupOverview:
@@ -41,6 +44,7 @@ class BackupOperations(Group):
         return await (await self._use(Backups)).overview.read(request)
 
     @operation("backup.list", f"GET {_TARGET}/backups", action="backup.read")
+    @members("source:backup target", shows="backups")
     async def list_backups(
         self, caller: Caller, request: requests.ListBackups
     ) -> responses.VmBackupList:
@@ -48,6 +52,7 @@ class BackupOperations(Group):
         return await (await self._use(Backups)).targets.list_backups(request)
 
     @operation("backup.create", "POST /vms/{vm}/backups")
+    @members("vm:vm target full")
     async def create(self, caller: Caller, request: requests.CreateBackup) -> responses.TaskStarted:
         """Back up a running or stopped VM. The task's result has the `backup`, `read_bytes`, and in
         `full_reads` why a disk was read in full."""
@@ -56,6 +61,7 @@ class BackupOperations(Group):
         )
 
     @operation("backup.restore", f"POST {_TARGET}/restore")
+    @members("source:backup name:new project:project pool:pool target at live")
     async def restore(
         self, caller: Caller, request: requests.RestoreBackup
     ) -> responses.TaskStarted:
@@ -66,6 +72,7 @@ class BackupOperations(Group):
         )
 
     @operation("backup.replace", "POST /vms/{vm}/backups/restore")
+    @members("vm:vm source:backup target at")
     async def replace(
         self, caller: Caller, request: requests.ReplaceFromBackup
     ) -> responses.TaskStarted:
@@ -76,6 +83,7 @@ class BackupOperations(Group):
         )
 
     @operation("backup.verify", f"POST {_TARGET}/verify")
+    @members("source:one-backup pool:pool boot:closed target at timeout_seconds")
     async def verify(self, caller: Caller, request: requests.VerifyBackup) -> responses.TaskStarted:
         """Read and check a backup or a whole target, or boot a backup in a throw-away VM."""
         return self._task_response(
@@ -83,6 +91,7 @@ class BackupOperations(Group):
         )
 
     @operation("backup.attach", "POST /vms/{vm}/attached-backup")
+    @members("vm:vm source:backup target at disk")
     async def attach(self, caller: Caller, request: requests.AttachBackup) -> responses.TaskStarted:
         """Attach a backup's disk read-only to a running VM, until it is detached or the VM stops."""
         return self._task_response(
@@ -90,6 +99,7 @@ class BackupOperations(Group):
         )
 
     @operation("backup.detach", "DELETE /vms/{vm}/attached-backup")
+    @members("vm:vm")
     async def detach(self, caller: Caller, request: OfVm) -> responses.TaskStarted:
         """Detach a backup's disk from a VM."""
         return self._task_response(
@@ -101,6 +111,7 @@ class BackupAdministration(Group):
     """Not ``orchestrated``: these need an administrator, and so cannot be forwarded."""
 
     @operation("backup.target.add", "POST /backup-targets", creates=True)
+    @closed()
     async def add_target(
         self, caller: Caller, request: requests.AddBackupTarget
     ) -> responses.AddedBackupTarget:
@@ -109,6 +120,7 @@ class BackupAdministration(Group):
         return await (await self._use(Backups)).targets.add(request)
 
     @operation("backup.target.remove", f"DELETE {_TARGET}")
+    @closed()
     async def remove_target(
         self, caller: Caller, request: requests.OfBackupTarget
     ) -> responses.Deleted:
@@ -116,6 +128,7 @@ class BackupAdministration(Group):
         return await (await self._use(Backups)).targets.remove(request.target)
 
     @operation("backup.target.prune", f"POST {_TARGET}/prune")
+    @closed()
     async def prune_target(
         self, caller: Caller, request: requests.OfBackupTarget
     ) -> responses.TaskStarted:
@@ -125,6 +138,7 @@ class BackupAdministration(Group):
         return self._task_response(await targets.prune(request.target, str(caller)))
 
     @operation("backup.target.unlock", f"POST {_TARGET}/unlock")
+    @closed()
     async def unlock_target(
         self, caller: Caller, request: requests.UnlockBackupTarget
     ) -> responses.TaskStarted:
@@ -134,6 +148,7 @@ class BackupAdministration(Group):
         return self._task_response(await locks.unlock(request, str(caller)))
 
     @operation("backup.schedule.set", "POST /backup-schedules")
+    @closed("name:new vms:vm")
     async def set_schedule(
         self, caller: Caller, request: requests.SetBackupSchedule
     ) -> responses.BackupSchedule:
@@ -141,6 +156,7 @@ class BackupAdministration(Group):
         return await (await self._use(Backups)).schedules.set(request)
 
     @operation("backup.schedule.pause", "POST /backup-schedules/{schedule}/pause")
+    @closed("schedule:name")
     async def pause_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
     ) -> responses.BackupSchedule:
@@ -148,6 +164,7 @@ class BackupAdministration(Group):
         return await (await self._use(Backups)).schedules.set_paused(request.schedule, True)
 
     @operation("backup.schedule.resume", "POST /backup-schedules/{schedule}/resume")
+    @closed("schedule:name")
     async def resume_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
     ) -> responses.BackupSchedule:
@@ -155,6 +172,7 @@ class BackupAdministration(Group):
         return await (await self._use(Backups)).schedules.set_paused(request.schedule, False)
 
     @operation("backup.schedule.delete", "DELETE /backup-schedules/{schedule}")
+    @closed("schedule:name")
     async def delete_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
     ) -> responses.Deleted:
@@ -162,12 +180,14 @@ class BackupAdministration(Group):
         return await (await self._use(Backups)).schedules.delete(request.schedule)
 
     @operation("backup.delete", f"DELETE {_TARGET}/backups/{{backup}}")
+    @closed()
     async def delete(self, caller: Caller, request: requests.OfBackup) -> responses.TaskStarted:
         """Delete a backup, and free the data that no other backup needs."""
         targets = (await self._use(Backups)).targets
         return self._task_response(await targets.delete_backup(request, str(caller)))
 
     @operation("backup.restore_all", f"POST {_TARGET}/restore-all", dry_run="on request")
+    @closed()
     async def restore_all(
         self, caller: Caller, request: requests.RestoreAllBackups
     ) -> responses.TaskStarted:

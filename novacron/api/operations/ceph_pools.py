@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, operation
 from novacron.orchestration.ceph.component import Ceph
 from novacron.orchestration.storage.component import Storage
 
@@ -23,18 +23,21 @@ class CephPoolAdministration(Group):
         return (await self._use(Ceph)).pools
 
     @operation("pool.add", "POST /pools", creates=True)
+    @closed()
     async def add_pool(self, caller: Caller, request: AddPool) -> responses.Pool:
         """Add a pool of an existing Ceph cluster as a storage pool of all nodes.
         Adding it again updates its monitors and key."""
         return await (await self._pools()).add(request)
 
     @operation("pool.add_shared", "POST /shared-pools", creates=True)
+    @closed()
     async def add_shared_pool(self, caller: Caller, request: AddSharedPool) -> responses.AddedPool:
         """Add a directory that every host mounts as a storage pool of all nodes. It is refused
         unless every node that is up sees the same storage; the others check when they return."""
         return await (await self._use(Storage)).shared_pools.add(request)
 
     @operation("pool.remove", "DELETE /pools/{pool}")
+    @closed()
     async def remove_pool(self, caller: Caller, request: RemovePool) -> responses.Deleted:
         """Remove an empty shared directory or Ceph pool from all nodes. No data is deleted."""
         if (shared := (await self._use(Storage)).shared_pools).has(request.pool):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, members, operation
 from novacron.orchestration.failover.component import VmFailover
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.nodes.component import Nodes
@@ -28,6 +28,7 @@ class Cluster(Group):
     orchestrated = True
 
     @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read")
+    @members("fresh", shows="vms")
     async def list_vms(self, caller: Caller, request: ListAll) -> responses.ClusterVms:
         """List the VMs of all nodes.
 
@@ -56,6 +57,7 @@ class Cluster(Group):
         }
 
     @operation("vm.name.release", "DELETE /cluster/vm-names/{name}", action="vm.edit")
+    @closed("name:name")
     async def release_name(self, caller: Caller, request: OfVmName) -> responses.ReleasedName:
         """Release the name of a VM whose node is unreachable.
 
@@ -65,6 +67,7 @@ class Cluster(Group):
         return await (await self._use(Nodes)).names.release(request.name)
 
     @operation("vm.recover", "POST /cluster/vms/{name}/recover")
+    @closed("name:vm")
     async def recover(self, caller: Caller, request: RecoverVm) -> responses.TaskStarted:
         """Start a failed node's VM on this node, from a shared pool or a local replica.
 
@@ -76,6 +79,7 @@ class Cluster(Group):
         return self._task_response(await failover.recovery.submit(id, request, str(caller)))
 
     @operation("cluster.forecast", "GET /cluster/forecast", action="vm.read")
+    @closed()
     async def forecast(self, caller: Caller, request: Nothing) -> responses.LossForecast:
         """Predict, for each node that is up, which fail-over VMs would restart if it were lost now.
 
@@ -92,6 +96,7 @@ class Cluster(Group):
         return {"nodes": await (await self._use(VmFailover)).forecast.simulate_losses(serving)}
 
     @operation("cluster.task.list", "GET /cluster/tasks", action="task.read")
+    @members("state", shows="tasks")
     async def list_tasks(self, caller: Caller, request: ListTasks) -> responses.ClusterTasks:
         """List the tasks of all nodes, newest first.
 
@@ -112,6 +117,7 @@ class Cluster(Group):
         }
 
     @operation("cluster.node.list", "GET /cluster/nodes", action="peers.read")
+    @members(shows="nodes")
     async def list_nodes(self, caller: Caller, request: Nothing) -> responses.ClusterNodes:
         """List all nodes as in `GET /nodes`, adding each host's condition, capacity and sessions.
 
@@ -186,6 +192,7 @@ class Cluster(Group):
         return {"nodes": rows, "condition": conditions.worst_of(rows)}
 
     @operation("node.remove", "DELETE /cluster/nodes/{node}")
+    @closed()
     async def remove(self, caller: Caller, request: OfHost) -> responses.RemovedNode:
         """Remove a permanently lost node from the cluster.
 

@@ -5,7 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.alerts import Alerts
-from novacron.api.operations.operation import Group, operation, wait_for_orchestration
+from novacron.api.operations.operation import (
+    Group,
+    closed,
+    members,
+    operation,
+    wait_for_orchestration,
+)
 from novacron.api.operations.trust import Trust
 
 if TYPE_CHECKING:
@@ -18,6 +24,7 @@ if TYPE_CHECKING:
 
 class ClusterActivity(Group):
     @operation("cluster.event.list", "GET /cluster/events", action="vm.read", lasts="wait")
+    @members("name:event kind node cursor limit wait", shows="events")
     async def list_events(
         self, caller: Caller, request: ReadClusterEvents
     ) -> responses.ClusterEvents:
@@ -36,12 +43,14 @@ class ClusterActivity(Group):
         return await reader.read_merged_events(request, read_local_events)
 
     @operation("cluster.alert.list", "GET /cluster/alerts", action="alert.read")
+    @members("node", shows="alerts")
     async def list_alerts(self, caller: Caller, request: ReadCluster) -> responses.ClusterAlerts:
         """List the firing and pending alerts of all nodes, and the state of their receivers."""
         reader = await self._open_cluster_reader(caller, request.node)
         return await reader.read_merged_alerts(Alerts(self._services).list_alerts)
 
     @operation("cluster.audit.list", "GET /cluster/audit", action="audit.read")
+    @closed()
     async def list_audit_records(
         self, caller: Caller, request: ReadClusterAudit
     ) -> responses.ClusterAudit:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, operation
 from novacron.orchestration.shutdown.component import ClusterShutdown
 
 if TYPE_CHECKING:
@@ -18,6 +18,7 @@ class Shutdown(Group):
     orchestrated = True
 
     @operation("cluster.shutdown", "POST /cluster/shutdown")
+    @closed()
     async def shut_down(self, caller: Caller, request: ShutDownCluster) -> responses.TaskStarted:
         """Shut down all guests in their order, then stop all nodes, this one last.
 
@@ -35,6 +36,7 @@ class Shutdown(Group):
         action="cluster.shutdown",
         dry_run="always",
     )
+    @closed()
     async def plan(self, caller: Caller, request: Nothing) -> responses.ShutdownPlan:
         """Show in which order the guests would shut down. Changes nothing."""
         return await (await self._use(ClusterShutdown)).coordinator.plan()
@@ -42,6 +44,7 @@ class Shutdown(Group):
     @operation(
         "cluster.shutdown.cancel", "POST /cluster/shutdown/cancel", action="cluster.shutdown"
     )
+    @closed()
     async def cancel(self, caller: Caller, request: Nothing) -> responses.CancelledShutdown:
         """End a shutdown of the cluster: every node that still runs starts its VMs again."""
         return await (await self._use(ClusterShutdown)).coordinator.cancel()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, members, operation
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.storage.component import Storage
 
@@ -25,11 +25,13 @@ class Images(Group):
     orchestrated = True
 
     @operation("image.list", "GET /images", action="image.read")
+    @members("kind sha256", shows="images")
     async def list_images(self, caller: Caller, request: ListImages) -> responses.ImageList:
         """List this node's images: disks, ISOs and kernels."""
         return {"images": list((await self._use(VmImages)).images.list(request))}
 
     @operation("image.catalog", "GET /image-catalog", action="image.read")
+    @members(shows="all")
     async def list_published(
         self, caller: Caller, request: Nothing
     ) -> responses.PublishedImageList:
@@ -37,11 +39,13 @@ class Images(Group):
         return {"catalog": list(await (await self._use(VmImages)).images.list_published())}
 
     @operation("image.read", "GET /images/{image}")
+    @members("image:image", shows="image")
     async def view(self, caller: Caller, request: OfImage) -> responses.Image:
         """Get one image."""
         return (await self._use(VmImages)).images.view(request.image)
 
     @operation("image.import", "POST /images")
+    @members("name:new project:project pool:pool url:download checksum:checksum kind sha256")
     async def fetch(self, caller: Caller, request: ImportImage) -> responses.TaskStarted:
         """Download an image from a URL or the catalog.
 
@@ -52,6 +56,7 @@ class Images(Group):
         )
 
     @operation("image.delete", "DELETE /images/{image}")
+    @members("image:own-image")
     async def delete(self, caller: Caller, request: OfImage) -> responses.Deleted:
         """Delete this node's copy of an image, unless it is in use.
 
@@ -61,6 +66,7 @@ class Images(Group):
         return await deletion.delete_local(request.image, caller.principal)
 
     @operation("cluster.image.list", "GET /cluster/images", action="image.read")
+    @members("kind sha256", shows="images")
     async def list_in_cluster(
         self, caller: Caller, request: ListImages
     ) -> responses.ClusterImageList:
@@ -70,6 +76,7 @@ class Images(Group):
         )
 
     @operation("cluster.image.read", "GET /cluster/images/{image}", action="image.read")
+    @members("image:image", shows="image")
     async def view_in_cluster(
         self, caller: Caller, request: OfClusterImage
     ) -> responses.ClusterImage:
@@ -79,6 +86,7 @@ class Images(Group):
         )
 
     @operation("cluster.image.delete", "DELETE /cluster/images/{image}", action="image.delete")
+    @members("image:own-image")
     async def delete_in_cluster(self, caller: Caller, request: OfClusterImage) -> responses.Deleted:
         """Delete all copies of an image, unless it is in use on any node.
 
@@ -88,6 +96,7 @@ class Images(Group):
         return await deletion.delete_everywhere(request.image, caller.principal)
 
     @operation("pool.list", "GET /pools", action="vm.read")
+    @members(shows="pools")
     async def list_pools(self, caller: Caller, request: Nothing) -> responses.PoolList:
         """List the storage pools with their size and free space."""
         views = await (await self._use(Storage)).pools.describe_pools()
@@ -95,6 +104,7 @@ class Images(Group):
         return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}
 
     @operation("pool.check", "POST /pools/check")
+    @closed()
     async def check_pools(self, caller: Caller, request: CheckPools) -> responses.PoolReport:
         """Check storage pools for orphaned, missing or corrupt files.
 
@@ -104,6 +114,7 @@ class Images(Group):
         return await (await self._use(Storage)).pools.check(request.pool, repair=request.repair)
 
     @operation("pool.give_up", "POST /pools/{pool}/give-up", dry_run="on request")
+    @closed()
     async def give_up_pool(self, caller: Caller, request: GiveUpPool) -> responses.PoolLosses:
         """Give up a pool that is gone for good, so that what this node had in it can be deleted.
 
@@ -113,6 +124,7 @@ class Images(Group):
         return await (await self._use(Storage)).lost_pools.give_up(request)
 
     @operation("pool.accept", "POST /pools/{pool}/accept")
+    @closed()
     async def accept_pool(self, caller: Caller, request: OfPool) -> responses.Pool:
         """Accept a new or replaced directory as the pool. VMs whose files are missing cannot start."""
         return await (await self._use(Storage)).pools.accept(request.pool)

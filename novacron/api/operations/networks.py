@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, members, operation
 from novacron.orchestration.networks.component import GuestNetworks
 
 if TYPE_CHECKING:
@@ -19,16 +19,19 @@ class Networks(Group):
     """Changes are not ``orchestrated``: they need an administrator, and so cannot be forwarded."""
 
     @operation("network.list", "GET /networks", action="network.read", orchestrated=True)
+    @members(shows="networks")
     async def list_networks(self, caller: Caller, request: Nothing) -> responses.NetworkList:
         """List the cluster's guest networks, without their NICs."""
         return await (await self._use(GuestNetworks)).networks.list()
 
     @operation("network.read", "GET /networks/{network}", orchestrated=True)
+    @members("network:network", shows="network")
     async def view(self, caller: Caller, request: requests.OfNetwork) -> responses.GuestNetwork:
         """Get one guest network with its gateway node, nodes and NICs."""
         return await (await self._use(GuestNetworks)).networks.view(request.network)
 
     @operation("network.create", "POST /networks", creates=True)
+    @closed("name:new")
     async def create(
         self, caller: Caller, request: requests.CreateNetwork
     ) -> responses.GuestNetwork:
@@ -42,16 +45,19 @@ class Networks(Group):
         action="network.create",
         dry_run="always",
     )
+    @closed("name:new")
     async def plan(self, caller: Caller, request: requests.PlanNetwork) -> responses.GuestNetwork:
         """Check with all nodes whether a guest network can be created. Creates nothing."""
         return await (await self._use(GuestNetworks)).networks.plan(request)
 
     @operation("network.edit", "PATCH /networks/{network}")
+    @closed("network:name")
     async def edit(self, caller: Caller, request: requests.EditNetwork) -> responses.GuestNetwork:
         """Update the given settings of a guest network, or hand its gateway over to another node."""
         return await (await self._use(GuestNetworks)).networks.edit(request)
 
     @operation("network.delete", "DELETE /networks/{network}")
+    @closed("network:name")
     async def delete(self, caller: Caller, request: requests.OfNetwork) -> responses.DeletedNetwork:
         """Delete a guest network. Refused while a VM has a NIC on it."""
         return await (await self._use(GuestNetworks)).networks.delete(request.network)
@@ -61,6 +67,9 @@ class Nics(Group):
     orchestrated = True
 
     @operation("vm.nic.add", "POST /vms/{vm}/nics")
+    @members(
+        "vm:vm network:network ips mac model anti_spoofing limit_bits_per_second trunk managed_by"
+    )
     async def add(self, caller: Caller, request: requests.AddNic) -> responses.TaskStarted:
         """Add a NIC to a running or stopped VM."""
         return self._task_response(
@@ -68,12 +77,14 @@ class Nics(Group):
         )
 
     @operation("vm.nic.edit", "PATCH /vms/{vm}/nics/{nic}")
+    @members("vm:vm nic ips mac anti_spoofing limit_bits_per_second trunk")
     async def edit(self, caller: Caller, request: requests.EditNic) -> responses.Vm:
         """Change a NIC's anti-spoofing, rate limit or trunk, with immediate effect, or the addresses
         of a stopped VM's NIC."""
         return await (await self._use(GuestNetworks)).nics.edit(request)
 
     @operation("vm.nic.remove", "DELETE /vms/{vm}/nics/{nic}")
+    @members("vm:vm nic")
     async def remove(self, caller: Caller, request: requests.OfNic) -> responses.TaskStarted:
         """Remove a NIC from a VM, and release its addresses."""
         return self._task_response(
@@ -85,16 +96,21 @@ class Firewalls(Group):
     orchestrated = True
 
     @operation("vm.firewall.read", "GET /vms/{vm}/firewall", action="vm.read")
+    @members("vm:vm")
     async def view(self, caller: Caller, request: OfVm) -> responses.VmFirewall:
         """Get a VM's firewall: its policies, its rules, and every rule that is enforced."""
         return await (await self._use(GuestNetworks)).firewalls.read(request)
 
     @operation("vm.firewall.edit", "PATCH /vms/{vm}/firewall")
+    @members(
+        "vm:vm inbound outbound reset rules.peer:peer rules.action rules.direction rules.traffic"
+    )
     async def edit(self, caller: Caller, request: requests.EditFirewall) -> responses.VmFirewall:
         """Set what happens to traffic that no rule matches, or reset a VM's firewall."""
         return await (await self._use(GuestNetworks)).firewalls.edit(request)
 
     @operation("vm.firewall.add", "POST /vms/{vm}/firewall/rules")
+    @members("vm:vm peer:peer action direction traffic position")
     async def add_rule(
         self, caller: Caller, request: requests.AddFirewallRule
     ) -> responses.VmFirewall:
@@ -102,6 +118,7 @@ class Firewalls(Group):
         return await (await self._use(GuestNetworks)).firewalls.add_rule(request)
 
     @operation("vm.firewall.remove", "DELETE /vms/{vm}/firewall/rules/{rule}")
+    @members("vm:vm rule")
     async def remove_rule(
         self, caller: Caller, request: requests.RemoveFirewallRule
     ) -> responses.VmFirewall:

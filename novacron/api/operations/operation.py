@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
@@ -59,6 +60,49 @@ REQUEST_MODULES = (
 )
 RESPONSE_MODULE = "novacron.api.operations.response_models"
 
+_Declared = TypeVar("_Declared", bound=Callable[..., Awaitable[object]])
+
+
+class Access(Record):
+    """What an operation means for projects; :mod:`novacron.api.projects` enforces it."""
+
+    is_open: bool
+    """Whether the members of a project may call it."""
+    fields: str
+    shows: str
+
+
+def members(fields: str = "", *, shows: str = "named") -> Callable[[_Declared], _Declared]:
+    """Open the decorated handler's operation or stream to the members of projects.
+
+    *fields* lists every field of the request, nested ones as ``nics.network``. One that names a
+    resource is followed by its kind in :data:`novacron.api.projects.references.KINDS`, as in
+    ``"vm:vm name:new snapshot start"``; the subject of the call comes first.
+
+    *shows* is the response's filter in :data:`novacron.api.projects.views.VIEWS`. ``named`` needs
+    none, as it is only about what the request names; nor does ``all``, which is about no project.
+    """
+    return partial(_declare, Access(True, fields, shows))
+
+
+def closed(fields: str = "", *, shows: str = "all") -> Callable[[_Declared], _Declared]:
+    """Deny the decorated handler's operation to members. Others get *fields* in their project."""
+    return partial(_declare, Access(False, fields, shows))
+
+
+def _declare(access: Access, handler: _Declared) -> _Declared:
+    vars(handler)["access"] = access
+    return handler
+
+
+UNDECLARED = Access(False, "", "all")
+
+
+def access_of(handler: object) -> Access:
+    """Return what :func:`members` or :func:`closed` has declared; without either, it is closed."""
+    found: Access = getattr(handler, "access", UNDECLARED)
+    return found
+
 
 class Operation(Record):
     """One API operation, whose request and response records are referenced by name.
@@ -87,6 +131,10 @@ class Operation(Record):
     for read-only operations that reveal no secret."""
     dry_run: Literal["never", "always", "on request"] = "never"
     """Whether the call is a dry run. on request: if the request's field ``dry_run`` is true."""
+
+    @property
+    def access(self) -> Access:
+        return access_of(self.handler)
 
     @property
     def forwardable(self) -> bool:

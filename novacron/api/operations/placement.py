@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, members, operation
+from novacron.api.operations.vms import NEW_VM_FIELDS
 from novacron.orchestration.drains.component import Drains
 from novacron.orchestration.scheduler.component import Scheduling
 
@@ -19,16 +20,19 @@ class Placement(Group):
     orchestrated = True
 
     @operation("vm.create.plan", "POST /vms/plan", action="vm.create", dry_run="always")
+    @members(NEW_VM_FIELDS)
     async def plan_creation(self, caller: Caller, request: CreateVm) -> responses.Placement:
         """Show on which node a new VM would be created, and why. Creates nothing."""
         return await (await self._use(Scheduling)).scheduler.plan_new(request, here=caller.here)
 
     @operation("vm.place", "GET /vms/{vm}/place", action="vm.read")
+    @members("vm:vm")
     async def plan(self, caller: Caller, request: OfVm) -> responses.Placement:
         """Show the best node for an existing VM, and why. Migrates nothing."""
         return await (await self._use(Scheduling)).scheduler.plan(request)
 
     @operation("cluster.rebalance", "POST /cluster/rebalance")
+    @closed()
     async def rebalance(self, caller: Caller, request: Rebalance) -> responses.TaskStarted:
         """Migrate running VMs, one at a time, until no node exceeds its utilisation limit."""
         rebalancer = (await self._use(Drains)).rebalancer
@@ -42,6 +46,7 @@ class Placement(Group):
         action="cluster.rebalance",
         dry_run="always",
     )
+    @closed()
     async def plan_rebalance(self, caller: Caller, request: Rebalance) -> responses.RebalancePlan:
         """Show the migrations that a rebalance would perform, with their costs and gains."""
         return await (await self._use(Drains)).rebalancer.plan(request, caller.principal)

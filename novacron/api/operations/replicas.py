@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, members, operation
 from novacron.orchestration.replication.component import VmReplication
 
 if TYPE_CHECKING:
@@ -18,11 +18,13 @@ class Replicas(Group):
     orchestrated = True
 
     @operation("replica.list", "GET /replicas", action="vm.read")
+    @members(shows="replicas")
     async def list_replicas(self, caller: Caller, request: Nothing) -> responses.ReplicaList:
         """List the replicas that this node stores of other nodes' VMs."""
         return await (await self._use(VmReplication)).replicas.list()
 
     @operation("replica.clone", "POST /replicas/{replica}/clone")
+    @members("replica:vm name:new")
     async def clone(self, caller: Caller, request: CloneReplica) -> responses.TaskStarted:
         """Create a new, stopped VM from a replica. The replica is unchanged."""
         return self._task_response(
@@ -30,6 +32,7 @@ class Replicas(Group):
         )
 
     @operation("replica.delete", "DELETE /replicas/{replica}")
+    @members("replica:vm")
     async def delete(self, caller: Caller, request: OfReplica) -> responses.Deleted:
         """Delete a replica. If its VM is still replicated, the next round recreates it."""
         return await (await self._use(VmReplication)).replicas.delete(request.replica)

@@ -6,7 +6,7 @@ import base64
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, operation
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 class SharedState(Group):
     @operation("cluster.read", "GET /cluster")
+    @closed()
     async def status(self, caller: Caller, request: requests.Nothing) -> responses.ClusterView:
         """Get the cluster's voters, leader and mode, and the effect of losing a node now."""
         view, trust = await self._state.describe(), self._services.trust
@@ -25,6 +26,7 @@ class SharedState(Group):
         return view
 
     @operation("cluster.recover", "POST /cluster/recover")
+    @closed()
     async def recover(
         self, caller: Caller, request: requests.RecoverCluster
     ) -> responses.ClusterView:
@@ -35,6 +37,7 @@ class SharedState(Group):
         )
 
     @operation("cluster.backup", "POST /cluster/backup")
+    @closed()
     async def backup(
         self, caller: Caller, request: requests.BackUpCluster
     ) -> responses.ClusterBackupPart:
@@ -43,6 +46,7 @@ class SharedState(Group):
         return await (await self._state.backups()).download(request.id, request.offset)
 
     @operation("cluster.upload_backup", "POST /cluster/restore/parts", action="cluster.restore")
+    @closed()
     async def upload(
         self, caller: Caller, request: requests.UploadClusterBackup
     ) -> responses.ClusterBackupUpload:
@@ -63,6 +67,7 @@ class SharedState(Group):
         return {"id": id, "part_bytes": min(CHUNK_BYTES, limit // 2)}
 
     @operation("cluster.restore", "POST /cluster/restore", dry_run="on request")
+    @closed()
     async def restore(
         self, caller: Caller, request: requests.RestoreCluster
     ) -> responses.ClusterRestore:

@@ -12,7 +12,7 @@ import trio
 
 from novacron import __version__
 from novacron.api.errors import NotHereError
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, members, operation
 from novacron.component import (
     Component,
     ComponentState,
@@ -39,6 +39,7 @@ class Status(Group):
     forgiving = True
 
     @operation("status", "GET /status", action="status.read", gathered=True)
+    @members(shows="status")
     async def status(self, caller: Caller, request: requests.Nothing) -> responses.NodeStatus:
         """Get the node's id, state, addresses, degraded components, warnings and VM counts."""
         # Imported lazily to keep boot fast.
@@ -56,6 +57,7 @@ class Status(Group):
         return found
 
     @operation("condition.read", "GET /condition", action="vm.read", gathered=True)
+    @closed()
     async def condition(self, caller: Caller, request: requests.Nothing) -> responses.NodeCondition:
         """Check whether anything is wrong with the node's storage, quorum, VMs, components or
         alerts. Get one verdict, its reasons, and the space of the data directory and each pool."""
@@ -65,6 +67,7 @@ class Status(Group):
         return await check_condition(self._services)
 
     @operation("version", "GET /version", action="status.read")
+    @members(shows="all")
     async def version(self, caller: Caller, request: requests.Nothing) -> responses.Version:
         """Get the NovaCron, Python and API versions of the node."""
         return {
@@ -75,6 +78,7 @@ class Status(Group):
         }
 
     @operation("whoami", "GET /whoami", action="access.read")
+    @members(shows="all")
     async def whoami(self, caller: Caller, request: requests.Nothing) -> responses.CallerView:
         """Get the caller's identity (token or certificate), role and resource restrictions."""
         principal = caller.principal
@@ -86,6 +90,7 @@ class Status(Group):
         }
 
     @operation("health", "GET /health", action="health.read")
+    @closed()
     async def health(self, caller: Caller, request: requests.Health) -> responses.NodeHealth:
         """Get the health of every component, and the worst of them as the node's health. A shallow
         check returns at once and may be 5 s old; deep may take 1 s, full 5 s."""
@@ -97,6 +102,7 @@ class Status(Group):
         }
 
     @operation("component.list", "GET /components", action="components.read", gathered=True)
+    @closed()
     async def list_components(
         self, caller: Caller, request: requests.Nothing
     ) -> responses.ComponentList:
@@ -107,6 +113,7 @@ class Status(Group):
         }
 
     @operation("component.read", "GET /components/{name}", action="components.read")
+    @closed()
     async def component(
         self, caller: Caller, request: requests.OfComponent
     ) -> responses.ComponentView:
@@ -115,6 +122,7 @@ class Status(Group):
         return self._view_with_loops(status, self._find_component_by_name(request.name))
 
     @operation("boot.read", "GET /boot", gathered=True)
+    @closed()
     async def boot(self, caller: Caller, request: requests.Nothing) -> responses.BootReport:
         """Get this boot's report: phases, components, attempts, checkpoints and critical path."""
         from novacron.boot.report import BootReport  # Imported lazily to keep boot fast.
@@ -122,6 +130,7 @@ class Status(Group):
         return BootReport(self._services.node.report()).view()
 
     @operation("boot.list", "GET /boot/reports", action="boot.read", gathered=True)
+    @closed()
     async def list_boots(self, caller: Caller, request: requests.Nothing) -> responses.BootList:
         """List the stored boot reports, newest first."""
         reports, problems = await trio.to_thread.run_sync(self._open_boot_reports().newest)
@@ -131,12 +140,14 @@ class Status(Group):
         }
 
     @operation("boot.report", "GET /boot/reports/{boot_id}", action="boot.read", gathered=True)
+    @closed()
     async def stored_boot(self, caller: Caller, request: requests.OfBoot) -> responses.BootReport:
         """Get a stored boot report by its boot id, or a prefix of at least four characters."""
         report = await trio.to_thread.run_sync(self._open_boot_reports().find, request.boot_id)
         return report.view()
 
     @operation("configuration.list", "GET /configuration", action="configuration.read")
+    @closed()
     async def configuration(
         self, caller: Caller, request: requests.Nothing
     ) -> responses.ConfigurationView:
@@ -149,6 +160,7 @@ class Status(Group):
         }
 
     @operation("configuration.read", "GET /configuration/{key}")
+    @closed()
     async def key(self, caller: Caller, request: requests.OfKey) -> responses.KeyView:
         """Get one configuration key: value, default, source, meaning and accepted values."""
         found = self._services.configuration.loaded.explain(request.key)
@@ -164,27 +176,32 @@ class Status(Group):
         }
 
     @operation("environment.read", "GET /environment")
+    @closed()
     async def environment(self, caller: Caller, request: requests.Nothing) -> responses.Facts:
         """Get the detected facts about the host, one per probe."""
         return {"facts": dict(self._services.environment.facts())}
 
     @operation("environment.refresh", "POST /environment/refresh")
+    @closed()
     async def refresh(self, caller: Caller, request: requests.Nothing) -> responses.Facts:
         """Probe the host again and return the new facts."""
         await self._services.environment.refresh()
         return {"facts": dict(self._services.environment.facts())}
 
     @operation("peer.list", "GET /peers", action="peers.read")
+    @closed()
     async def list_peers(self, caller: Caller, request: requests.Nothing) -> responses.PeerList:
         """List the peer sessions with their link measurements, and the configured seeds."""
         return self._require_network_component("peers").describe_peers()
 
     @operation("node.list", "GET /nodes", action="peers.read")
+    @members(shows="all")
     async def list_nodes(self, caller: Caller, request: requests.Nothing) -> responses.NodeList:
         """List the known nodes, this one first, with name, id, address and time since last seen."""
         return {"nodes": self._require_network_component("nodes").nodes()}
 
     @operation("mode.read", "GET /mode")
+    @closed()
     async def mode(self, caller: Caller, request: requests.Nothing) -> responses.ModeReport:
         """Get the node's network mode, whether it was measured or forced, and why. Includes each
         path's measurements (null if missing) and mode scores, and recent switches."""

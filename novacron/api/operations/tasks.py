@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, members, operation
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -16,21 +16,25 @@ class Tasks(Group):
     orchestrated = True
 
     @operation("task.list", "GET /tasks", action="task.read")
+    @members("state", shows="tasks")
     async def list_tasks(self, caller: Caller, request: requests.ListTasks) -> responses.TaskList:
         """List active and recently finished tasks, newest first."""
         return {"tasks": list(self._host.tasks.list(request.state))}
 
     @operation("task.read", "GET /tasks/{task}", lasts="wait")
+    @members("task:task wait version", shows="task")
     async def watch(self, caller: Caller, request: requests.WatchTask) -> responses.Task:
         """Get one task. With `wait`, block until it ends or its `version` exceeds the given one."""
         return await self._host.tasks.watch(request.task, request.version, request.wait)
 
     @operation("task.cancel", "POST /tasks/{task}/cancel")
+    @members("task:task", shows="task")
     async def cancel(self, caller: Caller, request: requests.OfTask) -> responses.Task:
         """Cancel a task and roll back its changes."""
         return await self._host.tasks.cancel(request.task)
 
     @operation("event.list", "GET /events", action="vm.read", lasts="wait")
+    @members("name:event kind after wait", shows="events")
     async def list_events(
         self, caller: Caller, request: requests.ReadEvents
     ) -> responses.EventList:

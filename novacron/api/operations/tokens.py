@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.api.errors import NotSharedError
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, operation
 from novacron.errors import UnavailableError
 
 if TYPE_CHECKING:
@@ -23,6 +23,7 @@ class Tokens(Group):
     forgiving = True
 
     @operation("token.list", "GET /tokens", action="token.read")
+    @closed(shows="tokens")
     async def list_tokens(self, caller: Caller, request: requests.Nothing) -> responses.TokenList:
         """List node and cluster tokens, including recently revoked ones, without their secrets. If
         the database is unavailable, returns the node's tokens and the reason."""
@@ -35,6 +36,7 @@ class Tokens(Group):
         return response
 
     @operation("token.create", "POST /tokens", creates=True)
+    @closed()
     async def create(
         self, caller: Caller, request: requests.TokenRequest
     ) -> responses.CreatedToken:
@@ -64,6 +66,7 @@ class Tokens(Group):
         }
 
     @operation("token.revoke", "DELETE /tokens/{id}")
+    @closed()
     async def revoke(self, caller: Caller, request: requests.OfToken) -> responses.RevokedToken:
         """Revoke a token, immediately on this node and on the others once they are notified. With
         PostgreSQL, that takes at most security.cluster_token_seconds."""
@@ -75,6 +78,7 @@ class Tokens(Group):
         return {"id": id, "state": "revoked", "scope": "cluster" if shared else "node"}
 
     @operation("token.rotate", "POST /tokens/{id}/rotate")
+    @closed()
     async def rotate(
         self, caller: Caller, request: requests.RotationRequest
     ) -> responses.RotatedToken:

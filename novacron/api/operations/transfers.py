@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError, InvalidRequestError, NotHereError
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, operation
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -22,12 +22,14 @@ class Transfers(Group):
     forgiving = True
 
     @operation("dwcp.read", "GET /dwcp")
+    @closed()
     async def dwcp(self, caller: Caller, request: requests.Nothing) -> responses.DwcpView:
         """Get the status of the data transfer protocol (DWCP) and of each link and its streams.
         Shows the configured and effective protocol, encryption and RDMA settings, and why."""
         return self._required_dwcp_component.view()
 
     @operation("link.list", "GET /links", action="dwcp.read", forgiving=False, gathered=True)
+    @closed()
     async def list_links(self, caller: Caller, request: requests.ListLinks) -> responses.LinkList:
         """List outgoing links with their current rate, 30 s forecast, predictor, flows and samples."""
         from novacron.security.access.resources import is_restricted
@@ -41,6 +43,7 @@ class Transfers(Group):
         return {"links": sorted(links, key=lambda link: link["name"])}
 
     @operation("transfer.list", "GET /transfers", action="transfer.read")
+    @closed()
     async def list_transfers(
         self, caller: Caller, request: requests.ListTransfers
     ) -> responses.TransferList:
@@ -58,11 +61,13 @@ class Transfers(Group):
         return {"transfers": [transfer.view() for transfer in found]}
 
     @operation("transfer.read", "GET /transfers/{id}")
+    @closed()
     async def view(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Get one transfer: progress, rate, encoding decisions and errors."""
         return self._find_transfer(caller, request, "transfer.read").view()
 
     @operation("transfer.start", "POST /transfers", creates=True)
+    @closed()
     async def start(self, caller: Caller, request: requests.TransferRequest) -> responses.Transfer:
         """Start sending files to another node, or receiving files from it.
 
@@ -100,21 +105,25 @@ class Transfers(Group):
         return started.view()
 
     @operation("transfer.pause", "POST /transfers/{id}/pause")
+    @closed()
     async def pause(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Pause a transfer, keeping the data transferred so far."""
         return await self._control(caller, request, "pause")
 
     @operation("transfer.resume", "POST /transfers/{id}/resume")
+    @closed()
     async def resume(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Resume a paused transfer."""
         return await self._control(caller, request, "resume")
 
     @operation("transfer.cancel", "POST /transfers/{id}/cancel")
+    @closed()
     async def cancel(self, caller: Caller, request: requests.OfTransfer) -> responses.Transfer:
         """Cancel a transfer. Partial files are removed; complete files are kept."""
         return await self._control(caller, request, "cancel")
 
     @operation("transfer.limit", "POST /transfers/{id}/limit")
+    @closed()
     async def limit(self, caller: Caller, request: requests.LimitRequest) -> responses.Transfer:
         """Change a transfer's rate limit."""
         return await self._control(caller, request, "limit", request.limit_bps)

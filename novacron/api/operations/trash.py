@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, members, operation
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.storage.component import Storage
 
@@ -19,11 +19,13 @@ class Trash(Group):
     orchestrated = True
 
     @operation("trash.list", "GET /trash", action="vm.read")
+    @members(shows="trash")
     async def list_entries(self, caller: Caller, request: Nothing) -> responses.TrashList:
         """List this node's trash: data from restores, rollbacks, fail-overs and disk removals."""
         return await (await self._use(Storage)).trash.list()
 
     @operation("cluster.trash.list", "GET /cluster/trash", action="vm.read")
+    @members(shows="trash")
     async def list_in_cluster(self, caller: Caller, request: Nothing) -> responses.ClusterTrash:
         """List the trash of all reachable nodes."""
         entries = (await (await self._use(Storage)).trash.list())["entries"]
@@ -37,6 +39,7 @@ class Trash(Group):
         }
 
     @operation("trash.restore", "POST /trash/{entry}/restore")
+    @members("entry:entry name:new")
     async def restore(self, caller: Caller, request: RestoreTrashEntry) -> responses.TaskStarted:
         """Restore a trash entry. The replaced state goes to the trash; see the result's `trash`. An
         entry whose VM no longer exists becomes a new, stopped VM."""
@@ -45,6 +48,7 @@ class Trash(Group):
         )
 
     @operation("trash.purge", "DELETE /trash/{entry}")
+    @members("entry:entry")
     async def purge(self, caller: Caller, request: OfTrashEntry) -> responses.TaskStarted:
         """Permanently delete a trash entry and free its space."""
         return self._task_response(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.api.errors import ClearTextError, NotHereError
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, operation
 from novacron.files import documents
 from novacron.parsing.address import is_wildcard, partition_address
 
@@ -22,6 +22,7 @@ class Trust(Group):
     forgiving = True
 
     @operation("node.join", "POST /join")
+    @closed()
     async def join(self, caller: Caller, request: requests.JoinRequest) -> responses.Joined:
         """Join a node to the cluster: issue a certificate in exchange for a CSR and a join token.
         Repeating the request with the same key returns the same response until the token expires.
@@ -61,6 +62,7 @@ class Trust(Group):
         }
 
     @operation("join_token.create", "POST /join-tokens", creates=True, forgiving=False)
+    @closed()
     async def create_join_token(
         self, caller: Caller, request: requests.JoinTokenRequest
     ) -> responses.CreatedJoinToken:
@@ -88,6 +90,7 @@ class Trust(Group):
         }
 
     @operation("certificate.revoke", "POST /certificates/revoke", forgiving=False)
+    @closed()
     async def revoke(
         self, caller: Caller, request: requests.RevocationRequest
     ) -> responses.RevokedCertificates:
@@ -109,6 +112,7 @@ class Trust(Group):
         return await trust.admission()
 
     @operation("certificate.renew", "POST /certificate/renew")
+    @closed()
     async def renew(
         self, caller: Caller, request: requests.Nothing
     ) -> responses.RenewedCertificate:
@@ -121,6 +125,7 @@ class Trust(Group):
         return {"serial": material.serial, "not_after": documents.format_time(material.not_after)}
 
     @operation("anchor.list", "GET /audit/anchors", action="anchors.read")
+    @closed()
     async def list_anchors(self, caller: Caller, request: requests.OfNode) -> responses.AnchorList:
         """List the audit log anchors (checkpoints) in the shared database, newest first.
 
@@ -140,6 +145,7 @@ class Trust(Group):
         return {"shared": True, "append_only": not may_change, "anchors": entries}
 
     @operation("audit.list", "GET /audit", action="audit.read", forgiving=False, gathered=True)
+    @closed()
     async def list_audit_records(
         self, caller: Caller, request: requests.ReadAudit
     ) -> responses.AuditPage:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, members, operation
 from novacron.orchestration.failover.component import VmFailover
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.metrics.component import VmMetrics
@@ -44,16 +44,37 @@ if TYPE_CHECKING:
         TakeSnapshot,
     )
 
+# `bridge`, `pci_devices`, `host_loopback`, `anti_spoofing` and `trunk` are left to the admission of
+# the VM, which knows what its project allows.
+_SETTING_FIELDS = """
+    after:related-vm near:related-name away_from:related-name cpus cpu_model memory_bytes append
+    pci_devices display hyperv clock boot_order restart autostart ready where network_bps on_node_loss
+    replicate_seconds on_host_shutdown protect tags description host_loopback
+    publish.protocol publish.host_address publish.host_port publish.guest_port"""
+NEW_VM_FIELDS = f"""
+    name:new pool:pool image:image kernel:image initrd:image iso:image extra_isos:image
+    nics.network:network nics.ips nics.mac nics.model nics.anti_spoofing nics.limit_bits_per_second
+    nics.trunk bridge disk_bytes disk_bus nic_model firmware chipset os secure_boot tpm ssh_keys
+    user_data start managed_by {_SETTING_FIELDS}"""
+_CHANGED_VM_FIELDS = f"vm:vm name:new eject disk_buses nic_models {_SETTING_FIELDS}"
+IMPORT_FIELDS = "name:new project:project pool:pool networks:networks cpus memory_bytes"
+# A deadline or a floor takes bandwidth from the migrations of other projects.
+_MIGRATION_FIELDS = (
+    "vm:vm to:node deadline_seconds:closed floor_bps:closed max_downtime limit_bps offline"
+)
+
 
 class VmOperations(Group):
     orchestrated = True
 
     @operation("vm.list", "GET /vms", action="vm.read")
+    @members(shows="vms")
     async def list_vms(self, caller: Caller, request: Nothing) -> responses.VmList:
         """List this node's VMs, without their disks, NICs and snapshots."""
         return {"vms": list((await self._use(Vms)).vms.list())}
 
     @operation("vm.read", "GET /vms/{vm}")
+    @members("vm:vm")
     async def view(self, caller: Caller, request: OfVm) -> responses.Vm:
         """Get one VM with its state, disks, NICs and snapshots."""
         vms = (await self._use(Vms)).vms
@@ -62,6 +83,7 @@ class VmOperations(Group):
         return stranded or await vms.view(request.vm)
 
     @operation("vm.create", "POST /vms")
+    @members(NEW_VM_FIELDS)
     async def create(self, caller: Caller, request: CreateVm) -> responses.TaskStarted:
         """Create and start a VM, on the best node unless one is given; the task's result is the VM.
         Refused at once if a name, image, port or size is unusable, or the host lacks memory."""
@@ -69,6 +91,7 @@ class VmOperations(Group):
         return await scheduler.create(request, str(caller), caller.principal, here=caller.here)
 
     @operation("vm.import.plan", "POST /vms/import/plan", action="vm.create", dry_run="always")
+    @members(f"{IMPORT_FIELDS} descriptor")
     async def plan_import(
         self, caller: Caller, request: import_requests.PlanImport
     ) -> responses.ImportPlan:
@@ -76,16 +99,19 @@ class VmOperations(Group):
         return await (await self._use(Scheduling)).foreign_imports.plan(request)
 
     @operation("vm.edit", "PATCH /vms/{vm}")
+    @members(_CHANGED_VM_FIELDS)
     async def edit(self, caller: Caller, request: EditVm) -> responses.Vm:
         """Update the given settings of a VM. `restart_needed` shows whether a restart is required."""
         return await (await self._use(Scheduling)).scheduler.edit(request)
 
     @operation("vm.delete", "DELETE /vms/{vm}")
+    @members("vm:vm force trash")
     async def delete(self, caller: Caller, request: DeleteVm) -> responses.TaskStarted:
         """Delete a VM with its disks and snapshots. A running VM requires `force`."""
         return self._task_response(await (await self._use(Vms)).vms.delete(request, str(caller)))
 
     @operation("vm.start", "POST /vms/{vm}/start")
+    @members("vm:vm")
     async def start(self, caller: Caller, request: OfVm) -> responses.TaskStarted:
         """Start a VM."""
         return self._task_response(
@@ -93,11 +119,13 @@ class VmOperations(Group):
         )
 
     @operation("vm.stop", "POST /vms/{vm}/stop")
+    @members("vm:vm force timeout")
     async def stop(self, caller: Caller, request: StopVm) -> responses.TaskStarted:
         """Shut down the guest gracefully; with `force`, power off the VM immediately."""
         return self._task_response(await (await self._use(Vms)).commands.stop(request, str(caller)))
 
     @operation("vm.restart", "POST /vms/{vm}/restart")
+    @members("vm:vm force")
     async def restart(self, caller: Caller, request: RestartVm) -> responses.TaskStarted:
         """Shut down a VM and start it again; with `force`, skip the graceful shutdown."""
         return self._task_response(
@@ -105,16 +133,19 @@ class VmOperations(Group):
         )
 
     @operation("vm.pause", "POST /vms/{vm}/pause")
+    @members("vm:vm")
     async def pause(self, caller: Caller, request: OfVm) -> responses.Vm:
         """Pause a VM's vCPUs. Its memory is preserved."""
         return await (await self._use(Vms)).vms.pause(request)
 
     @operation("vm.resume", "POST /vms/{vm}/resume")
+    @members("vm:vm")
     async def resume(self, caller: Caller, request: OfVm) -> responses.Vm:
         """Resume a paused VM."""
         return await (await self._use(Vms)).vms.resume(request)
 
     @operation("vm.snapshot", "POST /vms/{vm}/snapshots")
+    @members("vm:vm name memory")
     async def snapshot(self, caller: Caller, request: TakeSnapshot) -> responses.TaskStarted:
         """Create a snapshot of a VM."""
         return self._task_response(
@@ -122,6 +153,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.restore", "POST /vms/{vm}/restore")
+    @members("vm:vm snapshot")
     async def restore(self, caller: Caller, request: RestoreSnapshot) -> responses.TaskStarted:
         """Restore a VM from a snapshot. Later writes go to the trash; see the result's `trash`."""
         return self._task_response(
@@ -129,6 +161,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.snapshot.delete", "DELETE /vms/{vm}/snapshots/{snapshot}")
+    @members("vm:vm snapshot")
     async def delete_snapshot(
         self, caller: Caller, request: DeleteSnapshot
     ) -> responses.TaskStarted:
@@ -138,6 +171,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.clone", "POST /vms/{vm}/clone")
+    @members("vm:vm name:new snapshot start")
     async def clone(self, caller: Caller, request: CloneVm) -> responses.TaskStarted:
         """Clone a VM or one of its snapshots. The task's result has the clone's `id` and `name`."""
         return self._task_response(
@@ -145,6 +179,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.migrate", "POST /vms/{vm}/migrate")
+    @members(_MIGRATION_FIELDS)
     async def migrate(self, caller: Caller, request: MigrateVm) -> responses.TaskStarted:
         """Migrate a VM to another node of the cluster, live if it is running. The task's result has
         `seconds` and `downtime_seconds`."""
@@ -155,16 +190,19 @@ class VmOperations(Group):
     @operation(
         "vm.migrate.plan", "POST /vms/{vm}/migrate/plan", action="vm.migrate", dry_run="always"
     )
+    @members(_MIGRATION_FIELDS)
     async def plan_migration(self, caller: Caller, request: MigrateVm) -> responses.MovePlan:
         """Check whether a VM can migrate to a node, and estimate size and duration (dry run)."""
         return await (await self._use(Migration)).source.dry_run(request)
 
     @operation("vm.disk.add", "POST /vms/{vm}/disks")
+    @members("vm:vm pool:pool name size_bytes bus managed_by")
     async def add_disk(self, caller: Caller, request: AddDisk) -> responses.TaskStarted:
         """Add an empty disk to a VM."""
         return self._task_response(await (await self._use(Storage)).disks.add(request, str(caller)))
 
     @operation("vm.disk.resize", "PATCH /vms/{vm}/disks/{disk}")
+    @members("vm:vm disk size_bytes grow_bytes")
     async def resize_disk(self, caller: Caller, request: ResizeDisk) -> responses.TaskStarted:
         """Grow a VM's disk."""
         return self._task_response(
@@ -172,6 +210,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.disk.move", "POST /vms/{vm}/disks/{disk}/move")
+    @members("vm:vm pool:pool disk")
     async def move_disk(self, caller: Caller, request: MoveDisk) -> responses.TaskStarted:
         """Move a VM's disk to another storage pool, also while the VM runs."""
         return self._task_response(
@@ -179,6 +218,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.disk.limit", "PATCH /vms/{vm}/disks/{disk}/limits")
+    @members("vm:vm disk limit_iops limit_bytes_per_second")
     async def limit_disk(self, caller: Caller, request: LimitDisk) -> responses.TaskStarted:
         """Limit the IOPS and bandwidth of a VM's disk, at once if the VM runs."""
         return self._task_response(
@@ -186,6 +226,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.disk.remove", "DELETE /vms/{vm}/disks/{disk}")
+    @members("vm:vm disk")
     async def remove_disk(self, caller: Caller, request: RemoveDisk) -> responses.TaskStarted:
         """Remove a disk from a VM. Its content goes to the trash; see the result's `trash`."""
         return self._task_response(
@@ -193,6 +234,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.cdrom.change", "POST /vms/{vm}/cdroms/{drive}")
+    @members("vm:vm iso:image drive")
     async def change_cdrom(self, caller: Caller, request: ChangeCdrom) -> responses.TaskStarted:
         """Insert or eject an ISO, also while the VM runs. A stopped VM gets a drive that it lacks."""
         return self._task_response(
@@ -200,6 +242,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.firmware.change", "POST /vms/{vm}/firmware")
+    @members("vm:vm firmware secure_boot chipset renew_keys")
     async def change_firmware(
         self, caller: Caller, request: ChangeFirmware
     ) -> responses.TaskStarted:
@@ -210,21 +253,25 @@ class VmOperations(Group):
         )
 
     @operation("vm.exec", "POST /vms/{vm}/exec", lasts="timeout")
+    @members("vm:vm command input encoding timeout")
     async def execute(self, caller: Caller, request: Execute) -> responses.Executed:
         """Run a command in the guest through the guest agent and return its output."""
         return await (await self._use(Vms)).access.execute(request)
 
     @operation("vm.log", "GET /vms/{vm}/log")
+    @members("vm:vm bytes")
     async def log(self, caller: Caller, request: ReadLog) -> responses.ConsoleLog:
         """Get the tail of a VM's serial console log."""
         return await (await self._use(Vms)).access.log(request)
 
     @operation("vm.cloud_init", "GET /vms/{vm}/cloud-init")
+    @members("vm:vm")
     async def cloud_init(self, caller: Caller, request: OfVm) -> responses.CloudInit:
         """Get a VM's SSH keys and user data, which may hold secrets."""
         return (await self._use(Vms)).vms.cloud_init(request)
 
     @operation("vm.usage", "GET /vms/{vm}/usage", action="vm.read")
+    @members("vm:vm span")
     async def usage(self, caller: Caller, request: ReadVmUsage) -> responses.UsageHistory:
         """Get a VM's CPU, memory, disk and network usage history on this node."""
         vm = await (await self._use(Vms)).vms.view(request.vm)

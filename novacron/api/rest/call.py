@@ -50,6 +50,7 @@ class ApiCall:
         self.by_cookie = False
         self.operation: Operation | None = None  # Set once a REST call is routed.
         self.dry_run = False
+        self.open_to_members = False  # Set by whatever routes the call.
 
     async def send(self, message: Message) -> None:
         """Send an ASGI response message, adding security and request id headers."""

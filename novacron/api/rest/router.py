@@ -18,6 +18,7 @@ from novacron.api.operations.operation import (
     Response,
     Services,
     match_path,
+    members,
     split_vm_node,
     wait_for_orchestration,
 )
@@ -184,6 +185,7 @@ class Router:
 
         return forward_or_read_from_catalog if operation.name == "vm.read" else forward_to_owner
 
+    @members(shows="all")
     async def _get_openapi(self, caller: Caller, request: requests.Nothing) -> responses.Interface:
         """Get the OpenAPI 3.1 document of this API."""
         path_prefix = self._services.configuration.loaded.settings.api.path_prefix

@@ -19,14 +19,18 @@ import trio
 from novacron.api.errors import GuestUnreachableError, StreamInvalidError, UnauthenticatedError
 from novacron.api.operations.forwarding import forwarder_for
 from novacron.api.operations.operation import (
+    Access,
     Group,
     Services,
+    access_of,
     match_path,
+    members,
     request_record,
     split_vm_node,
     wait_for_orchestration,
 )
 from novacron.api.operations.task_events import TaskEvents
+from novacron.api.operations.vms import IMPORT_FIELDS
 from novacron.api.rest.problems import http_status_of, problem_of
 from novacron.api.websocket.consoles import SerialConsolesByVm
 from novacron.api.websocket.download import HttpDownload
@@ -76,6 +80,10 @@ class StreamOperation(Record):
     resumable: bool = False  # Whether clients can resume, so a slow reader may be disconnected.
     downloads: bool = False  # Whether a plain GET returns the data as its body.
 
+    @property
+    def access(self) -> Access:
+        return access_of(self.handler)
+
     def request_record(self) -> type[BaseModel]:
         """Return the Pydantic class of this stream's request."""
         return request_record(self.request)
@@ -93,6 +101,7 @@ class Streams(Group):
         """The broadcaster of this node's events to WebSocket clients."""
         return EventFeed(self._services.configuration.loaded.settings.api.max_connections)
 
+    @members("name:event kind after", shows="events")
     async def events(self, caller: Caller, request: FollowEvents, stream: WebSocket) -> None:
         """Stream events, one text message each; `{"lost": true}` means that some were discarded.
         With `kind=task` and a task id as `name`, follow that task on whichever node it runs."""
@@ -101,6 +110,7 @@ class Streams(Group):
         else:
             await self._event_feed.serve(self._host.events, request, stream)
 
+    @members("vm:vm replay")
     async def console(self, caller: Caller, request: OpenConsole, stream: WebSocket) -> None:
         """Attach to the serial console, shared by all clients. Recent output is replayed first."""
         vms = await self._use(Vms)
@@ -117,6 +127,7 @@ class Streams(Group):
                 await stream.send(shown["text"].encode())
             await _relay(stream, guest)
 
+    @members("vm:vm")
     async def screen(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:
         """Connect to the VM's display using the VNC protocol."""
         guest = await (await self._use(Vms)).access.screen(request.vm)
@@ -124,6 +135,7 @@ class Streams(Group):
             await stream.accept()
             await _relay(stream, guest)
 
+    @members("vm:vm port")
     async def port(self, caller: Caller, request: OpenPort, stream: WebSocket) -> None:
         """Open a TCP connection to a port of the guest."""
         guest = await (await self._use(Vms)).access.port(request.vm, request.port)
@@ -136,6 +148,9 @@ class Streams(Group):
                     remedy="check the program that listens on that port",
                 )
 
+    @members(
+        "name:new project:project pool:pool checksum:checksum kind file sha256 size data_bytes"
+    )
     async def upload_image(
         self, caller: Caller, request: SendImage, stream: WebSocket | HttpUpload
     ) -> None:
@@ -155,6 +170,7 @@ class Streams(Group):
         )
         await stream.send_json(self._task_response(task))
 
+    @members(f"{IMPORT_FIELDS} size data_bytes foreign")
     async def import_vm(
         self, caller: Caller, request: import_requests.SendVm, stream: WebSocket | HttpUpload
     ) -> None:
@@ -171,6 +187,7 @@ class Streams(Group):
             task = await imports.receive(request.name or "", request.size, str(caller), file, pool)
         await stream.send_json(self._task_response(task))
 
+    @members("vm:vm")
     async def export_vm(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:
         """Export a VM as an archive, followed by `{"end": true, "sha256": …}`. A plain GET returns
         the archive as its body."""

@@ -11,6 +11,9 @@ A token may be restricted to *resources* (:mod:`novacron.security.access.resourc
 tenants or directories. An action that involves none of the kinds the token names is denied, except
 for viewer-level reads of the node. A resource kind added later is therefore closed to existing
 restricted tokens.
+
+The member of a project is denied every operation that does not declare itself open to members.
+``api/projects`` then confines the call to the member's projects.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from novacron.record import Record
-from novacron.security.access.resources import is_restricted, matches
+from novacron.security.access.resources import is_member, is_restricted, matches, projects_in
 from novacron.security.access.roles import Principal, Role
 
 
@@ -298,6 +301,8 @@ def decide(
     action: str,
     resources: Collection[str] | None = None,
     rules: Mapping[str, Rule] | None = None,
+    *,
+    open_to_members: bool = False,
 ) -> Decision:
     """Decide whether *principal* is authorized to perform *action*.
 
@@ -315,7 +320,24 @@ def decide(
     by_role = _authorize_by_role(principal.role, action, rule)
     if not by_role.allowed or not is_restricted(principal.resources):
         return by_role
+    if is_member(principal.resources):
+        return _authorize_member(principal, action, resources, open_to_members=open_to_members)
     return _authorize_by_resource_scope(principal.resources, action, rule, resources, by_role)
+
+
+def _authorize_member(
+    principal: Principal, action: str, resources: Collection[str] | None, *, open_to_members: bool
+) -> Decision:
+    own = projects_in(principal.resources)
+    restriction = f"the caller is restricted to the project{'s' * (len(own) > 1)} {', '.join(own)}"
+    remedy = "ask an administrator of the cluster, or use an unrestricted token"
+    if not open_to_members:
+        why = f"{restriction}, but this operation is closed to the members of projects"
+        return Decision(False, action, why, remedy)
+    for name in projects_in(resources or ()):
+        if name not in own:
+            return Decision(False, action, f"{restriction}, and not {name[:200]}", remedy)
+    return Decision(True, action, f"{action} is allowed, but {restriction}")
 
 
 def _authorize_by_role(role: Role, action: str, rule: Rule) -> Decision:

@@ -1,6 +1,7 @@
-"""``kind:name`` patterns that restrict a token to certain tenants and directories.
+"""``kind:name`` patterns that restrict a token to certain projects, tenants and directories.
 
 A pattern matches one resource, a directory tree, or a prefix ending in ``*`` (alone: everything).
+A caller with ``project:NAME`` patterns is a *member*, and has no patterns of other kinds.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import posixpath
 import re
 from collections.abc import Iterable, Sequence
 
+from novacron.parsing.project_names import PROJECT_PATTERN
 from novacron.security.errors import TokenInvalidError
 
 UNRESTRICTED: tuple[str, ...] = ("*",)
@@ -18,7 +20,31 @@ MAX_PATTERN_LENGTH = 512
 
 _TENANT = re.compile(r"[A-Za-z0-9._-]{1,64}|[A-Za-z0-9._-]{0,63}\*")
 
-KINDS = ("tenant", "directory")  # the resource kinds that a token can be restricted to
+KINDS = ("tenant", "directory", "project")  # the resource kinds that a token can be restricted to
+_PROJECT = "project:"
+STAMP = "@"
+"""A stored token has ``project:NAME@CREATED``, so that a later project of that name is not its own."""
+
+
+def project(name: str) -> str:
+    """Return the resource name of a project."""
+    return _PROJECT + name
+
+
+def is_member(patterns: Sequence[str]) -> bool:
+    """Return whether *patterns* restrict a caller to projects."""
+    return is_restricted(patterns, "project")
+
+
+def projects_in(patterns: Iterable[str]) -> list[str]:
+    """Return the names of the projects among *patterns*."""
+    named = (one for one in patterns if one.startswith(_PROJECT))
+    return [without_stamp(one).removeprefix(_PROJECT) for one in named]
+
+
+def without_stamp(pattern: str) -> str:
+    """Return a stored *pattern* as it was given."""
+    return pattern.partition(STAMP)[0] if pattern.startswith(_PROJECT) else pattern
 
 
 def tenant(name: str) -> str:
@@ -63,6 +89,10 @@ def check_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
             f"{len(unique)} resources given, but the limit is {MAX_PATTERNS}",
             "specify a parent directory, or a prefix ending in *",
         )
+    if 0 < len(projects_in(unique)) < len(unique):
+        raise _invalid_token_error(
+            "a project's token cannot have other kinds of resource", "create a token for each"
+        )
     return UNRESTRICTED if "*" in unique else tuple(unique)
 
 
@@ -74,6 +104,13 @@ def _normalize_resource_pattern(pattern: str) -> str:
         raise _invalid_token_error(
             f"a resource must be at most {MAX_PATTERN_LENGTH} printable characters", "shorten it"
         )
+    if kind == "project":
+        short, stamped, created = name.lower().partition(STAMP)
+        if not re.fullmatch(PROJECT_PATTERN, short) or (stamped and not created.isdecimal()):
+            raise _invalid_token_error(
+                f"invalid project name {name[:80]!r}", "see `novacron project list`"
+            )
+        return pattern.lower()
     if kind == "tenant":
         if _TENANT.fullmatch(name) is None:
             raise _invalid_token_error(
@@ -96,7 +133,7 @@ def _normalize_resource_pattern(pattern: str) -> str:
         return directory(name)
     raise _invalid_token_error(
         f"unknown resource kind in {pattern[:80]!r}",
-        "use tenant:NAME, directory:/PATH, or * for everything",
+        "use project:NAME, tenant:NAME, directory:/PATH, or * for everything",
     )
 
 

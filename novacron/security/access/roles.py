@@ -43,3 +43,5 @@ class Principal(Record):
     resources: tuple[str, ...] = ("*",)  # restrict the role; see ``access.resources``
     address: str = ""
     """The client's IP address, for the audit log of a node that a change is forwarded to."""
+    project: str = ""
+    """The project that the call names in its header ``Novacron-Project``. It grants nothing."""
