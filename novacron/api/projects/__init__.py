@@ -1,0 +1,1 @@
+"""Confines each call to its caller's projects; ``docs/internals/projects.md`` has the design."""

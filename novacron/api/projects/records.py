@@ -1,0 +1,95 @@
+"""Reads the records of projects for a call, and ties tokens to them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from novacron.api.errors import UnauthenticatedError, UnknownProjectError
+from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.projects.records import PROJECTS, Project
+from novacron.parsing.project_names import DEFAULT_PROJECT
+from novacron.security.access.resources import STAMP, projects_in, without_stamp
+
+if TYPE_CHECKING:
+    from novacron.api.operations.operation import Services
+    from novacron.security import Principal
+
+READ_SECONDS: Final = 3.0
+
+
+class ProjectRecords:
+    """This node's replica of the projects. Only a project that it lacks needs a quorum."""
+
+    def __init__(self, services: Services) -> None:
+        orchestration = services.orchestration
+        is_up = orchestration is not None and orchestration.available
+        self.cluster = (
+            orchestration.context.cluster
+            if orchestration and is_up
+            else ClusterRecords(services.state)
+        )
+
+    @property
+    def known(self) -> Mapping[str, Project]:
+        return self.cluster.view(PROJECTS)
+
+    async def load(self) -> None:
+        await self.cluster.load(READ_SECONDS)
+
+    async def require(self, name: str) -> None:
+        """Raise UnknownProjectError unless the project exists."""
+        await self.load()
+        if name != DEFAULT_PROJECT and name not in self.known and not await self._read(name):
+            raise _unknown_project_error(name)
+
+    async def stamp(self, patterns: Iterable[str]) -> list[str]:
+        """Return a new token's *patterns*, each tied to the project that has the name now."""
+        stamped = []
+        for pattern in map(without_stamp, patterns):
+            for name in set(projects_in([pattern])) - {DEFAULT_PROJECT}:
+                if (record := await self._read(name)) is None:
+                    raise _unknown_project_error(name)
+                pattern += STAMP + _stamp_of(record)
+            stamped.append(pattern)
+        return stamped
+
+    async def without_deleted(self, principal: Principal) -> Principal:
+        """Return a token's *principal* with those of its projects that still exist."""
+        await self.load()
+        left = []
+        for pattern in principal.resources:
+            plain, _, stamp = pattern.partition(STAMP)
+            if not stamp or await self._has_stamp(projects_in([plain])[0], stamp):
+                left.append(plain)
+        if not left:
+            raise UnauthenticatedError(
+                "authentication failed",
+                why="the token's project was deleted",
+                remedy="create a token with `novacron token create --project PROJECT`",
+            )
+        return principal._replace(resources=tuple(left))
+
+    async def _has_stamp(self, name: str, stamp: str) -> bool:
+        record = self.known.get(name)
+        if record is None or _stamp_of(record) != stamp:
+            # It may have been created a moment ago, on another node.
+            record = await self._read(name)
+        return record is not None and _stamp_of(record) == stamp
+
+    async def _read(self, name: str) -> Project | None:
+        if self.cluster.started is None and not self.cluster.is_starting:
+            return None  # A standalone node starts the state for its first project.
+        collections = await self.cluster.start()
+        return (await collections.read(PROJECTS, name, within=READ_SECONDS))[0]
+
+
+def _stamp_of(record: Project) -> str:
+    return str(round(record.created_at * 1e6))
+
+
+def _unknown_project_error(name: str) -> UnknownProjectError:
+    return UnknownProjectError(
+        f"project {name} does not exist",
+        remedy="see `novacron project list`, or create it with `novacron project create`",
+    )

@@ -1,0 +1,338 @@
+"""Turns the names and ids in one request into references that cannot leave the caller's projects.
+
+Nothing is looked up here to be used later. An id gets a project in front, as a name does, and
+:mod:`novacron.tasks.references` looks for ``shop_1f0c`` only in shop, whenever and wherever that is.
+A name of another project is refused for its project alone, and so whether or not it exists.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Final, Literal
+
+from novacron.api.errors import ForbiddenError
+from novacron.api.operations.operation import Group
+from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.images.component import VmImages
+from novacron.orchestration.networks.records import NETWORKS
+from novacron.orchestration.nodes.component import Nodes
+from novacron.parsing.project_names import (
+    DEFAULT_PROJECT,
+    SEPARATOR,
+    full_name,
+    in_project,
+    project_of,
+    short_name,
+)
+from novacron.tasks.references import may_be_id, pinned, unknown_error
+from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.vm.networks.drivers import USER_NETWORK
+from novacron.vm.storage.images.names import is_catalog_name, stored_name
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+
+    from novacron.api.operations.caller import Caller
+    from novacron.api.operations.operation import Services
+    from novacron.api.projects.records import ProjectRecords
+    from novacron.vm.spec import Image
+
+_WHOLE_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+Known = Callable[[], Awaitable[Iterable[tuple[str, str]]]]
+"""Returns the id and the full name of everything that a reference may mean."""
+
+
+class References(Group):
+    """The references of one request. Each method returns what takes the place of one."""
+
+    def __init__(self, services: Services, caller: Caller, records: ProjectRecords) -> None:
+        super().__init__(services)
+        self._scope = caller.scope
+        self._records = records
+        self._is_forwarded = bool(caller.via)
+        self._is_chosen = bool(caller.principal.project) or caller.scope.is_member
+        self.subject_project = ""
+        """That of the VM or image that the request is about, once a field has named it."""
+        self.is_specific = False
+        """Whether the request names what it is about."""
+
+    async def rewrite(self, kind: str, record: BaseModel, field: str, value: object) -> object:
+        """Return the value for one field of a request, or refuse the call."""
+        if kind == "closed":
+            if self._scope.is_member and value != type(record).model_fields[field].default:
+                raise _closed_error(f"the option {field}", "omit it")
+        elif kind == "project":
+            is_needed = getattr(record, "name", None) is None
+            return await self._target_project(str(value or "")) if is_needed else value
+        elif kind == "pool" and isinstance(value, str):
+            return self._pool(value, is_given=field in record.model_fields_set)
+        elif kind == "one-backup" and value is None and self._scope.is_member:
+            raise _closed_error("a whole backup target", "name a VM or a backup")
+        elif kind == "event" and getattr(record, "kind", None) == "node":
+            return value
+        elif isinstance(value, str) and (rewrite := KINDS[kind]):
+            return await rewrite(self, value)
+        return value
+
+    @property
+    def _current(self) -> str:
+        """The project of a name that states none."""
+        if self._is_forwarded:
+            return DEFAULT_PROJECT  # The first node has made all names full ones.
+        if self._scope.may_use(self._scope.current):
+            return self._scope.current
+        return self.subject_project or self._scope.current
+
+    def _about(self, project: str) -> None:
+        self.subject_project, self.is_specific = project, True
+
+    async def _new(self, text: str) -> str:
+        name = full_name(self._current, text)
+        await self._check_target(project_of(name))
+        return name
+
+    async def _target_project(self, given: str) -> str | None:
+        if not given and not self._is_chosen:
+            return None
+        await self._check_target(project := given or self._current)
+        return project
+
+    async def _check_target(self, project: str) -> None:
+        if not self._scope.may_use(project):
+            raise not_a_member_error(project, self._scope.usable or ())
+        if not self._scope.is_member:
+            await self._records.require(project)
+        self._about(project)
+
+    async def _name(self, text: str) -> str:
+        """For operations that are closed to members."""
+        return full_name(self._current, text)
+
+    async def _vm(self, text: str) -> str:
+        reference = await self._by_name_or_id(text, self._current, "VM", self._known_vms)
+        if self._scope.usable is not None or not _WHOLE_ID.fullmatch(reference):
+            self._about(project_of(reference))
+        return reference
+
+    async def _related_vm(self, text: str) -> str:
+        return await self._by_name_or_id(text, self._related_project, "VM", self._known_vms)
+
+    async def _related_name(self, text: str) -> str:
+        if not self._scope.allows(name := full_name(self._related_project, text)):
+            raise unknown_error("VM", name, "novacron vm list")
+        return name
+
+    @property
+    def _related_project(self) -> str:
+        return self._current if self._is_forwarded else self.subject_project or self._current
+
+    async def _backup(self, text: str) -> str:
+        reference = await self._by_name_or_id(text, self._current, "backup of", self._known_vms)
+        self.is_specific = True
+        if self._scope.usable is None:
+            return reference
+        self.subject_project = self.subject_project or project_of(reference)
+        # Always with its project: a VM that has moved has backups in another one.
+        return f"{project_of(reference)}{SEPARATOR}{short_name(reference)}"
+
+    async def _event(self, text: str) -> str:
+        """Only narrows a list, which is filtered anyway."""
+        self.is_specific = True
+        return text if _WHOLE_ID.fullmatch(text) else full_name(self._current, text)
+
+    async def _by_name_or_id(self, text: str, project: str, what: str, known: Known) -> str:
+        text, at, node = text.partition("@")
+        usable = self._scope.usable
+        if usable is None:
+            return (text if _WHOLE_ID.fullmatch(text) else full_name(project, text)) + at + node
+        if SEPARATOR not in text and may_be_id(text):
+            project = await self._project_of_id(text, project, usable, known)
+        if not self._scope.allows(name := full_name(project, text)):
+            listing = f"novacron {what.split()[0].lower()} list"
+            raise unknown_error(what, name, listing)
+        return pinned(name) + at + node
+
+    async def _project_of_id(
+        self, text: str, current: str, usable: frozenset[str], known: Known
+    ) -> str:
+        """Choose where to look for an id. A stale answer finds nothing, never something else."""
+        if len(usable) == 1:
+            return min(usable)
+        own = [(id, name) for id, name in await known() if project_of(name) in usable]
+        if any(name.lower() == full_name(current, text).lower() for _, name in own):
+            return current
+        found = {project_of(name) for id, name in own if id.startswith(text.lower())}
+        if len(found) > 1:
+            raise VmInvalidError(
+                f"ambiguous id prefix {text}",
+                why=f"it matches in the projects {', '.join(sorted(found))}",
+                remedy="give more characters of the id, or the name",
+            )
+        return min(found, default=current if current in usable else min(usable))
+
+    async def _known_vms(self) -> Iterable[tuple[str, str]]:
+        found = {id: one.name for id, one in self._records.cluster.view(VMS).items()}
+        if not self._orchestration.context.is_standalone:
+            for one in await (await self._use(Nodes)).neighbours.query_changes():
+                found |= {vm["id"]: vm["name"] for vm in one.vms}
+        return (found | {id: vm.name for id, vm in self._host.inventory.vms.items()}).items()
+
+    def _shared(self, what: Literal["networks", "images"]) -> Collection[str]:
+        """Return what other projects share with the request's subject, or else with the caller."""
+        if not self.subject_project:
+            return self._scope.networks if what == "networks" else self._scope.images
+        record = self._records.known.get(self.subject_project)
+        return [name.lower() for name in getattr(record, what, ())]
+
+    async def _network(self, text: str) -> str:
+        if text.lower() == USER_NETWORK:
+            return text
+        name, shared = full_name(self._current, text), self._shared("networks")
+        if SEPARATOR not in text and name.lower() not in self._records.cluster.view(NETWORKS):
+            name = _shared_namesake(text, shared) or name
+        if not (self._scope.allows(name) or name.lower() in shared):
+            raise VmNotFoundError(
+                f"network {name} does not exist",
+                remedy="see `novacron network list`, or create it with `novacron network create`",
+            )
+        return name
+
+    async def _networks(self, text: str) -> str:
+        return ",".join([await self._network(one) for one in text.split(",")])
+
+    async def _own_image(self, text: str) -> str:
+        if self._scope.is_member and (shared := await self._shared_image(text)):
+            raise _closed_error(f"deleting the shared image {shared}", "ask an administrator")
+        return await self._by_name_or_id(text, self._current, "image", self._known_images)
+
+    async def _image(self, text: str) -> str:
+        if shared := await self._shared_image(stored_name(text)):
+            return shared
+        if not is_catalog_name(text):
+            return await self._by_name_or_id(text, self._current, "image", self._known_images)
+        if not self._scope.allows(name := full_name(self._current, text)):
+            raise unknown_error("image", name, "novacron image list")
+        if not self._may_download(project_of(name)):
+            if not any(one.name.lower() == stored_name(name) for one in await self._images()):
+                raise _downloads_error(project_of(name))
+            return stored_name(name)
+        return name
+
+    async def _shared_image(self, text: str) -> str:
+        """Return a reference to the shared image that *text* means, unless it means an own one."""
+        if not (names := self._shared("images")):
+            return ""
+        key, at, node = text.lower().partition("@")
+        images, name = await self._images(), full_name(self._current, key)
+        stored = {one.name.lower() for one in images}
+        if SEPARATOR not in key and name not in stored:
+            name = _shared_namesake(key, names) or name
+        if name in stored and name in names:
+            return name + at + node
+        id = short_name(key)
+        found = [
+            one
+            for one in images
+            if may_be_id(id)
+            and (one.id.startswith(id) or one.sha256 == id)
+            and (SEPARATOR not in key or project_of(one.name) == project_of(key))
+        ]
+        shared = [one for one in found if one.name.lower() in names]
+        if not shared or any(self._scope.allows(one.name) for one in found if one not in shared):
+            return ""
+        whole = id if id == shared[0].sha256 else shared[0].id
+        return pinned(in_project(project_of(shared[0].name), whole))
+
+    async def _images(self) -> list[Image]:
+        locator = (await self._use(VmImages)).locator
+        await locator.load()
+        return [copy.image for copy in locator.copies(await locator.query_hosts())]
+
+    async def _known_images(self) -> Iterable[tuple[str, str]]:
+        return [(id, one.name) for one in await self._images() for id in (one.id, one.sha256)]
+
+    def _may_download(self, project: str) -> bool:
+        record = self._records.known.get(project)
+        return not self._scope.is_member or (record is not None and "downloads" in record.allows)
+
+    async def _download(self, text: str) -> str:
+        if not self._may_download(self.subject_project):
+            raise _downloads_error(self.subject_project)
+        return text
+
+    async def _checksum(self, text: str) -> str:
+        from novacron.vm.storage.images.sums import is_checksum_url
+
+        return await self._download(text) if is_checksum_url(text) else text
+
+    def _pool(self, name: str, *, is_given: bool) -> str:
+        record = self._records.known.get(self.subject_project)
+        if record is None or record.pools is None or name in record.pools:
+            return name
+        if record.pools and not is_given:
+            return record.pools[0]
+        if self._scope.is_member:
+            raise ForbiddenError(
+                f"project {self.subject_project} may not use pool {name}",
+                why=f"its pools are {', '.join(record.pools) or 'none'}",
+                remedy="choose one of them with --pool, or ask an administrator",
+            )
+        return name
+
+    async def _node(self, text: str) -> str:
+        """Anything but a known node would be dialled as a host name."""
+        if not self._scope.is_member:
+            return text
+        return (await self._use(Nodes)).neighbours.find(text).id
+
+
+KINDS: Final[Mapping[str, Callable[[References, str], Awaitable[str]] | None]] = {
+    "vm": References._vm,  # an existing VM or its replica, by name or id
+    "new": References._new,  # the name that a VM, image or network gets
+    "name": References._name,  # of a network or schedule, in a closed operation
+    "related-vm": References._related_vm,  # another VM of the subject's project, by name or id
+    "related-name": References._related_name,  # the same, only by name
+    "image": References._image,  # an own or shared image, or one from the catalog
+    "own-image": References._own_image,
+    "network": References._network,  # an own or shared network
+    "networks": References._networks,  # several, separated by commas
+    "backup": References._backup,  # by its id, or by the name or id of its VM
+    "one-backup": References._backup,  # the same, which members must not leave out
+    "event": References._event,  # what the listed events are about
+    "download": References._download,  # a URL, or a name in the catalog
+    "checksum": References._checksum,  # a checksum, or a URL
+    "node": References._node,
+    "project": None,  # where something without a name goes
+    "pool": None,
+    "closed": None,  # an option that members must leave out
+    "task": None,  # by id; the node that has it resolves it, in ProjectGuard.resolve_here
+    "entry": None,  # of the trash; likewise
+    "peer": None,  # of a firewall rule, which can only name what its VM's project may use
+}
+"""The kinds that a declaration can give a request field."""
+
+
+def _shared_namesake(text: str, shared: Iterable[str]) -> str | None:
+    return min((name for name in shared if short_name(name) == text.lower()), default=None)
+
+
+def not_a_member_error(project: str, own: Iterable[str]) -> ForbiddenError:
+    """The same whether or not *project* exists."""
+    return ForbiddenError(
+        f"this call is not allowed in project {project}",
+        why=f"the caller's role suffices only in {', '.join(sorted(own))}",
+        remedy="choose one of those with --project, or with the header Novacron-Project",
+    )
+
+
+def _closed_error(what: str, remedy: str) -> ForbiddenError:
+    return ForbiddenError(f"{what} is closed to the members of projects", remedy=remedy)
+
+
+def _downloads_error(project: str) -> ForbiddenError:
+    return ForbiddenError(
+        f"project {project} does not allow downloads",
+        why="the node would fetch a URL from its host's network",
+        remedy=f"upload the file with `novacron image import FILE`, or ask an administrator for `novacron project edit {project} --allow downloads`",
+    )

@@ -1,0 +1,230 @@
+"""The filters of responses. Each may be applied twice: where a call is handled and where it arrived.
+
+They treat a response as JSON, because a node's own list and that of the cluster share one filter.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from novacron.orchestration.images.users import is_user_in
+from novacron.parsing.project_names import DEFAULT_PROJECT, SEPARATOR, project_of
+from novacron.security.access.resources import projects_in
+
+if TYPE_CHECKING:
+    from novacron.security.access.project_scope import ProjectScope
+
+Json = Mapping[str, Any]
+_FULL_NAME: Final = re.compile(rf"(?<![\w./-])([a-z0-9-]+){SEPARATOR}[A-Za-z0-9][A-Za-z0-9.-]*")
+
+
+def _only(response: Json, keys: str, is_shown: Callable[[Any], object]) -> Json:
+    """Return *response* with only the shown items in those of the lists *keys* that it has."""
+    lists = (key for key in keys.split() if key in response)
+    return {**response, **{key: [*filter(is_shown, response[key])] for key in lists}}
+
+
+def _each(response: Json, key: str, change: Callable[[Json], Json]) -> Json:
+    return {**response, key: [*map(change, response[key])]}
+
+
+def _for_members(response: Json, scope: ProjectScope, **hidden: object) -> Json:
+    """Replace the fields *hidden*, which describe the hosts and may name anything on them."""
+    if not scope.is_member:
+        return without_other_projects(response, scope)
+    return {**response, **{key: value for key, value in hidden.items() if key in response}}
+
+
+def without_other_projects(response: Json, scope: ProjectScope) -> Json:
+    """Drop the list items that mention a name in another project, and mask it in other texts.
+
+    This is for what callers in ``default`` read about the whole node. It cannot serve members of
+    other projects, because the names in ``default`` look like any word.
+    """
+
+    def mask(name: re.Match[str]) -> str:
+        return "(a name in another project)" if name[1] in scope.others else name[0]
+
+    def mentions(value: object) -> bool:
+        if isinstance(value, Mapping):
+            return any(map(mentions, value.values()))
+        return isinstance(value, str) and _FULL_NAME.sub(mask, value) != value
+
+    def clean(value: object) -> object:
+        if isinstance(value, Mapping):
+            return {key: clean(one) for key, one in value.items()}
+        if isinstance(value, list | tuple):
+            return [clean(one) for one in value if not mentions(one)]
+        return _FULL_NAME.sub(mask, value) if isinstance(value, str) else value
+
+    return {key: clean(one) for key, one in response.items()} if scope.others else response
+
+
+def _vms(response: Json, scope: ProjectScope) -> Json:
+    return _only(response, "vms elsewhere", lambda vm: scope.lists(vm["name"]))
+
+
+def _tasks(response: Json, scope: ProjectScope) -> Json:
+    def is_shown(task: Json) -> bool:
+        return scope.lists(task["subject"]) and scope.allows_task(task["kind"], task["subject"])
+
+    return without_other_projects(_only(response, "tasks elsewhere", is_shown), scope)
+
+
+def _events(response: Json, scope: ProjectScope) -> Json:
+    return _only(response, "events", lambda e: scope.lists_event(e["kind"], e["name"], e["data"]))
+
+
+def _trash(response: Json, scope: ProjectScope) -> Json:
+    return _only(
+        response, "entries", lambda one: scope.lists(one["vm"] or "") and scope.allows_trash(one["vm"])
+    )
+
+
+def _replicas(response: Json, scope: ProjectScope) -> Json:
+    return _only(response, "replicas", lambda one: scope.lists(one["name"]))
+
+
+def _image(image: Json, scope: ProjectScope) -> Json:
+    image = _only(image, "used_by", scope.allows)
+    image = _only(image, "uses", lambda user: is_user_in(user, scope.may_use))
+    # Where a shared image came from is its owner's business.
+    return image if scope.allows(image["name"]) else {**image, "source": ""}
+
+
+def _images(response: Json, scope: ProjectScope) -> Json:
+    shown = _only(
+        response, "images", lambda one: scope.lists(one["name"]) or one["name"].lower() in scope.images
+    )
+    return _each(shown, "images", lambda image: _image(image, scope))
+
+
+def _network(network: Json, scope: ProjectScope) -> Json:
+    if scope.usable is None:
+        return network
+
+    def without_reason(node: Json) -> Json:
+        why = "" if node["ready"] else "the node lacks the network; an administrator can see why"
+        return _for_members(node, scope, why=why)
+
+    shown = _only(network, "nics", lambda nic: scope.allows(nic["vm"]))
+    if network["nics"]:
+        shown = {**shown, "nic_count": len(shown["nics"])}
+    return _each(shown, "nodes", without_reason)
+
+
+def _networks(response: Json, scope: ProjectScope) -> Json:
+    shown = _only(
+        response, "networks", lambda one: scope.lists(one["name"]) or one["name"] in scope.networks
+    )
+    return _each(shown, "networks", lambda network: _network(network, scope))
+
+
+def _pools(response: Json, scope: ProjectScope) -> Json:
+    def without_host(pool: Json) -> Json:
+        why = pool["why"] and "the pool is unusable; an administrator can see why"
+        return _for_members(pool, scope, path="", why=why)
+
+    shown = _only(response, "pools", lambda one: scope.pools is None or one["name"] in scope.pools)
+    return _each(shown, "pools", without_host)
+
+
+def _nodes(response: Json, scope: ProjectScope) -> Json:
+    def without_vms(node: Json) -> Json:
+        taken = {name: to for name, to in node.get("taken_vms", {}).items() if scope.lists(name)}
+        if scope.is_member:
+            node = _for_members(node, scope, vms=None, condition=None, reason="")
+        return {**node, "taken_vms": taken}
+
+    return _for_members(_each(response, "nodes", without_vms), scope, condition=None)
+
+
+def _status(response: Json, scope: ProjectScope) -> Json:
+    return _for_members(response, scope, addresses={}, degraded=[], warnings=[], vms=None)
+
+
+def _alerts(response: Json, scope: ProjectScope) -> Json:
+    def is_shown(alert: Json) -> bool:
+        vm = alert["labels"].get("vm")
+        return scope.lists(vm) if vm else not scope.is_member
+
+    return _for_members(_only(response, "alerts", is_shown), scope, receivers=[], problems=[])
+
+
+def _backups(response: Json, scope: ProjectScope) -> Json:
+    return _for_members(
+        _only(response, "backups", lambda one: scope.lists(one["vm"])),
+        scope,
+        warnings=response.get("warnings") and ["the target is damaged; tell an administrator"],
+    )
+
+
+def _backup_targets(response: Json, scope: ProjectScope) -> Json:
+    def without_totals(target: Json) -> Json:
+        target = _for_members(target, scope, location="")
+        return {**target, "backups": None} if "backups" in target and scope.usable else target
+
+    return _each(response, "targets", without_totals)
+
+
+def _backup_status(response: Json, scope: ProjectScope) -> Json:
+    def without_former_project(held: Json) -> Json:
+        last = held["last_good_backup"]
+        return held if not last or scope.allows(last["vm"]) else {**held, "last_good_backup": None}
+
+    shown = _only(_vms(response, scope), "uncovered", scope.lists)
+    shown = _only(_backup_targets(shown, scope), "backups", lambda one: scope.lists(one["vm"]))
+    shown = _each(shown, "vms", lambda vm: _each(vm, "targets", without_former_project))
+    problems = shown["problems"] and ["a target or a node has a problem; tell an administrator"]
+    is_ok = not problems and all(vm["state"] == "ok" for vm in shown["vms"])
+    return _for_members({**shown, "ok": is_ok}, scope, problems=problems)
+
+
+def _backup_schedules(response: Json, scope: ProjectScope) -> Json:
+    def is_shown(schedule: Json) -> bool:
+        if project_of(schedule["name"]) != DEFAULT_PROJECT:
+            return scope.lists(schedule["name"])
+        # One without a project covers the VMs of all.
+        is_general = schedule["all"] or schedule.get("tags") or not schedule["vms"]
+        return bool(is_general or any(map(scope.lists, schedule["vms"])))
+
+    def with_own_vms(schedule: Json) -> Json:
+        return _for_members(_only(schedule, "vms", scope.allows), scope, problems=[])
+
+    return _each(_only(response, "schedules", is_shown), "schedules", with_own_vms)
+
+
+def _tokens(response: Json, scope: ProjectScope) -> Json:
+    def is_shown(token: Json) -> bool:
+        projects = projects_in(token["resources"]) or [DEFAULT_PROJECT]
+        return scope.listed is None or not scope.listed.isdisjoint(projects)
+
+    return _only(response, "tokens", is_shown)
+
+
+VIEWS: Final[Mapping[str, Callable[[Json, ProjectScope], Json] | None]] = {
+    "named": None,
+    "all": None,
+    "vms": _vms,
+    "task": without_other_projects,
+    "tasks": _tasks,
+    "events": _events,
+    "trash": _trash,
+    "replicas": _replicas,
+    "image": _image,
+    "images": _images,
+    "network": _network,
+    "networks": _networks,
+    "pools": _pools,
+    "nodes": _nodes,
+    "status": _status,
+    "alerts": _alerts,
+    "backups": _backups,
+    "backup_targets": _backup_targets,
+    "backup_status": _backup_status,
+    "backup_schedules": _backup_schedules,
+    "tokens": _tokens,
+}
+"""The filters that a declaration can name."""

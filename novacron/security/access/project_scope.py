@@ -1,0 +1,78 @@
+"""Which projects one call may use, and which it lists. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.record import Record
+from novacron.security.access.resources import is_restricted, projects_in
+from novacron.security.access.roles import Principal
+
+_TASKS_OF_VMS: Final = (
+    *("vm.", "image.", "trash.", "replica."),
+    *(f"backup.{verb}" for verb in ("create", "restore", "replace", "attach", "detach", "verify")),
+)
+_TASKS_OF_THE_CLUSTER: Final = ("backup.restore_all",)
+
+
+class ProjectScope(Record):
+    """The projects of a call. None stands for all."""
+
+    usable: frozenset[str] | None = None
+    listed: frozenset[str] | None = None
+    current: str = DEFAULT_PROJECT
+    """The project of the names that state none."""
+    is_member: bool = False
+    """False for a token of tenants or directories, which also reads about the node."""
+    networks: frozenset[str] = frozenset()
+    """What other projects share with the listed ones."""
+    images: frozenset[str] = frozenset()
+    pools: frozenset[str] | None = None
+    others: frozenset[str] = frozenset()
+    """The projects that are not usable, for a caller who may use ``default``."""
+
+    @classmethod
+    def of(cls, principal: Principal) -> ProjectScope:
+        """Return the scope as far as it follows from *principal*, without the projects' records."""
+        own = projects_in(principal.resources)
+        usable = frozenset(own or [DEFAULT_PROJECT]) if is_restricted(principal.resources) else None
+        return cls(
+            usable,
+            frozenset([principal.project]) if principal.project else usable,
+            principal.project or (own[0] if len(own) == 1 else DEFAULT_PROJECT),
+            is_member=bool(own) and usable is not None,
+        )
+
+    def may_use(self, project: str) -> bool:
+        return self.usable is None or project in self.usable
+
+    def allows(self, name: str) -> bool:
+        """Return whether the caller may know of the VM, image or network with this full name."""
+        return self.usable is None or project_of(name) in self.usable
+
+    def lists(self, name: str) -> bool:
+        """Return whether this call's lists show the VM, image or network with this full name."""
+        return self.listed is None or project_of(name) in self.listed
+
+    def allows_task(self, kind: str, subject: str) -> bool:
+        if self.is_member and project_of(subject) == DEFAULT_PROJECT:
+            # The subject of a drain, or of work on a backup target, only looks like a VM's name.
+            is_of_vm = kind.startswith(_TASKS_OF_VMS) and kind not in _TASKS_OF_THE_CLUSTER
+            return is_of_vm and self.allows(subject)
+        return self.allows(subject)
+
+    def allows_trash(self, vm_name: str | None) -> bool:
+        """Orphaned files have no VM, and may be those of any project."""
+        return not self.is_member if vm_name is None else self.allows(vm_name)
+
+    def lists_event(self, kind: str, name: str, data: Mapping[str, object]) -> bool:
+        if kind == "node":
+            return not self.is_member and self.allows(str(data.get("gateway_of", "")))
+        if kind == "task" and not self.allows_task(str(data.get("task")), name):
+            return False
+        return self.lists(name)
+
+
+EVERYTHING: Final = ProjectScope()
