@@ -2,6 +2,7 @@
 
 import pytest
 
+from novacron.orchestration.backups.records import SCHEDULES
 from novacron.orchestration.backups.requests import RestoreBackup, SetBackupSchedule
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.networks.host import HostNetworks
@@ -136,7 +137,7 @@ async def test_what_a_vm_names_stays_within_its_project(members):
     await a.backups.schedules.set(SetBackupSchedule(name="daily", all=True, **fields))
     with pytest.raises(VmNotFoundError):
         await a.backups.schedules.set(SetBackupSchedule(name="shop_one", vms=["db"], **fields))
-    schedules, vms = a.backups.library.schedules, a.inventory.vms.values()
+    schedules, vms = a.context.cluster.view(SCHEDULES), a.inventory.vms.values()
     covered = {
         name: {vm.name for vm in vms if one.covers(vm.id, vm.name, vm.tags)}
         for name, one in schedules.items()

@@ -163,7 +163,6 @@ def test_on_a_shared_network_a_guest_resolves_only_its_own_project(site: Site) -
     hosts = [reservation("shop_web", 5), reservation("shop_db", 7)]
     site.a.serve(network(BACKEND, gateway(hosts=hosts)))
     assert resolve(site, shop, "db") == socket.inet_aton(private(4, 7))
-    assert offer(site, shop, mac(5))[1][12] == b"web"
 
     site.a.serve(network(BACKEND, gateway(hosts=[*hosts, reservation("blog_web", 6)])))
     for version, kind in (4, A), (6, AAAA):
@@ -176,6 +175,7 @@ def test_on_a_shared_network_a_guest_resolves_only_its_own_project(site: Site) -
     for name in "db", "db.backend.internal", "shop_db", "shop_db.backend.internal":
         assert resolve(site, blog, name) == b""
     eventually(lambda: resolve(site, stranger, "db") == b"")
+    assert offer(site, blog, mac(6))[1][12] == b"web"
 
 
 def test_a_guest_resolves_the_names_of_its_own_networks_and_no_others(site: Site) -> None:
