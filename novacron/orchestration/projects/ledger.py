@@ -108,7 +108,7 @@ class Ledger:
         if not (is_new or self._is_limited(claim)):
             return
         service = self._cluster.service
-        has_quorum = service is not None and not service.mode.gossip_reason
+        has_quorum = service is not None and (service.mode.forced or not service.mode.gossip_reason)
         is_required = self._is_limited(claim) or claim.project in self._maybe_deleted
         seconds = RESERVE_SECONDS if is_required and has_quorum else BRIEF_SECONDS
         failure = f"the cluster state did not answer within {seconds:g} s"

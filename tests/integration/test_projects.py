@@ -1,0 +1,132 @@
+"""Projects as an operator types them, on one node and then on three."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from novacron.cli.client import NodeClient
+from novacron.errors import NovaCronError
+from tests.integration.joining_nodes import Machine
+from tests.waiting import wait_until
+
+MIB = 1024**2
+SMALL = {"memory_bytes": 64 * MIB, "disk_bytes": MIB, "start": False}
+CREATE = ("--memory", "64M", "--disk", "1M", "--no-start")
+
+
+@pytest.fixture
+def gate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """While this file exists, the nodes' qemu-img creates no disk."""
+    file, wrapper = tmp_path / "gate", tmp_path / "bin" / "qemu-img"
+    wrapper.parent.mkdir()
+    wrapper.write_text(
+        f'#!/bin/sh\nif [ "$1" = create ] && [ -e {file} ]; then\n'
+        f"  while [ -e {file} ]; do sleep 0.1; done; exit 1\nfi\n"
+        f'exec {shutil.which("qemu-img")} "$@"\n'
+    )
+    wrapper.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{wrapper.parent}:{os.environ['PATH']}")
+    yield file
+    file.unlink(missing_ok=True)
+
+
+@pytest.fixture
+def nodes(tmp_path: Path, gate: Path) -> Iterator[list[Machine]]:
+    settings = {"vm.reserved_disk_bytes": "0", "api.rate_limit": "10000"}
+    found = [
+        Machine(tmp_path, name, **{"system.name": name, "dwcp.ass.port": "0"}, **settings)
+        for name in ("one", "two", "three")
+    ]
+    yield found
+    for node in found:
+        node.kill()
+
+
+def client_of(node: Machine) -> NodeClient:
+    token = (node.data / "secrets" / "admin.token").read_text().strip()
+    return NodeClient(node.rest, token, node.data / "pki" / "ca.pem", tls=True)
+
+
+def create_on(node: Machine, name: str) -> str:
+    """Return the code of the refusal, or an empty string."""
+    client = client_of(node)
+    try:
+        task = client.post(f"nodes/{node.data.name}/vms", {"name": name, **SMALL})["task"]
+    except NovaCronError as exc:
+        return exc.code
+    while task["state"] in ("waiting", "running"):
+        task = client.get(f"tasks/{task['id']}?version={task['version']}&wait=10")
+    return task["error"]["code"] if task["error"] else ""
+
+
+def wait_settled(node: Machine, **used: int) -> None:
+    def has_settled() -> bool:
+        project: dict[str, Any] = node.ask("projects/shop")
+        return not project["reservations"] and used.items() <= project["used"].items()
+
+    wait_until(has_settled, f"the use {used}", every=0.2)
+
+
+@pytest.mark.slow
+def test_a_quota_holds_on_one_node_and_on_three(
+    nodes: list[Machine], gate: Path, tmp_path: Path
+) -> None:
+    one, two, three = nodes
+    one.run("pki", "init")
+    one.start()
+    one.run("vm", "create", "plain", *CREATE)
+    assert one.run("project").split("\n")[1].split()[:3] == ["default", "1", "1"]
+    assert not (one.data / "state").exists()
+    limits = ("--vms", "1", "--memory", "2g", "--pools", "LOCAL")
+    assert one.run("project", "create", "Shop", *limits) == "created project shop\n"
+    assert "already exists" in one.run("project", "create", "default", fails=1)
+    assert "pool fats not found" in one.run("project", "edit", "shop", "--pools", "fats", fails=1)
+    one.run("vm", "create", "shop_web", *CREATE)
+    said = one.run("vm", "create", "shop_db", *CREATE, fails=1)
+    assert "quota of 1 VM: 1 in use, 1 more requested" in said
+    assert "64 MiB of 2 GiB" in one.run("project", "show", "shop")
+    assert "VMs shop_web" in one.run("project", "delete", "shop", fails=1)
+
+    one.run("project", "create", "lab", "--cpus", "8", "--allow", "Ports,pci")
+    one.run("cluster", "backup", str(tmp_path / "backup"))
+    one.run("project", "delete", "lab")
+    one.run("cluster", "restore", str(tmp_path / "backup"))
+    assert one.json("project", "show", "lab")["allows"] == ["pci", "ports"]
+
+    for node in (two, three):
+        node.join(one)
+        node.start(one)
+    wait_until(
+        lambda: (
+            [(row["role"], row["state"]) for row in one.ask("cluster")["voters"]]
+            == [("voter", "serves")] * 3
+        ),
+        every=0.5,
+    )
+    two.run("project", "edit", "shop", "--vms", "20", "--disk", "1G")
+    with ThreadPoolExecutor(50) as pool:
+        codes = [*pool.map(lambda n: create_on(nodes[n % 3], f"shop_vm-{n}"), range(50))]
+    assert sorted(codes) == [""] * 19 + ["project.quota"] * 31
+    wait_settled(three, vms=20)
+    assert sum(vm["name"].startswith("shop_") for vm in one.ask("cluster/vms")["vms"]) == 20
+
+    # The node dies with one VM half made, and with a disk reserved that has no record yet.
+    three.run("project", "edit", "shop", "--vms", "22")
+    assert create_on(three, "shop_db") == ""
+    gate.touch()
+    client = client_of(three)
+    client.post("nodes/three/vms", {"name": "shop_half", **SMALL})
+    client.post("vms/shop_db/disks", {"name": "data", "size_bytes": 100 * MIB})
+    wait_until(lambda: one.ask("projects/shop")["used"]["disk_bytes"] == 122 * MIB, every=0.2)
+    three.kill()
+    gate.unlink()
+    three.start(one)
+    wait_settled(one, vms=21, disk_bytes=21 * MIB)
+    assert create_on(two, "shop_last") == ""

@@ -1,0 +1,234 @@
+"""Quotas on two nodes with a real cluster state."""
+
+import os
+
+import pytest
+import trio
+
+from novacron import observe
+from novacron.orchestration.backups.requests import (
+    AddBackupTarget,
+    ReplaceFromBackup,
+    RestoreAllBackups,
+    RestoreBackup,
+)
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.projects import ledger, rules
+from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import (
+    AddDisk,
+    CloneVm,
+    RemoveDisk,
+    ResizeDisk,
+    RestoreSnapshot,
+    RestoreTrashEntry,
+    TakeSnapshot,
+)
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Vm
+from tests.orchestration.backups.nodes import back_up, do
+from tests.orchestration.imports.test_archives import parts_of
+from tests.orchestration.networks.reserving import add_network, delete_vm
+from tests.orchestration.projects.shop import (
+    add_project,
+    edit_project,
+    new_vm,
+    refused,
+    reserved,
+    settled,
+    used,
+)
+from tests.orchestration.qemu_host import MIB, bring, create, ended, until
+from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
+
+pytestmark = pytest.mark.slow
+
+
+async def test_every_way_of_growing_is_limited(a, b, tmp_path):
+    await add_project(a, b, vms=2, cpus=3, memory_bytes=256 * MIB, disk_bytes=4 * MIB)
+    await create(a, "outside", start=False)
+    await create(a, "shop_web", start=False, cpus=2)
+    await do(a, a.snapshots.take, TakeSnapshot(vm="shop_web", name="large"))
+    await a.vms.edit(EditVm(vm="shop_web", cpus=1))
+    await create(a, "shop_old", start=False)
+    [entry] = (await do(a, a.vms.delete, DeleteVm(vm="shop_old", trash=True)))["trash"]
+    await settled(a, b, vms=1, cpus=1)
+    await create(b, "shop_db", start=False, cpus=2, disk_bytes=2 * MIB)
+    await do(a, a.disks.add, AddDisk(vm="shop_web", name="data", size_bytes=MIB))
+    await settled(a, b, vms=2, cpus=3, memory_bytes=128 * MIB, disk_bytes=4 * MIB)
+
+    assert await refused(a, a.vms.create(new_vm("shop_more"), "test")) == (
+        "project shop would exceed its quota of 2 VMs: 2 in use, 1 more requested; "
+        "and of 3 vCPUs: 3 in use, 1 more requested; "
+        "and of 4 MiB of disk: 4 MiB in use, 1 MiB more requested"
+    )
+    export = b"".join([chunk async for chunk in a.exports.send("outside", "test")])
+    (kernel := tmp_path / "kernel").write_bytes(os.urandom(4096))
+    upload = parts_of(kernel.read_bytes())
+    for call, limit in (
+        (a.clones.clone(CloneVm(vm="shop_web", name="shop_copy"), "test"), "2 VMs"),
+        (a.imports.receive("shop_in", len(export), "test", parts_of(export)), "2 VMs"),
+        (a.trash.restore(RestoreTrashEntry(entry=entry["id"]), "test"), "2 VMs"),
+        (a.vms.edit(EditVm(vm="outside", name="shop_outside")), "2 VMs"),
+        (a.vms.edit(EditVm(vm="shop_web", memory_bytes=256 * MIB)), "256 MiB of memory"),
+        (a.snapshots.restore(RestoreSnapshot(vm="shop_web", snapshot="large"), "test"), "3 vCPUs"),
+        (a.disks.add(AddDisk(vm="shop_web", name="more", size_bytes=MIB), "test"), "of disk"),
+        (a.disks.resize(ResizeDisk(vm="shop_web", disk="root", grow_bytes=MIB), "test"), "of disk"),
+        (a.images.receive("shop_kernel", "boot", "", 0, "local", "test", upload), "of disk"),
+    ):
+        assert limit in await refused(a, call)
+
+    # Above a lowered quota everything works that takes no more.
+    await edit_project(a, b, vms=0, cpus=0, memory_bytes=0, disk_bytes=0)
+    await b.vms.edit(EditVm(vm="shop_db", cpus=1, name="shop_data"))
+    await do(a, a.disks.remove, RemoveDisk(vm="shop_web", disk="data"))
+    await do(b, b.migration.migrate, MigrateVm(vm="shop_data", to="a"))
+    await settled(a, b, vms=2, cpus=2, disk_bytes=3 * MIB)
+
+    await edit_project(a, b, disk_bytes=-1)
+    await bring(a, "shop_kernel", kernel)
+    await a.vms.edit(EditVm(vm="shop_data", name="data"))
+    await settled(a, b, vms=1, disk_bytes=MIB + 4096)
+    # Its copy on another node is not charged again.
+    await edit_project(a, b, vms=2, cpus=2, memory_bytes=-1, disk_bytes=0)
+    await until(lambda: b.context.cluster.view(PROJECTS)["shop"].quota.disk_bytes == 0)
+    request = new_vm("shop_tiny", kernel="shop_kernel", disk_bytes=None)
+    started = await b.scheduler.create(request, "test", None, here=True)
+    assert (await b.tasks.wait_ended(started["task"]["id"])).error is None
+    await settled(a, b, vms=2, disk_bytes=MIB + 4096)
+    await edit_project(a, b, cpus=7)
+    gauges = {one.name: one.values for one in observe.collect()}
+    await until(lambda: gauges["novacron_project_quota_cpus"] == {("shop",): 7})
+    assert gauges["novacron_project_used_vms"] == {("shop",): 2, ("default",): 2}
+
+
+async def test_a_reservation_lasts_as_long_as_nothing_else_shows_the_use(members, a, b):
+    await add_project(a, b, vms=1, memory_bytes=128 * MIB)
+    vm = Vm(name="shop_first", memory_bytes=MIB)
+    async with a.admission.claiming(vm, Purpose.CREATE):
+        assert "1 in use" in await refused(b, b.vms.create(new_vm("shop_second"), "test"))
+        assert "under way on shop_first" in await refused(
+            b, b.projects.delete("shop"), "vm.conflict"
+        )
+    await settled(a, b, vms=0)
+
+    # While the catalog lacks the VM.
+    a.stop_work("publish VM records")
+    await create(a, "shop_web", start=False, memory_bytes=128 * MIB)
+    assert "1 in use" in await refused(b, b.vms.create(new_vm("shop_second"), "test"))
+    assert reserved(b) == ["shop_web"]
+    await members[0].stop()
+    await members[0].boot()
+    a = members[0].parts
+    await settled(a, b, vms=1)
+
+    # While a guest still has the memory that its VM has given up.
+    await do(a, a.commands.start, OfVm(vm="shop_web"))
+    await a.vms.edit(EditVm(vm="shop_web", memory_bytes=64 * MIB))
+    await until(lambda: reserved(b) == ["shop_web"])
+    assert used(b).memory_bytes == 128 * MIB
+    await do(a, a.commands.stop, StopVm(vm="shop_web", force=True))
+    await settled(a, b, memory_bytes=64 * MIB)
+
+    # That of a lost node ends with the node's removal.
+    await edit_project(a, b, vms=2)
+    a.stop_work("end the reservations in projects")
+    async with a.admission.claiming(vm, Purpose.CREATE):
+        await until(lambda: used(b).vms == 2)
+    await members[0].stop()
+    members[0].cluster.removed["a"] = None
+    await edit_project(b, description="the stand-in for the members raises no event")
+    await settled(b, vms=1)
+
+
+async def test_only_growth_under_a_quota_needs_a_quorum(members, a, monkeypatch):
+    await add_project(a, cpus=4)
+    await add_project(a, name="lab")
+    await create(a, "shop_web", start=False, cpus=2)
+    for module in (ledger, rules):
+        monkeypatch.setattr(module, "BRIEF_SECONDS", 0.1)
+    monkeypatch.setattr(ledger, "RESERVE_SECONDS", 0.1)
+    members[0].has_quorum = False
+    with pytest.raises(VmUnavailableError, match="has a quota, which cannot be checked without a"):
+        await a.vms.edit(EditVm(vm="shop_web", cpus=3))
+    await a.vms.edit(EditVm(vm="shop_web", cpus=1, memory_bytes=128 * MIB))
+    await create(a, "lab_web", start=False)
+    await create(a, "web", start=False)
+
+    members[0].has_quorum = True
+    await edit_project(a, name="default", vms=1)
+    assert "project default" in await refused(a, a.vms.create(new_vm("db"), "test"))
+    await edit_project(a, name="default", vms=-1)
+    assert "default" not in a.context.cluster.view(PROJECTS)
+
+
+async def test_only_an_empty_project_is_deleted(members, a, b, tmp_path):
+    await add_project(a, b)
+    await add_network(members[0], "shop_net")
+    (kernel := tmp_path / "kernel").write_bytes(os.urandom(4096))
+    await bring(b, "shop_kernel", kernel)
+    await create(b, "shop_web", start=False, nics=[{"network": "shop_net"}])
+    await create(b, "shop_old", start=False)
+    await do(b, b.vms.delete, DeleteVm(vm="shop_old", trash=True))
+    await settled(a, b, vms=1)
+    assert await refused(a, a.projects.delete("shop"), "vm.conflict") == (
+        "the project is not empty: VMs shop_web; images shop_kernel; trash of shop_old; "
+        "networks shop_net"
+    )
+
+    # A create that begins after the nodes have answered, and before the deletion is committed.
+    await add_project(a, b, name="lab")
+    find, vm = a.projects._contents.find, Vm(name="lab_web", memory_bytes=MIB)
+
+    async def hold(task_status):
+        async with b.admission.claiming(vm, Purpose.CREATE):
+            task_status.started()
+            await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+
+        async def find_and_lose_the_race(*arguments):
+            a.projects._contents.find = find
+            found = await find(*arguments)
+            await nursery.start(hold)
+            return found
+
+        a.projects._contents.find = find_and_lose_the_race
+        assert "lab_web" in await refused(a, a.projects.delete("lab"), "vm.conflict")
+        nursery.cancel_scope.cancel()
+    await settled(a, b, name="lab")
+    await a.projects.delete("lab")
+    call = b.vms.create(new_vm("lab_web"), "test")
+    assert await refused(b, call, "vm.not_found") == "project lab not found"
+    assert "not found" in await refused(
+        a, add_network(members[0], "lab_net", "10.9.0.0/24"), "vm.not_found"
+    )
+
+
+async def test_backups_are_charged_and_bring_back_a_deleted_project(
+    members, a, b, tmp_path, monkeypatch
+):
+    isolate_restic(tmp_path, monkeypatch)
+    vault = str(quick_repository(tmp_path / "vault"))
+    await a.backups.targets.add(AddBackupTarget(name="vault", location=vault, password=PASSWORD))
+    await add_project(a, b, vms=1, allows=["user-network"])
+    await create(a, "shop_db", start=False)
+    await do(a, a.disks.add, AddDisk(vm="shop_db", name="data", size_bytes=MIB))
+    await back_up(a, "shop_db")
+    copy = RestoreBackup(target="vault", source="shop_db", name="shop_copy")
+    assert "1 VM:" in await refused(a, a.backups.restores.restore(copy, "test"))
+    await do(a, a.disks.remove, RemoveDisk(vm="shop_db", disk="data"))
+    await edit_project(a, b, disk_bytes=MIB)
+    replace = ReplaceFromBackup(target="vault", vm="shop_db")
+    assert "of disk" in await refused(a, a.backups.disks.replace(replace, "test"))
+
+    await delete_vm(members[0], "shop_db")
+    await settled(a, b, vms=0)
+    await a.projects.delete("shop")
+    everything = RestoreAllBackups(target="vault")
+    result = await ended(a, await a.backups.cluster_restores.restore_all(everything, "test"))
+    assert result["restored"] == ["shop_db"]
+    assert "project shop was created without a quota" in result["warning"]
+    assert (await b.projects.view("shop"))["allows"] == ["user-network"]

@@ -1,0 +1,135 @@
+"""What a project allows its VMs and images."""
+
+from typing import get_args
+
+import pytest
+
+from novacron.cli.projects import HOST_ACCESS
+from novacron.orchestration.doctor.projects import project_checks
+from novacron.orchestration.images.requests import ImportImage
+from novacron.orchestration.networks.requests import AddNic, EditNic
+from novacron.orchestration.nodes import own
+from novacron.orchestration.projects.core import check_needs, needs_of, permitting
+from novacron.orchestration.projects.records import PROJECTS, HostAccess, Project
+from novacron.orchestration.projects.requests import CreateProject, EditProject
+from novacron.orchestration.requests import EditVm
+from novacron.orchestration.storage.requests import (
+    AddDisk,
+    CloneVm,
+    MoveDisk,
+    RestoreSnapshot,
+    TakeSnapshot,
+)
+from novacron.vm.errors import ProjectRuleError
+from novacron.vm.spec import Nic, Publish, Vm
+from novacron.vm.versions import PROJECTS_SPEC_VERSION
+from tests.orchestration.backups.nodes import do
+from tests.orchestration.imports.test_archives import parts_of
+from tests.orchestration.networks.reserving import add_network
+from tests.orchestration.projects.shop import add_project, edit_project, new_vm, refused
+from tests.orchestration.qemu_host import MIB, create
+
+NOT_ALLOWED = "project.not_allowed"
+OWN = {"kind": "private", "network": "shop_net"}
+
+
+def nic(**fields):
+    return {"nics": (Nic(**{"mac": "52:54:00:00:00:01", "host_loopback": False} | fields),)}
+
+
+@pytest.mark.parametrize(
+    ("settings", "options"),
+    [
+        (nic(), "--allow user-network"),
+        (nic(host_loopback=True), "--allow user-network,loopback"),
+        (nic(kind="bridge", bridge="br0"), "--allow bridges"),
+        (nic(kind="lan", network="shop_lan"), "--networks shop_lan"),
+        (nic(kind="private", network="blog_net"), "--networks blog_net"),
+        (nic(**OWN, anti_spoofing=False), "--allow spoofing"),
+        (nic(**OWN, publish=(Publish(host_port=80, guest_port=80),)), "--allow ports"),
+        ({"pci_devices": ("gpu",)}, "--allow pci"),
+        ({"cpu_model": "Host"}, "--allow host-cpu"),
+        ({"cpu_model": "Haswell,vmx=on"}, "--allow host-cpu"),
+        ({"pool": "fast"}, "--pools local,fast"),
+    ],
+)
+def test_a_refusal_says_what_would_permit_the_setting(settings, options):
+    project = Project(created_at=0, pools=("local",))
+    plain = Vm(name="shop_web", memory_bytes=MIB, cpu_model="Haswell,-vmx", **nic(**OWN))
+    check_needs("shop", project, needs_of(plain), "")
+    needs = [*needs_of(plain.model_copy(update=settings))]
+    with pytest.raises(ProjectRuleError) as refusal:
+        check_needs("shop", project, needs, "")
+    assert refusal.value.remedy.endswith(f"novacron project edit shop {options}")
+    check_needs("shop", permitting(project, needs), needs, "")
+
+
+def test_the_command_knows_every_permission():
+    assert get_args(HostAccess) == HOST_ACCESS
+
+
+@pytest.mark.slow
+async def test_every_way_in_is_checked_for_what_is_new(members, a):
+    await add_network(members[0], "office")
+    await add_network(members[0], "backend", "10.21.0.0/24")
+    await add_project(a, pools=["Team"], networks=["default_Office"])
+    await add_project(a, name="lab")
+    assert (await create(a, "lab_web", start=False)).nics == ()
+    request = await a.vms.resolve_networks(new_vm("shop_web"))
+    assert [one.network for one in request.nics] == ["office"]
+    await create(a, "shop_web", start=False, pool="team")
+    await create(a, "plain", start=False, pool="team")
+    export = b"".join([chunk async for chunk in a.exports.send("plain", "test")])
+    url = "http://127.0.0.1:9/disk.qcow2"
+    for call, subject in (
+        (a.vms.create(new_vm("shop_db"), "test"), "the pool local"),
+        (a.disks.add(AddDisk(vm="shop_web", name="b", size_bytes=MIB, pool="local"), ""), "pool"),
+        (a.disk_moves.move(MoveDisk(vm="shop_web", disk="root", pool="local"), "test"), "pool"),
+        (a.images.receive("shop_iso", "iso", "", 0, "", "test", parts_of(b"")), "the pool local"),
+        (a.images.fetch(ImportImage(url=url, name="shop_os", pool="team"), "test"), "downloads"),
+        (a.nics.add(AddNic(vm="shop_web", network="backend"), "test"), "the network backend"),
+        (a.nics.add(AddNic(vm="shop_web", network="user"), "test"), "the user network"),
+        (a.nics.edit(EditNic(vm="shop_web", nic="office", anti_spoofing=False)), "anti-spoofing"),
+        (a.vms.edit(EditVm(vm="plain", name="shop_plain")), "the user network"),
+        (a.clones.clone(CloneVm(vm="plain", name="shop_copy"), "test"), "the user network"),
+        (a.imports.receive("shop_in", len(export), "", parts_of(export), "team"), "user network"),
+    ):
+        assert subject in await refused(a, call, NOT_ALLOWED)
+
+    # A VM keeps what it has, but no snapshot brings it back.
+    await edit_project(a, allows=["ports"])
+    await a.vms.edit(
+        EditVm(
+            vm="shop_web",
+            publish=[{"host_port": 8080, "guest_port": 80, "host_address": "0.0.0.0"}],
+        )
+    )
+    await do(a, a.snapshots.take, TakeSnapshot(vm="shop_web", name="open"))
+    await edit_project(a, allows=[], networks=[], pools=["local"])
+    await a.vms.edit(EditVm(vm="shop_web", cpus=2))
+    await a.vms.edit(EditVm(vm="shop_web", publish=[]))
+    call = a.snapshots.restore(RestoreSnapshot(vm="shop_web", snapshot="open"), "test")
+    assert "the published port" in await refused(a, call, NOT_ALLOWED)
+
+
+@pytest.mark.slow
+async def test_older_nodes_and_lost_projects_are_named(a, b, monkeypatch):
+    async def finding():
+        return await project_checks(a.node["projects"].loaded, a.context.cluster)["projects"]()
+
+    assert project_checks(a.node["projects"].loaded, a.context.cluster) == {}
+    await add_project(a)
+    await create(a, "shop_web", start=False)
+    assert (await finding()).status == "ok"
+    await (await a.context.cluster.start()).update(PROJECTS, "shop", lambda _: None)
+    assert (await finding()).commands == ("novacron project create shop",)
+    await a.vms.edit(EditVm(vm="shop_web", description="takes nothing more"))
+
+    monkeypatch.setattr(own, "SPEC_VERSION", PROJECTS_SPEC_VERSION - 1)
+    await a.neighbours.query_all()
+    assert "the release on b has no projects" in (await finding()).summary
+    for call in (
+        a.projects.create(CreateProject(name="lab")),
+        a.projects.edit(EditProject(project="default", vms=1)),
+    ):
+        assert "the release on b" in await refused(a, call, "vm.conflict")
