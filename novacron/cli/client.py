@@ -21,6 +21,7 @@ from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
 from novacron.errors import ApiError
 from novacron.parsing.address import connectable_host, is_loopback, join_address
+from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.system import rights
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ class NodeClient(ApiEndpoint):
         self.user = ""  # The person who runs the command, for the node's audit log.
         self.node = ""  # The node that calls are forwarded to; empty for the one at the address.
         self.project = ""  # Empty: the node chooses.
+        self._knows_projects = False
         self._token = token
 
     def get(
@@ -117,6 +119,25 @@ class NodeClient(ApiEndpoint):
             headers["NovaCron-User"] = quote(self.user, safe=" ()@", errors="replace")
         return headers
 
+    def check_knows_projects(self) -> None:
+        """Raise ApiError if the node would ignore the project, and take its ``web`` for another."""
+        if self._knows_projects or self.project in ("", DEFAULT_PROJECT):
+            return
+        from copy import copy
+
+        probe = copy(self)
+        probe.project = ""  # Otherwise an unknown project would be missing too.
+        try:
+            with suppress(NodeDeniedError):  # The call itself gets the better message.
+                probe.get("projects")
+        except ResourceMissingError:
+            raise NodeRefusedError(
+                f"cannot work in project {self.project}",
+                why="the node's release has no projects",
+                remedy="upgrade the cluster, or use --project default",
+            ) from None
+        self._knows_projects = True
+
     def _call_api(
         self,
         method: str,
@@ -127,6 +148,8 @@ class NodeClient(ApiEndpoint):
         length: int | None = None,
     ) -> Any:
         changes = method != "GET" and not (method == "POST" and path.endswith(_READ_ONLY_POSTS))
+        if changes:
+            self.check_knows_projects()
         connection = self.connect(timeout_seconds)
         try:
             status, body = self._send_http_request(

@@ -142,6 +142,8 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
     import trio
     from trio_websocket import ConnectionRejected, wrap_client_stream
 
+    if client.project:
+        await trio.to_thread.run_sync(client.check_knows_projects, abandon_on_cancel=True)
     headers = [(name.encode(), value.encode()) for name, value in client.headers().items()]
     try:
         async with trio.open_nursery() as nursery:

@@ -82,5 +82,13 @@ def test_a_file_is_uploaded_although_another_project_has_its_content(cli, rest, 
     assert body["image"] == "shop_debian/13"
 
 
+def test_an_earlier_release_is_not_asked_to_change_a_namesake(cli, rest):
+    status, _, errors = cli("vm", "rename", "web", "old", "--project", "shop")
+    assert (status, "has no projects" in errors, rest.patched) == (1, True, [])
+    rest.by_path["/api/v1/projects"] = (200, {"projects": []})
+    rest.by_path["/api/v1/vms/web"] = (200, vm_view(name="shop_old"))
+    assert cli("vm", "rename", "web", "old", "--project", "shop")[0] == 0
+
+
 def test_the_login_is_not_guessed_from_the_project():
     assert default_user(vm_view(image="research_custom")) == "root"
