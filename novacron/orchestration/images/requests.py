@@ -6,11 +6,12 @@ from pydantic import Field
 
 from novacron.orchestration.requests import (
     DataBytes,
+    FullName,
     ImageReference,
-    Name,
     OfVm,
     Reference,
     Request,
+    TargetProject,
 )
 from novacron.vm.storage.images.names import CATALOG_NAME
 
@@ -27,7 +28,9 @@ Checksum = Annotated[
 class SendImage(Request):
     """Upload an image."""
 
-    name: Name | None = Field(None, description="The image's name. Null: derived from the file.")
+    name: FullName | None = Field(
+        None, description="The image's name. Null: derived from the file."
+    )
     kind: Literal["disk", "iso", "boot"] | None = Field(
         None, description="Image kind. Null: detected from the content."
     )
@@ -39,6 +42,7 @@ class SendImage(Request):
     pool: Reference = Field("local", description="Storage pool for the image.")
     data_bytes: DataBytes = None
     checksum: Checksum = None
+    project: TargetProject = None
 
 
 class ListImages(Request):
@@ -66,7 +70,7 @@ class ImportImage(Request):
         max_length=4096,
         description="The image's http:// or https:// URL, or its name in the catalog.",
     )
-    name: Name | None = Field(None, description="The image's name. Null: the file's name.")
+    name: FullName | None = Field(None, description="The image's name. Null: the file's name.")
     kind: Literal["disk", "iso", "boot"] | None = Field(
         None, description="Image kind. Null: detected from the content."
     )
@@ -75,6 +79,7 @@ class ImportImage(Request):
     )
     pool: Reference = Field("local", description="Storage pool for the image.")
     checksum: Checksum = None
+    project: TargetProject = None
 
 
 class ChangeCdrom(OfVm):

@@ -16,6 +16,8 @@ from typing import Annotated, Final, Literal, TypeVar
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
+from novacron.parsing.project_names import short_name
+
 PORT_PREFIX: Final = "ncp"
 BRIDGE_PREFIX: Final = "ncb"
 VXLAN_PREFIX: Final = "ncx"
@@ -41,7 +43,8 @@ Address = Annotated[IPv4Address | IPv6Address, AfterValidator(_without_scope)]
 Subnet = Annotated[IPv4Network | IPv6Network, AfterValidator(_without_scope)]
 AddressInSubnet = Annotated[IPv4Interface | IPv6Interface, AfterValidator(_without_scope)]
 Mac = Annotated[str, Field(pattern=r"^([0-9a-f]{2}:){5}[0-9a-f]{2}$")]
-HostName = Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9.-]{0,62}$")]
+HostName = Annotated[str, Field(pattern=r"^([a-z0-9-]{1,32}_)?[A-Za-z0-9][A-Za-z0-9.-]{0,62}$")]
+"""The full name of a VM or a network."""
 InterfaceName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}$")]
 NetworkId = Annotated[int, Field(ge=1, lt=2**24)]
 """Unique in the cluster; also a private network's VXLAN network identifier."""
@@ -198,6 +201,11 @@ class HostDescription(Strict):
 
     def private_networks(self) -> list[PrivateNetwork]:
         return [network for network in self.networks if isinstance(network, PrivateNetwork)]
+
+
+def domain_of(network: str) -> str:
+    """Return the DNS domain of a private network. Guests know nothing of projects."""
+    return f"{short_name(network)}.{DNS_SUFFIX}".lower()
 
 
 def port_name(mac: str) -> str:

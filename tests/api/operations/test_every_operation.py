@@ -227,6 +227,16 @@ async def images_and_pools(call: Rest) -> None:
     await call("pool.remove", pool="nfs")
 
 
+async def projects(call: Rest) -> None:
+    await call("project.create", name="shop", cpus=4, pools=["local"], allows=["ports"])
+    edited = await call("project.edit", project="shop", cpus=-1, vms=0, allows=[])
+    assert (edited["quota"].get("cpus"), edited["quota"]["vms"]) == (None, 0)
+    assert (edited["pools"], edited.get("allows", [])) == (["local"], [])
+    await call("project.read", project="shop")
+    await call("project.list")
+    await call("project.delete", project="shop")
+
+
 async def vms(call: Rest) -> None:
     web = SMALL_VM | {"name": "web", "image": "base"}
     await call("vm.create.plan", **web)
@@ -354,6 +364,7 @@ async def test_every_operation_of_one_node_answers_as_declared(
     async with running(tmp_path / "alone", settings) as node, call.at(node):
         for part in (the_node, access, images_and_pools, vms, disks_and_trash, networks):
             await part(call)
+        await projects(call)
         await the_cluster_state(call)
         await lists(call, ROWS.keys() - BACKUPS)
     call.assert_covered(ROWS.keys() - BACKUPS - NEED_A_PEER - ELSEWHERE.keys())
