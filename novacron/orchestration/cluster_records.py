@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from novacron.cluster.collections.collection import Collection, T
     from novacron.cluster.collections.service import Collections
     from novacron.cluster.state.component import StateComponent
+    from novacron.cluster.state.sealing.service import ClusterSecrets
     from novacron.cluster.state.service import ClusterStateService
     from novacron.orchestration.controller import Controller, Watch
 
@@ -88,6 +89,18 @@ class ClusterRecords:
                 remedy="see `novacron status`",
             )
         return (await self._state.service()).collections
+
+    async def secrets(self) -> ClusterSecrets:
+        """Return what seals and opens the secrets in records, starting the state if necessary."""
+        await self.start()
+        return self.started_secrets
+
+    @property
+    def started_secrets(self) -> ClusterSecrets:
+        """The same, for a caller that has a record, so that the state has started."""
+        assert self._state is not None
+        assert self._state.started_secrets is not None
+        return self._state.started_secrets
 
     async def load(self, within: float = float("inf")) -> Collections | None:
         """Wait for the saved records, without starting the state on a standalone node."""

@@ -63,6 +63,14 @@ class ReplicaFile:
         keys = stored.keys() | records.keys()
         self.save({key: records.get(key) for key in keys if stored.get(key) != records.get(key)})
 
+    def erase_history(self) -> None:
+        """Erase former values from free pages and the WAL. Raises OSError."""
+        try:
+            self._open_database().executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
+        except sqlite3.Error as exc:
+            self.close()
+            raise OSError(str(exc)) from exc
+
     def close(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:

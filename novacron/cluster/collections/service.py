@@ -66,6 +66,7 @@ class Collections:
         self._reload_subscribers: list[Callable[[], None]] = []
         self._unsaved: set[str] = set()
         self._save_all = False
+        self._erase_requested = False
         self._save_failure = ""
         self._save_requested = trio.Event()
         self._publications: dict[str, Callable[[], Any]] = {}
@@ -204,6 +205,11 @@ class Collections:
                 await self._save_replica()
                 await trio.to_thread.run_sync(self._copy.close)
 
+    def erase_history_soon(self) -> None:
+        """Have the former values of records erased from the replica's file with the next save."""
+        self._erase_requested = True
+        self._save_requested.set()
+
     def reload(self) -> None:
         """List all records again after the store switched to a state with other revisions."""
         self._position = None
@@ -292,12 +298,15 @@ class Collections:
     async def _save_replica(self) -> None:
         keys, self._unsaved = self._unsaved, set()
         everything, self._save_all = self._save_all, False
+        erase, self._erase_requested = self._erase_requested, False
         try:
             if everything:
                 await trio.to_thread.run_sync(self._copy.replace, dict(self._values))
             elif keys:
                 changes = {key: self._values.get(key) for key in keys}
                 await trio.to_thread.run_sync(self._copy.save, changes)
+            if erase:
+                await trio.to_thread.run_sync(self._copy.erase_history)
         except OSError as exc:
             # Retry with the next change: a full disk must not stop the watch.
             self._save_all = True

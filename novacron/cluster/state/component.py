@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.cluster.collections.service import Collections
     from novacron.cluster.state.backup import ClusterBackups
+    from novacron.cluster.state.sealing.erasure import ClearTextEraser
+    from novacron.cluster.state.sealing.service import ClusterSecrets
     from novacron.cluster.state.service import ClusterStateService
     from novacron.cluster.state.store import StateStore
 
@@ -39,8 +41,11 @@ _METHODS: Final = (
     "state.seat",
     "state.gossip",
     "state.rest",
+    "state.keys",
+    "state.key_fetch",
+    "state.key_store",
 )
-"""The peer methods, described in :mod:`novacron.cluster.state.messages`."""
+"""The peer methods, described in :mod:`novacron.cluster.state.messages` and ``sealing/service.py``."""
 
 
 class StateComponent(Announcer, ObservableComponent):
@@ -65,6 +70,9 @@ class StateComponent(Announcer, ObservableComponent):
         self._address = network_settings.advertise_address or network_settings.listen_address
         self._data = data
         self._service: ClusterStateService | None = None
+        self.started_secrets: ClusterSecrets | None = None
+        """What :meth:`secrets` returns, once the state has started."""
+        self.eraser: ClearTextEraser | None = None
         self._recovering = trio.Lock()
         self._ready = trio.Event()
         self._start_requested = trio.Event()
@@ -94,6 +102,12 @@ class StateComponent(Announcer, ObservableComponent):
     async def collections(self) -> Collections:
         """Return the cluster's typed records, starting the state service if necessary."""
         return (await self.service()).collections
+
+    async def secrets(self) -> ClusterSecrets:
+        """Return what seals and opens the secrets in records, starting the state if necessary."""
+        await self.service()
+        assert self.started_secrets is not None
+        return self.started_secrets
 
     async def wait_started(self) -> ClusterStateService:
         """Wait for the state service without starting it; a standalone node waits forever."""
@@ -160,10 +174,14 @@ class StateComponent(Announcer, ObservableComponent):
                 await self._start_requested.wait()
                 nursery.cancel_scope.cancel()
         service = await trio.to_thread.run_sync(self._create_state_service)
+        secrets, eraser = await trio.to_thread.run_sync(self._load_secrets, service)
         await service.open()
-        self._service = service
+        self._service, self.started_secrets, self.eraser = service, secrets, eraser
         self._opened.set()
-        await service.run()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(secrets.run)
+            nursery.start_soon(eraser.run)
+            await service.run()
 
     async def _start_on_first_peer(self) -> None:
         """Request the start of the cluster state service once this node has a peer."""
@@ -182,9 +200,18 @@ class StateComponent(Announcer, ObservableComponent):
             self._address,
         )
 
+    def _load_secrets(self, service: ClusterStateService) -> tuple[ClusterSecrets, ClearTextEraser]:
+        from novacron.cluster.state.sealing.erasure import ClearTextEraser
+        from novacron.cluster.state.sealing.service import ClusterSecrets
+
+        secrets = ClusterSecrets(service, self._security)
+        secrets.keys.load()
+        return secrets, ClearTextEraser(service, secrets, self._recovering)
+
     def _make_peer_request_handler(self, method: str) -> RequestHandler:
         async def forward_to_state_service(session: PeerSession, body: bytes) -> bytes:
-            return await (await self.service()).handlers[method](session, body)
+            handler = (await self.service()).handlers.get(method)
+            return await (handler or (await self.secrets()).handlers[method])(session, body)
 
         return forward_to_state_service
 

@@ -9,6 +9,7 @@ from typing import ClassVar, Final, TypeVar
 
 import trio
 
+from novacron.cluster.collections.collection import SECRET_SUFFIX
 from novacron.cluster.state.engine import (
     MAX_PAGE_ENTRIES,
     Commit,
@@ -166,6 +167,18 @@ COMMIT;
         """Mark this file as obsolete because the state has migrated elsewhere."""
         await self._change(lambda raw: raw.execute("UPDATE head SET moved = 1").close())
         self._notify_watchers()
+
+    async def erase_history(self) -> None:
+        """Erase all former values, and the credentials in a file that is obsolete."""
+
+        def delete_former_values(raw: sqlite3.Connection) -> None:
+            head = _read_head_row(raw)
+            _compact(raw, head.number)
+            if head.moved:
+                raw.execute("DELETE FROM entry WHERE instr(key, ?)", (f"{SECRET_SUFFIX}/",))
+
+        await self._change(delete_former_values)
+        await super().erase_history()
 
     async def begin_epoch(self) -> None:
         """Start a new epoch, keeping all entries and forcing watchers to list them again."""

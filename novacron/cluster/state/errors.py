@@ -62,6 +62,12 @@ class StateFullError(StateError, UnavailableError):
     code: ClassVar[str] = "state.full"
 
 
+class SecretUnavailableError(StateError, UnavailableError):
+    """A secret cannot be sealed or opened until another node is reachable or upgraded."""
+
+    code: ClassVar[str] = "state.secret_unavailable"
+
+
 class VoterError(StateError, UnavailableError):
     """etcd cannot run on this node, or rejected a request."""
 

@@ -185,6 +185,10 @@ RULES: dict[str, Rule] = {
     "state.gossip": Rule(None, node=True),
     "state.rest": Rule(None, node=True),
     "state.seat": Rule(None, node=True, changes=True),
+    # The keys of the secrets in cluster records. Each handing over of a key is audited.
+    "state.keys": Rule(None, node=True),
+    "state.key_fetch": Rule(None, node=True, changes=True),
+    "state.key_store": Rule(None, node=True, changes=True),
     # Cache invalidation: the worst a peer can cause is a reload.
     "cache.changed": Rule(None, node=True),
     # The signed CA bundle, and each node's signed report that it trusts the bundle.

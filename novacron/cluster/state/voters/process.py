@@ -86,6 +86,8 @@ class EtcdProcess:
         self.deny_list = EtcdDenyList(directory, data, security)
         self.proxy: Proxy | None = None
         """Takes effect at the next start."""
+        self.snapshot_entries: int | None = None
+        """After how many log entries etcd takes a snapshot, from its next start; None: its default."""
         self._data = data
         self._update_deny_list = update_deny_list
         self._woken = trio.Event()
@@ -351,10 +353,14 @@ class EtcdProcess:
             "pre-vote": "true",
             "auto-compaction-mode": "periodic",
             "auto-compaction-retention": "1h",
+            # Log files that a snapshot has made obsolete may hold the clear text of secrets.
+            "max-wals": "1",
             "quota-backend-bytes": str(QUOTA_BYTES),
             "logger": "zap",
             "log-level": "warn",
         }
+        if self.snapshot_entries is not None:
+            found["snapshot-count"] = str(self.snapshot_entries)
         return [f"--{name}={value}" for name, value in found.items()]
 
     def _current_tls_files(self) -> TlsFiles:
