@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
+import contextlib
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -45,6 +47,7 @@ class PoolAccess:
     def __init__(self, pools: Pools, grant_access: Callable[[str], Awaitable[None]]) -> None:
         self._pools = pools
         self._grant_access = grant_access
+        self._opening: Counter[Path] = Counter()
 
     async def prepare_start(self, vm: Vm, images: Mapping[str, Image], *, fence: bool) -> None:
         """Lock out the VM's earlier QEMUs, and provide the files that QEMU reads from this host."""
@@ -75,6 +78,30 @@ class PoolAccess:
                 await trio.to_thread.run_sync(write_atomically, config, text.encode())
                 await self._grant_access(str(config))
             await driver.writers(vm.id).note_foreign_clients()
+
+    @contextlib.asynccontextmanager
+    async def opening(self, vm: Vm, run_directory: Path, pool: str) -> AsyncIterator[None]:
+        """Enclose the command with which a running QEMU opens a volume of *pool*."""
+        self._opening[run_directory] += 1
+        try:
+            await self.before_open(vm, run_directory, [pool])
+            yield
+        finally:
+            self._opening -= Counter([run_directory])
+            self.erase_keys(run_directory)
+
+    def erase_keys(self, run_directory: Path) -> None:
+        """Empty the files with QEMU's keys, which it reads only when it opens a volume.
+
+        They stay, since they tell :meth:`after_exit` which pools were used. This does not wait for
+        a thread, so that no other opening can begin meanwhile.
+        """
+        for pool in () if self._opening[run_directory] else self._pools.all():
+            if not pool.capabilities.on_file_system:
+                config = run_directory / pool.client_config
+                with contextlib.suppress(OSError):  # `novacron doctor` reports what remains.
+                    if config.lstat().st_size:
+                        write_atomically(config, b"")
 
     async def after_open(self, vm: Vm, pools: Collection[str]) -> None:
         """Call this before QEMU writes. Raises VmConflictError if another node has taken the VM."""

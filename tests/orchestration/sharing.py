@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from pathlib import Path
 from types import SimpleNamespace
 
 import trio
@@ -10,6 +11,7 @@ import trio
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
+from novacron.cluster.state.sealing.keys import ClusterKeys, id_of, seal_with
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.failover.requests import RecoverVm
 from tests.orchestration.qemu_host import Host, ended, until
@@ -17,6 +19,29 @@ from tests.orchestration.twins import Switchboard
 
 NEEDS_WHOLE_STATE = {"exchange host reports", "apply the guest networks"}
 """Work that needs gossip or a host's kernel; other tests have these."""
+
+
+class OneKeySecrets:
+    """Seals as the product does, with a key that every host has from the start."""
+
+    KEY = bytes(range(32))
+    is_enabled = True
+
+    def __init__(self):
+        self.keys = ClusterKeys(DataDirectory(Path()), None)
+        self.keys.held = {id_of(self.KEY): self.KEY}
+
+    async def can_seal(self):
+        return True
+
+    async def seal(self, secret, context):
+        return seal_with(self.KEY, secret, context)
+
+    async def open(self, sealed, context):
+        return self.keys.open(sealed, context)
+
+    async def fetch_key(self, sealed):
+        """There is no other key."""
 
 
 def state_of(service):
@@ -37,6 +62,8 @@ def state_of(service):
         collections=collections,
         store=store,
         started_service=service,
+        started_secrets=OneKeySecrets(),
+        eraser=None,
         is_standalone=False,
         available=False,
         uses_external_etcd=False,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import sys
+from functools import partial
 from typing import TYPE_CHECKING
 
 from novacron.cli.command import DATA_DIRECTORY, Command
@@ -57,7 +58,7 @@ def shut_down_host_guests(args: argparse.Namespace) -> int:
             settings.orchestration,
             node.directory,
             report_guest_shutdown,
-            serve_backup,
+            partial(serve_backup, node.keyring),
         )
     document = {"vms": [outcome._asdict() for outcome in outcomes]}
     print_result(args, document, () if outcomes else "no VM is running")

@@ -7,13 +7,16 @@ of its block. Without the backup it would be powered off with its caches unwritt
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from pathlib import Path
 
 import trio
 
 from novacron.cluster.collections.local_copy import REPLICA_FILE, ReplicaFile
+from novacron.cluster.state.sealing.keys import ClusterKeys
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.backups.records import TARGETS
+from novacron.security.keys.keyring import Keyring
 from novacron.vm.backups.disk_server import DiskServer
 from novacron.vm.backups.location import Location
 from novacron.vm.errors import VmNotFoundError
@@ -21,10 +24,12 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage.backup_chains import RESTORE_SOCKET
 
 
-async def serve_backup(data: DataDirectory, vm: Vm, run_directory: Path) -> None:
-    """Serve the disks that *vm* has not copied yet, until cancelled. Raises VmError."""
+async def serve_backup(
+    open_keyring: Callable[[], Keyring], data: DataDirectory, vm: Vm, run_directory: Path
+) -> None:
+    """Serve the disks that *vm* has not copied yet, until cancelled. Raises NovaCronError."""
     chains = [disk.restoring for disk in vm.disks if disk.restoring]
-    location = await trio.to_thread.run_sync(_saved_location, data, chains[0].target)
+    location = await trio.to_thread.run_sync(_saved_location, open_keyring, data, chains[0].target)
     server = DiskServer(run_directory / RESTORE_SOCKET)
     try:
         await server.start(location, chains)
@@ -33,9 +38,18 @@ async def serve_backup(data: DataDirectory, vm: Vm, run_directory: Path) -> None
         await server.stop()
 
 
-def _saved_location(data: DataDirectory, target: str) -> Location:
+def _saved_location(
+    open_keyring: Callable[[], Keyring], data: DataDirectory, target: str
+) -> Location:
     with contextlib.closing(ReplicaFile(data.state / REPLICA_FILE)) as replica:
         stored = replica.load_records().get(TARGETS.prefix + target)
     if stored is None:
         raise VmNotFoundError(f"this node has no record of backup target {target}")
-    return TARGETS.decode(stored).location
+
+    def open_secret(sealed: str, context: str) -> str:
+        with contextlib.closing(open_keyring()) as keyring:
+            keys = ClusterKeys(data, keyring)
+            keys.load()
+        return keys.open(sealed, context)
+
+    return TARGETS.decode(stored).whole_location(open_secret)

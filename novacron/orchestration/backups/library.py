@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from novacron.cluster.state.errors import StateError
 from novacron.orchestration.backups import core, lineage
 from novacron.orchestration.backups.holds import BackupHolds
 from novacron.orchestration.backups.records import (
@@ -22,13 +23,14 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.queue import TaskContext
 from novacron.vm.backups.index import Backup, Index
+from novacron.vm.backups.location import Location
 from novacron.vm.backups.locks import ResticNode
 from novacron.vm.backups.manifest import Lineage
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.restic import Restic
 from novacron.vm.backups.writer import Progress
-from novacron.vm.errors import VmNotFoundError
+from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Vm
 
 
@@ -74,12 +76,25 @@ class BackupLibrary:
                 f"backup target {name} does not exist",
                 remedy="see `novacron backup target list`, or add it with `novacron backup target add`",
             )
+        if target.sealed:
+            await self.cluster.started_secrets.fetch_key(target.sealed)
         return target
+
+    def location(self, target: Target) -> Location:
+        """Return the target's location with its secrets. Raises VmUnavailableError."""
+        try:
+            return target.whole_location(lambda *ask: self.cluster.started_secrets.keys.open(*ask))
+        except StateError as exc:
+            raise VmUnavailableError(
+                f"cannot use backup target {target.name}",
+                why=f"its secrets cannot be decrypted: {exc.why}",
+                remedy=f"{exc.remedy} with `novacron backup target add`",
+            ) from exc
 
     def repository(self, target: Target, task: TaskContext | None = None) -> Repository:
         notify = task.progress if task is not None else lambda text: None
         return Repository(
-            Restic(target.name, target.location, self._cache, notify, self.restic_node)
+            Restic(target.name, self.location(target), self._cache, notify, self.restic_node)
         )
 
     async def open(self, task: TaskContext, name: str, vm_id: str = "") -> tuple[Repository, Index]:

@@ -73,13 +73,14 @@ class TargetProbes:
 
         holders: list[Holder] = []
         free_bytes = None
-        repository = self._library.repository(await self._library.find_target(name))
+        target = await self._library.find_target(name)
         async with trio.open_nursery() as nursery:
             for node in self._peers.all_nodes():
                 nursery.start_soon(ask, node)
             own = probes[self._own.name] = await self._probe(self._own.id, request)
             try:
                 if own.repository:
+                    repository = self._library.repository(target)
                     holders = await repository.locks.holders()
                     free_bytes = await repository.free_bytes()
             except VmError as exc:

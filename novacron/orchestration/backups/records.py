@@ -2,20 +2,63 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import json
+from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated, Final, Literal
 
-from pydantic import Field
+from pydantic import Field, model_validator
 
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
 from novacron.cluster.state.store import Put
 from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.vm.backups.location import Location
 
+_SECRET_FIELDS: Final = {"password", "s3_access_key_id", "s3_secret_key", "ssh_key"}
+
 
 class Target(SharedRecord):
     name: str
     location: Location
+    """Without its secrets if they are sealed; ``BackupLibrary.location`` returns it whole."""
+    sealed: Annotated[str, OMITTED_IF_EMPTY] = ""
+    """Empty while a node of the cluster has a release that cannot open it."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _allow_sealed_password(cls, fields: object) -> object:
+        if (
+            isinstance(fields, dict)
+            and fields.get("sealed")
+            and isinstance(location := fields.get("location"), dict)
+        ):
+            return fields | {"location": {"password": ""} | location}
+        return fields
+
+    @property
+    def context(self) -> str:
+        """With the URL, so that a changed record cannot send the secrets to another server."""
+        return f"backup target {self.name} at {self.location.url}"
+
+    def secrets_text(self) -> str:
+        return self.location.model_dump_json(include=_SECRET_FIELDS)
+
+    def with_sealed_secrets(self, sealed: str) -> Target:
+        location = self.location.model_copy(update=dict.fromkeys(_SECRET_FIELDS, ""))
+        return self.model_copy(update={"location": location, "sealed": sealed})
+
+    def whole_location(self, open_secret: Callable[[str, str], str]) -> Location:
+        """Return the location with its secrets. Raises what *open_secret* raises."""
+        if not self.sealed:
+            return self.location
+        return self.location.model_copy(update=json.loads(open_secret(self.sealed, self.context)))
+
+
+class _Targets(Collection[Target]):
+    """Omits sealed fields: an older release then refuses the record, and uses no empty password."""
+
+    def put(self, key: str, record: Target) -> Put:
+        omitted = {"location": _SECRET_FIELDS} if record.sealed else None
+        return Put(self.prefix + key, record.model_dump_json(exclude=omitted).encode())
 
 
 class Schedule(SharedRecord):
@@ -123,7 +166,7 @@ class Verifications(SharedRecord):
     findings: tuple[Finding, ...] = ()
 
 
-TARGETS = Collection(f"backup-targets{SECRET_SUFFIX}", Target)
+TARGETS = _Targets(f"backup-targets{SECRET_SUFFIX}", Target)
 SCHEDULES = _Schedules("backup-schedules", Schedule)
 STATUS = Collection("backup-status", BackupStatus)
 VERIFICATIONS = Collection("backup-verifications", Verifications)

@@ -53,7 +53,8 @@ class BackupSources:
 
     async def launch(self, id: str, target: str) -> None:
         """Start the VM's server before its files are known. Raises VmError."""
-        await self._server(id).launch((await self._library.find_target(target)).location, target)
+        location = self._library.location(await self._library.find_target(target))
+        await self._server(id).launch(location, target)
 
     async def serve(
         self, id: str, vm_name: str, chains: Sequence[BackupChain], manifest: str = ""
@@ -61,7 +62,7 @@ class BackupSources:
         """Start the VM's server unless it runs with the target's present keys. Raises VmError."""
         server = self._server(id)
         self._library.holds.keep(self._use, id, vm_name, chains)
-        location = (await self._library.find_target(chains[0].target)).location
+        location = self._library.location(await self._library.find_target(chains[0].target))
         if not server.serves(location, chains):
             await server.start(location, chains, manifest)
         return server

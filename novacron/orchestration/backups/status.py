@@ -120,9 +120,10 @@ class BackupOverview:
         return [found[name] for name in sorted(found)]
 
     async def _list(self, target: Target) -> Listing:
-        repository, index, free_bytes = self._library.repository(target), None, None
+        index, free_bytes = None, None
         problems, is_cached = [], False
         try:
+            repository = self._library.repository(target)
             with responding(target, self._library.restic_node.name):
                 async with self._slots[target.name]:
                     with trio.move_on_after(UNCACHED_SECONDS):

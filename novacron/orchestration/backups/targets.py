@@ -12,6 +12,7 @@ from novacron.orchestration.backups import core
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import SCHEDULES, TARGETS, Target
 from novacron.orchestration.backups.requests import AddBackupTarget, ListBackups, OfBackup
+from novacron.orchestration.backups.target_secrets import seal_target
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import Backup
@@ -65,14 +66,18 @@ class BackupTargets:
                     why=f"that name is in use for {old.location.url}",
                     remedy="choose another name",
                 )
-            return target
+            return stored
 
+        stored = target
         collections = await self._library.cluster.start()
         known, _ = await collections.read(TARGETS, target.name)
         replace(known)
         with responding(target, self._library.restic_node.name):
             # A known target without a repository is probably just not mounted.
             created = await self._library.repository(target).open(create=known is None)
+        secrets = await self._library.cluster.secrets()
+        if await secrets.can_seal():
+            stored = await seal_target(secrets, target)
         await collections.update(TARGETS, target.name, replace)
         return {**_target_view(target), "created": created}
 

@@ -19,6 +19,7 @@ from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
 from novacron.orchestration.backups.schedules import BackupSchedules
 from novacron.orchestration.backups.status import BackupOverview
+from novacron.orchestration.backups.target_secrets import TargetSecrets
 from novacron.orchestration.backups.targets import BackupTargets
 from novacron.orchestration.backups.verification import BackupVerification
 from novacron.orchestration.backups.verification_log import VerificationLog
@@ -55,6 +56,7 @@ class BackupServices(FeatureServices):
         self.locks = TargetLocks(library, context.peers, host.tasks)
         self.probes = TargetProbes(library, context)
         self.targets = BackupTargets(library, host.tasks)
+        self.target_secrets = TargetSecrets(context.cluster)
         self.removed_targets = RemovedTargets(host, context.cluster)
         log = VerificationLog(library, host.events)
         self.overview = BackupOverview(library, log, host.inventory, nodes.neighbours)
@@ -90,4 +92,5 @@ class BackupServices(FeatureServices):
             self.runner.result_controller,
             self.verification_runner.controller,
             self.removed_targets.controller,
+            self.target_secrets.controller,
         )

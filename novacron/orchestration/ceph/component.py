@@ -8,6 +8,7 @@ from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.storage.component import Storage
+from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.orchestration.ceph.wiring import CephServices
@@ -16,15 +17,22 @@ if TYPE_CHECKING:
 class Ceph(Feature["CephServices"]):
     name: ClassVar[str] = "ceph"
 
-    def __init__(self, orchestration: Orchestration, nodes: Nodes, storage: Storage) -> None:
+    def __init__(
+        self,
+        orchestration: Orchestration,
+        nodes: Nodes,
+        storage: Storage,
+        security: Security | None,
+    ) -> None:
         super().__init__(orchestration, nodes, storage)
         self._nodes = nodes
         self._storage = storage
+        self._keyring = security.keyring if security else None
 
     async def add_pools(self) -> None:
         from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
 
-        self.saved = SavedRbdPools(self.context.data, self.host.pools)
+        self.saved = SavedRbdPools(self.context.data, self.host.pools, self._keyring)
         await self.saved.load()
 
     async def close_pools(self) -> None:

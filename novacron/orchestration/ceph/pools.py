@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
+
+from pydantic import model_validator
 
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.cluster.state.sealing.service import SEALING
+from novacron.cluster.state.store import Put
+from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.ceph.requests import AddPool, RemovePool
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.controller import Controller
@@ -21,9 +26,30 @@ if TYPE_CHECKING:
 class CephPool(SharedRecord):
     settings: CephSettings | None
     """None once the pool is removed. A missing record means that the cluster state was lost."""
+    sealed_key: Annotated[str, OMITTED_IF_EMPTY] = ""
+    """In place of the key in ``settings``, once every node has a release that can open it."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _allow_sealed_key(cls, fields: object) -> object:
+        if (
+            isinstance(fields, dict)
+            and fields.get("sealed_key")
+            and isinstance(settings := fields.get("settings"), dict)
+        ):
+            return fields | {"settings": {"key": ""} | settings}
+        return fields
 
 
-CEPH_POOLS = Collection(f"ceph-pools{SECRET_SUFFIX}", CephPool)
+class _CephPools(Collection[CephPool]):
+    """Omits a sealed key: an older release then refuses the record, and keeps the key it has."""
+
+    def put(self, key: str, record: CephPool) -> Put:
+        omitted = {"settings": {"key"}} if record.sealed_key else None
+        return Put(self.prefix + key, record.model_dump_json(exclude=omitted).encode())
+
+
+CEPH_POOLS = _CephPools(f"ceph-pools{SECRET_SUFFIX}", CephPool)
 _CONTENTS = {"machines": "VMs", "images": "images", "trash": "trash entries"}
 
 
@@ -43,7 +69,7 @@ class CephPools:
             "follow the Ceph pools of the cluster",
             self._reconcile,
             keys=lambda: {*cluster.view(CEPH_POOLS), *saved.servers},
-            watches=[cluster.watch(CEPH_POOLS)],
+            watches=[cluster.watch(CEPH_POOLS), cluster.watch(SEALING, lambda key: saved.servers)],
             after=cluster.wait_started,
         )
 
@@ -69,12 +95,14 @@ class CephPools:
                     remedy=f"use pool {other}",
                 )
 
+        new = await self._record(name, settings)
+
         def replace(old: CephPool | None) -> CephPool:
             if old and old.settings and old.settings.id != settings.id:
                 raise VmConflictError(
                     what, why="another Ceph pool has that name", remedy="choose another name"
                 )
-            return CephPool(settings=settings)
+            return new
 
         await collections.update(CEPH_POOLS, name, replace)
         await self._saved.save(name, settings)
@@ -101,7 +129,33 @@ class CephPools:
     async def _reconcile(self, name: str) -> None:
         """Adopt the cluster's record of a pool, or publish this node's if the cluster has lost it."""
         if (record := self._cluster.view(CEPH_POOLS).get(name)) is not None:
-            await self._saved.save(name, record.settings)
+            await self._adopt(name, record)
         elif (server := self._saved.servers.get(name)) is not None:
-            own = CephPool(settings=server.client.settings)
+            own = await self._record(name, server.client.settings)
             self._cluster.publish(CEPH_POOLS, name, lambda now: now or own)
+
+    async def _adopt(self, name: str, record: CephPool) -> None:
+        """Save the pool on this node, and seal the key in its record if that is still to do."""
+        if (settings := record.settings) is None:
+            await self._saved.save(name, None)
+            return
+        secrets = await self._cluster.secrets()
+        if record.sealed_key:
+            key = await secrets.open(record.sealed_key, _context(name))
+            settings = settings.model_copy(update={"key": key})
+        await self._saved.save(name, settings)
+        if not record.sealed_key and secrets.is_enabled:
+            sealed = await self._record(name, settings)
+            collections = await self._cluster.start()
+            await collections.update(CEPH_POOLS, name, lambda now: sealed if now == record else now)
+
+    async def _record(self, name: str, settings: CephSettings) -> CephPool:
+        secrets = await self._cluster.secrets()
+        if not await secrets.can_seal():
+            return CephPool(settings=settings)
+        sealed = await secrets.seal(settings.key, _context(name))
+        return CephPool(settings=settings.model_copy(update={"key": ""}), sealed_key=sealed)
+
+
+def _context(pool: str) -> str:
+    return f"Ceph pool {pool}"

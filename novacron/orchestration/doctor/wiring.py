@@ -14,6 +14,7 @@ from novacron.orchestration.doctor.disk import check_disk
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
 from novacron.orchestration.doctor.pools import check_lost_pool
 from novacron.orchestration.doctor.runner import Check
+from novacron.orchestration.doctor.secrets import check_secrets
 from novacron.orchestration.doctor.secure_boot import check_secure_boot
 from novacron.orchestration.doctor.service import Doctor
 from novacron.orchestration.feature import FeatureServices
@@ -40,6 +41,7 @@ class DoctorServices(FeatureServices):
         self._networks = networks
         self._doctor = Doctor(context, host.hypervisor, host.pools, self._more_checks)
         self._host = host
+        self._context = context
 
     async def open(self) -> None:
         with contained("remove leftovers of the doctor's tests"):
@@ -57,6 +59,7 @@ class DoctorServices(FeatureServices):
         disk = partial(check_disk, self._reserve)
         secure_boot = partial(check_secure_boot, self._host.inventory, self._host.pools)
         own: dict[str, Check] = {"disk": disk, "secure-boot": secure_boot}
+        own["secrets"] = partial(check_secrets, self._context)
         return {**own, **self._lost_pool_checks(), **self._network_checks()}
 
     def _lost_pool_checks(self) -> Mapping[str, Check]:

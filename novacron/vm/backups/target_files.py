@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 
 import trio
 
+from novacron.system.memory_file import MemoryFile
 from novacron.units import KIB
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.messages import error_from_output
@@ -211,11 +212,9 @@ def ssh_options(location: Location, stack: contextlib.ExitStack) -> list[str]:
 
 
 def key_file(text: str, stack: contextlib.ExitStack) -> str:
-    descriptor, path = tempfile.mkstemp(prefix="novacron-")
-    stack.callback(os.unlink, path)
-    with open(descriptor, "w", encoding="utf-8") as file:
-        file.write(f"{text.strip()}\n")
-    return path
+    file = MemoryFile(f"{text.strip()}\n")
+    stack.callback(file.close)
+    return file.path
 
 
 def _quoted(path: str) -> str:

@@ -30,6 +30,7 @@ async def finish_start(hypervisor: Hypervisor, guest: Guest, vm: Vm) -> None:
         await guest.wait_started(START_TIMEOUT_SECONDS)
         if guest.ended.is_set():
             return
+        hypervisor.pool_access.erase_keys(guest.directory)
         await hypervisor.pool_access.after_open(vm, written_pools(vm))
         for disk in filter(Disk.has_limits, vm.disks):
             await set_limits(guest, disk)
@@ -49,6 +50,8 @@ async def resume_start(hypervisor: Hypervisor, guest: Guest, vm: Vm) -> None:
     try:
         if await trio.Path(guest.directory / START_MARKER).exists():
             await finish_start(hypervisor, guest, vm)
+        else:
+            hypervisor.pool_access.erase_keys(guest.directory)  # Earlier releases left them.
     except (VmError, OSError) as exc:
         log.error("cannot finish the start of a VM: %s", exc, extra={"vm": vm.name})
 
@@ -106,6 +109,6 @@ async def add_node(
     file = node.get("file", node)
     if "filename" in file:
         file |= await guest.passed_files.options(file["filename"])
-    await hypervisor.pool_access.before_open(vm, guest.directory, [pool])
-    await guest.execute("blockdev-add", node, within=IO_TIMEOUT_SECONDS)
+    async with hypervisor.pool_access.opening(vm, guest.directory, pool):
+        await guest.execute("blockdev-add", node, within=IO_TIMEOUT_SECONDS)
     await hypervisor.pool_access.after_open(vm, [pool])

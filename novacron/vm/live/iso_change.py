@@ -24,13 +24,13 @@ async def insert(hypervisor: Hypervisor, pools: Pools, guest: Guest, vm: Vm, dri
     """Give QEMU the ISO of *drive*. Idempotent. If it cannot be opened, the old one stays."""
     driver = driver_for(pools, drive.pool)
     await driver.prepare_raw(drive.file)
-    await hypervisor.pool_access.before_open(vm, guest.directory, [drive.pool])
     name = hot_plug.moved_node_prefix(drive) + secrets.token_hex(8)
     node = driver.vm_blockdev(drive.file, drive.format) | {"node-name": name, "read-only": True}
     if path := node["file"].get("filename"):
         node["file"] |= await guest.passed_files.read_only_options(path)
     try:
-        await guest.execute("blockdev-add", node, within=IO_TIMEOUT_SECONDS)
+        async with hypervisor.pool_access.opening(vm, guest.directory, drive.pool):
+            await guest.execute("blockdev-add", node, within=IO_TIMEOUT_SECONDS)
     except VmError:
         await block_nodes.close_unused_files(guest)
         raise

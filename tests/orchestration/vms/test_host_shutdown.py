@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import sys
+from functools import partial
 
 import pytest
 import trio
@@ -14,6 +15,7 @@ from novacron.files.lock import DataDirectoryLock
 from novacron.orchestration.backups.host_shutdown import serve_backup
 from novacron.orchestration.requests import OfVm
 from novacron.orchestration.vms.host_shutdown import dependents, shut_down_guests
+from novacron.security.keys.keyring import Keyring
 from novacron.tasks.record import TaskArguments
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.guest import Guest
@@ -24,9 +26,9 @@ from tests.orchestration.qemu_host import boot, create, state, until
 async def shut_down(host, timeout_seconds):
     outcomes = []
     settings = OrchestrationSettings(shutdown_timeout=timeout_seconds)
-    await shut_down_guests(
-        VmSettings(**host.vm), settings, DataDirectory(host.root), outcomes.append, serve_backup
-    )
+    data = DataDirectory(host.root)
+    serve = partial(serve_backup, partial(Keyring, data))
+    await shut_down_guests(VmSettings(**host.vm), settings, data, outcomes.append, serve)
     return [(outcome.name, outcome.result) for outcome in outcomes]
 
 

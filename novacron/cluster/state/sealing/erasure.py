@@ -40,6 +40,11 @@ SNAPSHOT_ENTRIES: Final = 8
 FILLER_BYTES: Final = 512 * KIB
 MAX_FILLERS: Final = 256
 """Twice what fills one of etcd's log files, which have 64 MB."""
+_GAVE_UP: Final = "that has failed; see `novacron logs`, and restart the node to try again"
+_KEPT: Final = (
+    "except state.db and state.backup, which date from before it joined; "
+    "delete those when you no longer need them"
+)
 
 
 class ClearTextEraser:
@@ -56,7 +61,7 @@ class ClearTextEraser:
         self._search_at = 0.0
         self._etcd_attempts = 0
         self.obstacle = ""
-        """Why the last pass left clear text in etcd's files, or failed."""
+        """Why the last pass left clear text, or failed."""
 
     def search_soon(self) -> None:
         self._search_at = 0.0
@@ -99,17 +104,18 @@ class ClearTextEraser:
         names = {one.name for one in files if one.parent == service.directory.state}
         may_try = self._etcd_attempts < MAX_ETCD_ATTEMPTS
         self._secrets.is_erasing = bool(in_etcd) and may_try
-        is_done = True
+        is_done, is_kept = True, False
         if any(name.startswith(REPLICA_FILE) for name in names):
             service.collections.erase_history_soon()
             is_done = False
         if any(name.startswith(f"{service.state_file.stem}.") for name in names):
             async with self._recovering:
-                is_done &= not await self._erase_state_file()
+                is_kept = not await self._erase_state_file()
+            is_done &= is_kept
         if in_etcd and may_try:
             self.obstacle = await self._why_etcd_must_wait() or await self._erase_etcd(in_etcd)
             return False
-        self.obstacle = "erasing has failed; see `novacron logs`" if in_etcd else ""
+        self.obstacle = _GAVE_UP if in_etcd else _KEPT if is_kept else ""
         return is_done
 
     async def _erase_state_file(self) -> bool:

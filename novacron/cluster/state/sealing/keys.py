@@ -18,18 +18,19 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.errors import NovaCronError
 from novacron.security.keys.keyring import Keyring
-from novacron.security.keys.ring_key import RING_KEY_BYTES, RingKey, derive
+from novacron.security.keys.ring_key import RingKey, derive
 from novacron.security.storage import disk_errors, read_file, write_file
 
 logger = logging.getLogger("novacron.state")
 
 MAX_KEYS: Final = 10_000
-"""Their ids fit in one frame. A node makes a key only to seal, and reuses it for a day."""
+"""All fit in one frame. A node makes a key only to seal, and reuses it for a day."""
+ID_BYTES: Final = 16
 _SEALED: Final = re.compile(r"v1\.([0-9a-f]{32})\.([A-Za-z0-9+/]+={0,2})")
 
 
 def id_of(key: bytes) -> str:
-    return derive(key, b"novacron cluster key id v1").hex()[:32]
+    return derive(key, b"novacron cluster key id v1")[:ID_BYTES].hex()
 
 
 def key_id_in(sealed: str) -> str:
@@ -55,7 +56,7 @@ class ClusterKeys:
     def load(self) -> None:
         """Read the keys; one that is unreadable is fetched again from a peer. Blocks."""
         held = {}
-        for path in self._directory.glob("[0-9a-f]*"):
+        for path in self._directory.glob("[0-9a-f]" * 2 * ID_BYTES):
             try:
                 held[path.name] = self._keyring.decrypt(read_file(path) or b"", _context(path.name))
             except NovaCronError as exc:
@@ -68,10 +69,10 @@ class ClusterKeys:
         with self._adding:
             if id in self.held:
                 return
-            if len(key) != RING_KEY_BYTES or len(self.held) >= MAX_KEYS:
+            if len(self.held) >= MAX_KEYS:
                 raise StateInvalidError(
                     "cannot store a cluster key",
-                    why=f"a node holds at most {MAX_KEYS} keys of {RING_KEY_BYTES} bytes",
+                    why=f"a node holds at most {MAX_KEYS} keys",
                 )
             with disk_errors("create", self._directory):
                 make_directory(self._directory)

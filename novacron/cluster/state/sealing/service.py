@@ -22,7 +22,7 @@ from novacron.cluster.state.errors import (
     StateUnavailableError,
 )
 from novacron.cluster.state.messages import encode_message_body, unpack
-from novacron.cluster.state.sealing.keys import ClusterKeys, id_of, key_id_in, seal_with
+from novacron.cluster.state.sealing.keys import ID_BYTES, ClusterKeys, id_of, key_id_in, seal_with
 from novacron.cluster.state.store import DEFAULT_TIMEOUT_SECONDS
 from novacron.errors import NovaCronError
 from novacron.network.session import PeerSession, RequestHandler
@@ -210,7 +210,7 @@ class ClusterSecrets:
         """Store *key* on every connected node, so that it survives whatever a record survives."""
 
         async def store(session: PeerSession) -> None:
-            body = encode_message_body({"keys": [key]})
+            body = encode_message_body({"keys": key})
             await session.request(STORE_KEY, body, within=REQUEST_SECONDS)
 
         await trio.to_thread.run_sync(self.keys.add, key)
@@ -258,20 +258,20 @@ class ClusterSecrets:
     async def _fetch_missing_keys(self, session: PeerSession) -> None:
         report = await _request_report(session)
         if missing := sorted(set(report.ids) - self.keys.held.keys()):
-            body = encode_message_body({"ids": missing})
+            body = encode_message_body({"ids": _join_ids(missing)})
             await self._store_keys(await session.request(FETCH_KEYS, body, within=REQUEST_SECONDS))
 
     async def _store_keys(self, body: bytes) -> None:
-        for key in _list_in(unpack(body), "keys", bytes):
+        for key in _split(unpack(body), "keys", RING_KEY_BYTES):
             await trio.to_thread.run_sync(self.keys.add, key)
 
     async def _handle_list(self, session: PeerSession, body: bytes) -> bytes:
-        return encode_message_body({"ids": list(self.keys.held), "erasing": self.is_erasing})
+        return encode_message_body({"ids": _join_ids(self.keys.held), "erasing": self.is_erasing})
 
     async def _handle_fetch(self, session: PeerSession, body: bytes) -> bytes:
         self._refuse_revoked(session)
-        held, ids = self.keys.held, set(_list_in(unpack(body), "ids", str))
-        return encode_message_body({"keys": [held[id] for id in ids & held.keys()]})
+        held, ids = self.keys.held, set(_ids_in(unpack(body)))
+        return encode_message_body({"keys": b"".join(held[id] for id in ids & held.keys())})
 
     async def _handle_store(self, session: PeerSession, body: bytes) -> bytes:
         await self._store_keys(body)
@@ -281,13 +281,23 @@ class ClusterSecrets:
 async def _request_report(session: PeerSession) -> KeyReport:
     body = encode_message_body({})
     response = unpack(await session.request(LIST_KEYS, body, within=REQUEST_SECONDS))
-    return KeyReport(_list_in(response, "ids", str), bool(response.get("erasing")))
+    return KeyReport(_ids_in(response), bool(response.get("erasing")))
 
 
-def _list_in(message: Mapping[str, object], field: str, kind: type[T]) -> list[T]:
-    items = message.get(field)
-    if not isinstance(items, list | tuple) or not all(isinstance(one, kind) for one in items):
+def _join_ids(ids: Iterable[str]) -> bytes:
+    return bytes.fromhex("".join(ids))
+
+
+def _ids_in(message: Mapping[str, object]) -> list[str]:
+    return [one.hex() for one in _split(message, "ids", ID_BYTES)]
+
+
+def _split(message: Mapping[str, object], field: str, size: int) -> list[bytes]:
+    """Keys and ids travel joined, because a frame limits the length of lists."""
+    joined = message.get(field)
+    if not isinstance(joined, bytes) or len(joined) % size:
         raise StateInvalidError(
-            "a peer sent an invalid message about cluster keys", why=f"{field} is not a valid list"
+            "a peer sent an invalid message about cluster keys",
+            why=f"{field} is not a multiple of {size} bytes",
         )
-    return list(items)
+    return [joined[start : start + size] for start in range(0, len(joined), size)]

@@ -11,12 +11,12 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 from weakref import WeakSet
 
 import trio
 
+from novacron.system.memory_file import MemoryFile
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
 from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.rbd import worker
@@ -48,16 +48,24 @@ def full_error(pool: str, data_pool: str = "") -> VmCapacityError:
 class CephClient:
     """Starts the worker on demand, and again after it has exited or the settings have changed."""
 
-    def __init__(self, pool: str, settings: CephSettings, config: Path) -> None:
+    def __init__(self, pool: str, settings: CephSettings) -> None:
         self.pool = pool
         self.settings = settings
-        self.config = config
+        self._configs: dict[str, MemoryFile] = {}
         self._worker: tuple[trio.Process, socket.socket] | None = None
         self._worker_settings = settings
         self._wires: WeakSet[socket.socket] = WeakSet()
         self._starting = trio.Lock()
         # Calls that wait for Ceph must not use up the threads of other pools.
         self.threads = trio.CapacityLimiter(math.inf)
+
+    @property
+    def config(self) -> str:
+        """The path of a ``ceph.conf`` with the key, for the worker and qemu-img."""
+        # Former ones stay: a process that has just been given one may not have read it yet.
+        if (text := self.settings.config_text()) not in self._configs:
+            self._configs[text] = MemoryFile(text)
+        return self._configs[text].path
 
     async def connect(self) -> Connection:
         ours, theirs = socket.socketpair()
@@ -83,7 +91,7 @@ class CephClient:
 
     async def _start_worker(self) -> tuple[trio.Process, socket.socket]:
         python = SYSTEM_PYTHON if os.access(SYSTEM_PYTHON, os.X_OK) else sys.executable
-        arguments = str(self.config), self.settings.user, self.settings.rbd_pool
+        arguments = self.config, self.settings.user, self.settings.rbd_pool
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         with theirs, trio.CancelScope(shield=True):

@@ -5,6 +5,7 @@ The Ceph client is imported with the first pool, to keep the boot of other nodes
 
 from __future__ import annotations
 
+import base64
 import logging
 import secrets
 import tempfile
@@ -15,25 +16,31 @@ import trio
 
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
+from novacron.errors import NovaCronError
 from novacron.files.stored import Stored
 from novacron.log.redaction import register_secret
 from novacron.vm.storage.files import remove_directory_tree
 from novacron.vm.storage.pool import DIRECTORY_MODE
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.rbd.settings import CONFIG_FILE, CephSettings
+from novacron.vm.storage.rbd.settings import CephSettings
 
 if TYPE_CHECKING:
+    from novacron.security.keys.keyring import Keyring
     from novacron.vm.storage.rbd.server import RbdServer
 
 log = logging.getLogger("novacron.vm")
 
 SETTINGS_FILE: Final = "settings.json"
+FORMER_CONFIG_FILE: Final = "ceph.conf"
+"""Earlier releases kept the key in it."""
 FIRST_CONTACT_SECONDS: Final = 22.0  # below ``api.request_timeout``
 
 
 class _Saved(Stored):
     settings: CephSettings
     node: str
+    encrypted_key: str = ""
+    """Under the node's keyring, in base64; the key in ``settings`` is then empty."""
 
 
 async def initialize_pool(name: str, settings: CephSettings) -> CephSettings:
@@ -44,7 +51,6 @@ async def initialize_pool(name: str, settings: CephSettings) -> CephSettings:
     register_secret(settings.key)
     with tempfile.TemporaryDirectory(prefix="novacron-") as directory:
         server = RbdServer(name, Path(directory), settings, "new")
-        await trio.Path(server.client.config).write_text(settings.config_text())
         try:
             with trio.move_on_after(FIRST_CONTACT_SECONDS):
                 return settings.model_copy(update={"id": await server.initialize()})
@@ -53,8 +59,15 @@ async def initialize_pool(name: str, settings: CephSettings) -> CephSettings:
     raise unreachable_error(name)
 
 
+def _context(pool: str) -> bytes:
+    return f"key of Ceph pool {pool}".encode()
+
+
 class SavedRbdPools:
-    def __init__(self, data: DataDirectory, pools: Pools) -> None:
+    """*keyring* encrypts the keys; it is None on a node without the component security."""
+
+    def __init__(self, data: DataDirectory, pools: Pools, keyring: Keyring | None = None) -> None:
+        self._keyring = keyring
         self._root = data.root / "vm" / "rbd"
         self._pools = pools
         self._lock = trio.Lock()
@@ -67,11 +80,24 @@ class SavedRbdPools:
     async def load(self) -> None:
         for path in await trio.to_thread.run_sync(sorted, self._root.glob(f"*/{SETTINGS_FILE}")):
             try:
-                saved = _Saved.model_validate_json(await trio.Path(path).read_bytes())
-            except (OSError, ValueError):
+                saved = await trio.to_thread.run_sync(self._read, path.parent)
+            except (OSError, ValueError, NovaCronError):
                 log.warning("%s is unreadable; the pool needs the cluster state", path)
             else:
                 self._add(path.parent.name, saved)
+
+    def _read(self, directory: Path) -> _Saved:
+        """Return a pool with its key, and encrypt a key that an earlier release has saved."""
+        saved = _Saved.model_validate_json((directory / SETTINGS_FILE).read_bytes())
+        if saved.encrypted_key and self._keyring is not None:
+            encrypted = base64.b64decode(saved.encrypted_key)
+            key = self._keyring.decrypt(encrypted, _context(directory.name)).decode()
+            return _Saved(settings=saved.settings.model_copy(update={"key": key}), node=saved.node)
+        try:
+            self._write(directory, saved)
+        except (OSError, NovaCronError) as exc:
+            log.warning("cannot encrypt the key of Ceph pool %s: %s", directory.name, exc)
+        return saved
 
     def _add(self, name: str, saved: _Saved) -> None:
         from novacron.vm.storage.rbd.server import RbdServer
@@ -84,7 +110,7 @@ class SavedRbdPools:
         self._pools.add(self.servers[name].pool)
 
     async def save(self, name: str, settings: CephSettings | None) -> None:
-        """Add, update or remove a pool. Raises OSError."""
+        """Add, update or remove a pool. Raises OSError or StorageFailedError."""
         async with self._lock:
             server = self.servers.get(name)
             if server is not None and (settings is None or settings.id != server.pool.id):
@@ -105,7 +131,14 @@ class SavedRbdPools:
     def _write(self, directory: Path, saved: _Saved) -> None:
         for path in (self._root.parent, self._root, directory):
             make_directory(path, DIRECTORY_MODE)
-        write_durably(directory / CONFIG_FILE, saved.settings.config_text().encode())
+        if self._keyring is not None:
+            key = self._keyring.encrypt(saved.settings.key.encode(), _context(directory.name))
+            saved = _Saved(
+                settings=saved.settings.model_copy(update={"key": ""}),
+                node=saved.node,
+                encrypted_key=base64.b64encode(key).decode(),
+            )
+        (directory / FORMER_CONFIG_FILE).unlink(missing_ok=True)
         write_durably(directory / SETTINGS_FILE, saved.model_dump_json().encode())
 
     async def close(self) -> None:

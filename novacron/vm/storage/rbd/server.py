@@ -1,6 +1,6 @@
 """A node's access to one Ceph pool, and the copying of files into and out of it.
 
-The pool's local directory holds the client's configuration, uploads until they are checked, the
+The pool's local directory holds its settings, uploads until they are checked, the
 cloud-init seeds of running VMs, and recently used copies of images.
 """
 
@@ -25,7 +25,7 @@ from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.rbd.client import INSTALL_HINT, CephClient, full_error, unreachable_error
 from novacron.vm.storage.rbd.index import Entry, Index, new_image_name
-from novacron.vm.storage.rbd.settings import CONFIG_FILE, CephSettings
+from novacron.vm.storage.rbd.settings import CephSettings
 from novacron.vm.storage.rbd.streams import CHUNK_BYTES
 
 PROBE_TIMEOUT_SECONDS = 10.0
@@ -51,7 +51,7 @@ class RbdServer:
 
     def __init__(self, name: str, directory: Path, settings: CephSettings, node: str) -> None:
         self.node = node
-        self.client = CephClient(name, settings, directory / CONFIG_FILE)
+        self.client = CephClient(name, settings)
         self.call = self.client.call
         self.index = Index(self.client, node)
         self.pool = Pool(
@@ -152,7 +152,7 @@ class RbdServer:
     def blockdev(self, entry: Entry) -> dict[str, Any]:
         settings = self.client.settings
         file = {"driver": "rbd", "pool": settings.rbd_pool, "image": entry.image}
-        file |= {"user": settings.user, "conf": str(self.client.config), "discard": "unmap"}
+        file |= {"user": settings.user, "conf": self.client.config, "discard": "unmap"}
         return {
             "driver": "raw",
             "file": file | ({"snapshot": entry.snapshot} if entry.snapshot else {}),

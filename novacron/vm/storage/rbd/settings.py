@@ -10,7 +10,6 @@ from pydantic import Field
 from novacron.files.stored import Stored
 from novacron.vm.errors import VmInvalidError
 
-CONFIG_FILE: Final = "ceph.conf"
 _CLIENT_OPTION: Final = re.compile(
     r"fsid|mon_host|mon_dns_srv_name|auth_client_required|(ms|cephx)_\w+"
     r"|rbd_(cache\w*|default_data_pool|read_from_replica_policy|compression_hint)"
