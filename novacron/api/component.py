@@ -45,10 +45,13 @@ from novacron.parsing.address import is_loopback, split_address
 from novacron.security import Security
 
 if TYPE_CHECKING:
+    from novacron.api.logins.wiring import LoginServices
     from novacron.cluster.tokens.component import ClusterTokens
     from novacron.http.reverse_proxy import ReverseProxy
+    from novacron.network.session import PeerSession
 
 FORWARDED_CALLS = ("operation.call", "operation.stream")
+RELAYED_CALL = "login.relay"
 MAX_STREAMS_PER_CONNECTION = 100
 PROBE_TIMEOUT_SECONDS = 0.5  # For the deep health check's connection; half of its time limit.
 
@@ -109,6 +112,7 @@ class Api(ReloadableComponent, ObservableComponent):
             state=state,
             monitoring=monitoring,
             resources=resources,
+            logins=functools.cache(self._build_logins),
         )
         self._buckets = Buckets(settings.rate_limit, settings.rate_burst)
         self._gate: ApiGate
@@ -141,6 +145,10 @@ class Api(ReloadableComponent, ObservableComponent):
         )
         self._gate = gate
         self._serve_forwarded_calls()
+        if network := self._services.network:
+            # The component may be restarted while the node runs.
+            network.remove_handler(RELAYED_CALL)
+            network.register_handler(RELAYED_CALL, self._serve_relayed_call)
         front = self._front = Frontend(self._node, gate)
         front.reverse_proxy = reverse_proxy_from_settings(self._settings)
         limits = HttpLimits(
@@ -153,6 +161,18 @@ class Api(ReloadableComponent, ObservableComponent):
     async def dependency_changed(self, dependency: Component) -> None:
         if dependency is self._services.orchestration:
             self._serve_forwarded_calls()
+
+    def _build_logins(self) -> LoginServices:
+        from novacron.api.logins.wiring import LoginServices
+
+        services = self._services
+        return LoginServices(services.state, services.network, services.configuration)
+
+    async def _serve_relayed_call(self, session: PeerSession, body: bytes) -> bytes:
+        from novacron.api.relayed import serve_relayed
+
+        accounts = self._services.use_logins().accounts
+        return await serve_relayed(self._gate, accounts, session.node_id, body)
 
     def _serve_forwarded_calls(self) -> None:
         """Accept the calls that peers forward; their code is loaded for the first one."""

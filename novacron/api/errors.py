@@ -95,7 +95,7 @@ class MethodError(ApiError, InvalidError):
 
 
 class ClearTextError(ApiError, InvalidError):
-    """A join token was sent over an unencrypted connection."""
+    """A join token or a password was sent over an unencrypted connection."""
 
     code = "api.clear_text"
 

@@ -17,6 +17,7 @@ import trio
 from novacron import observe
 from novacron.api.errors import (
     BodyTooLargeError,
+    ClearTextError,
     DeadlineError,
     ForbiddenError,
     RouteNotFoundError,
@@ -51,6 +52,7 @@ from novacron.http.asgi import (
     Send,
     cross_site_origin,
     find_header,
+    is_confidential,
     is_encrypted,
     is_proxied,
     wants_websocket,
@@ -58,8 +60,8 @@ from novacron.http.asgi import (
 from novacron.log import spans
 from novacron.pacing.rates import Buckets, address_key
 from novacron.security import Principal, Role
-from novacron.security.access.policy import RULES, decide
-from novacron.security.access.token_policy import STATE_PREFIX
+from novacron.security.access.policy import CONFIDENTIAL_ACTIONS, RULES, decide
+from novacron.security.access.token_policy import LOGIN_PREFIX, STATE_PREFIX
 
 if TYPE_CHECKING:
     from novacron.api.web.sessions import BrowserSessions
@@ -74,7 +76,10 @@ DENIAL_COST_TOKENS = 10.0
 
 AUDIT_TIMEOUT_SECONDS = 2.0  # For recording a change's outcome, even past its deadline or shutdown.
 
+ASK_FOR_ROLE_REMEDY = "`novacron whoami` shows your roles; ask an administrator for a higher one"
 FOREIGN_SITE_REMEDY = "use a page served by this node; a reverse proxy must pass the Host header with its port, or send X-Forwarded-Host from an address in api.trusted_proxies"
+
+ANONYMOUS = Principal("anonymous", "", Role.ANONYMOUS)
 
 _denied = observe.Counter("novacron_api_denied_total", "Denied API calls, by reason.", ("reason",))
 _incidents = observe.Counter(
@@ -99,6 +104,11 @@ class ApiGate:
         self._cluster_tokens = services.cluster_tokens
         self._security = services.security
         self._buckets = buckets
+        self._public_paths = {
+            PREFIX + one.path
+            for one in router.operations
+            if RULES[one.action].role is Role.ANONYMOUS
+        }
         self.max_request_bytes = max_request_bytes
         self.request_timeout = request_timeout
 
@@ -115,7 +125,7 @@ class ApiGate:
         """The store of the web page's cookie-based login sessions."""
         from novacron.api.web.sessions import BrowserSessions
 
-        return BrowserSessions(self._services.identity.node_id, self._security.audit)
+        return BrowserSessions(self._services, self.router)
 
     @cached_property
     def _etcd_token_store(self) -> ClusterStateTokens | None:
@@ -159,7 +169,8 @@ class ApiGate:
 
     async def _authorize_and_dispatch(self, call: ApiCall, receive: Receive) -> None:
         try:
-            call.principal = await self._authenticate_caller(call)
+            public = call.scope["path"] in self._public_paths or call.scope["state"].get("public")
+            call.principal = ANONYMOUS if public else await self._authenticate_caller(call)
         except UnauthenticatedError as exc:
             if call.by_cookie:
                 self._browser_sessions.end_session(call.scope)
@@ -186,9 +197,11 @@ class ApiGate:
         # A gRPC call supplies its own routing function.
         route = call.scope["state"].pop("route", self._route_rest_call)
         template, action, app = stream or route(call, path)
+        if call.person is not None:
+            call.principal = call.person.principal_for(action)
         decision = decide(call.principal, action, open_to_members=call.open_to_members)
         call.route = template
-        why, remedy = decision.why, decision.remedy
+        why, remedy = decision.why, ASK_FOR_ROLE_REMEDY if call.person else decision.remedy
         if decision.allowed:
             why = ""
             if (stream or call.by_cookie) and (
@@ -204,6 +217,12 @@ class ApiGate:
             )
             await self._audit_denied_call(call, action, error.code, why)
             raise error
+        if action in CONFIDENTIAL_ACTIONS and not is_confidential(call.scope):
+            raise ClearTextError(
+                "refusing a password or a login over an unencrypted connection",
+                remedy="connect with https://, and change a password that was sent; a reverse proxy on another host must use TLS to the node too",
+                key="api.tls",
+            )
         if call.method == "PUT" and stream:
             receive = self._stream_body(call, receive)
         else:
@@ -213,12 +232,23 @@ class ApiGate:
                 call.dry_run = call.operation.is_dry_run(_parse_json_fields(body))
         if RULES[action].changes:
             call.principal = call.principal._replace(address=call.source)
-        call.caller = Caller(call.principal, private=is_encrypted(call.scope))
-        call.scope["state"]["caller"] = call.caller
+        via = call.scope["state"].get(
+            "via", ""
+        )  # The node that has relayed the call to this voter.
+        caller = call.caller = Caller(call.principal, private=is_encrypted(call.scope), via=via)
+        caller.person, caller.credential, caller.source = call.person, call.credential, call.source
+        call.scope["state"]["caller"] = caller
         if stream or call.scope["state"].get("lasts"):
             # Only for streams: this creates a reference cycle that needs the garbage collector.
-            call.scope["state"]["authenticate"] = partial(self._authenticate_caller, call)
-        if RULES[action].changes:
+            call.scope["state"]["authenticate"] = (
+                partial(
+                    self._services.use_logins().checks.recheck, call.person, call.principal, action
+                )
+                if call.person
+                else partial(self._authenticate_caller, call)
+            )
+        # A stranger must not fill the audit log: only denials are limited. Handlers record logins.
+        if RULES[action].changes and not public:
             await self._run_with_audit_records(call, action, app, receive)
         else:
             await app(call.scope, receive, call.send)
@@ -240,6 +270,11 @@ class ApiGate:
                     why="the Authorization header does not use the Bearer scheme",
                     remedy="send Authorization: Bearer TOKEN",
                 )
+            call.credential = secret.strip()
+            if call.credential.startswith(LOGIN_PREFIX):
+                checks = self._services.use_logins().checks
+                call.person = await checks.authenticate(call.credential, call.source)
+                return call.person.strongest
             if secret.startswith("ncj_"):
                 return await self._authenticate_join_token(secret.strip(), call.source)
             principal = self._security.tokens.authenticate(secret.strip())
@@ -291,14 +326,14 @@ class ApiGate:
     def _find_cross_site_origin(self, call: ApiCall, is_stream: bool) -> str:
         """Return the foreign origin of a cross-site browser request, or "" if it is same-site."""
         scope = call.scope
-        login_origin = self._browser_sessions.origin(scope) if call.by_cookie else ""
+        login_origin = self._browser_sessions.origin(scope, call.person) if call.by_cookie else ""
         is_download = is_stream and call.method == "GET" and not wants_websocket(scope["headers"])
         return cross_site_origin(scope, login_origin, is_download=is_download)
 
     def _apply_rate_limit(self, call: ApiCall) -> None:
         """Charge the caller's token bucket, or raise RateLimitedError if it is empty."""
         now = trio.current_time()
-        if call.principal is None:
+        if call.principal is None or call.principal is ANONYMOUS:
             key, cost = address_key(call.source), DENIAL_COST_TOKENS
         else:
             key, cost = f"{call.principal.kind} {call.principal.name}", 1.0
@@ -495,12 +530,15 @@ def _parse_json_fields(body: bytes) -> JsonObject:
 
 
 def _caller_name_for_audit(call: ApiCall) -> str:
-    return str(Caller(call.principal)) if call.principal else "anonymous"
+    if call.principal is None or call.principal.role is Role.ANONYMOUS:
+        return "anonymous"
+    return str(call.caller or Caller(call.principal))
 
 
 def _audit_user(call: ApiCall) -> dict[str, str]:
     """Return the user name from the ``Novacron-User`` header, as audit details."""
-    named = find_header(call.scope["headers"], b"novacron-user")
+    # A login proves its name, which a mere header must not contradict.
+    named = None if call.person else find_header(call.scope["headers"], b"novacron-user")
     return {"user": unquote(named.decode("latin-1"))[:100]} if named else {}
 
 

@@ -44,6 +44,9 @@ _OUTCOME_HINTS = (
     ("transfers", "check with `novacron transfers`"),
     ("cluster/restore", "check with `novacron cluster status`"),
     ("tokens", "check with `novacron token list --cluster`"),
+    ("users", "check with `novacron user list`"),
+    ("groups", "check with `novacron group list`"),
+    ("logins", "check with `novacron logins`"),
 )
 
 
@@ -147,7 +150,9 @@ class NodeClient(ApiEndpoint):
         timeout_seconds: float,
         length: int | None = None,
     ) -> Any:
-        changes = method != "GET" and not (method == "POST" and path.endswith(_READ_ONLY_POSTS))
+        # A login whose response was lost is of no use to anyone, so it can simply be repeated.
+        harmless = path.endswith(_READ_ONLY_POSTS) or path.startswith("login/")
+        changes = method != "GET" and not (method == "POST" and harmless)
         if changes:
             self.check_knows_projects()
         connection = self.connect(timeout_seconds)
@@ -325,11 +330,11 @@ def client_for(args: argparse.Namespace) -> NodeClient:
     return client
 
 
-def context_client(context: Context) -> NodeClient:
+def context_client(context: Context, *, with_token: bool = True) -> NodeClient:
     """Return a client for a saved context; it never uses the local node's token or CA."""
     url = parse_address(context.address)
     tls = url.scheme == "https" if url.scheme else not is_loopback(url.host)
-    token = read_token(Path(context.token_file).expanduser(), required=True)
+    token = read_token(Path(context.token_file).expanduser(), required=True) if with_token else None
     ca_file = Path(context.ca_file).expanduser() if context.ca_file else None
     client = NodeClient(join_address(url.host, port_or_default(url)), token, ca_file, tls=tls)
     client.prefix, client.proxy, client.project = url.path, context.proxy, context.project

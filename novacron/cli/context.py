@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _ADD = "novacron context add prod node-a:7400 --token-file prod.token --ca-file prod.pem"
 
 
-def _parse_context_name(text: str) -> str:
+def parse_context_name(text: str) -> str:
     if text == LOCAL or not re.fullmatch(r"\w[\w.-]{0,62}", text):
         raise argparse.ArgumentTypeError(
             "use up to 63 letters, digits, -, _ and dots; the name local is reserved"
@@ -146,6 +146,17 @@ def delete_cluster_context(args: argparse.Namespace) -> int:
     return 0
 
 
+CA_FILE = option(
+    "--ca-file FILE",
+    "the cluster's pki/ca.pem (default: the system's CAs)",
+    type=_parse_existing_file_path,
+)
+PROXY = option(
+    "--proxy URL|env",
+    "HTTP proxy to tunnel through, or env to use https_proxy, http_proxy or all_proxy as curl does; no_proxy applies to both (default: none)",
+    type=_parse_proxy_option,
+)
+
 COMMANDS = [
     Group(
         "context - Manage named connections to clusters",
@@ -166,7 +177,7 @@ COMMANDS = [
                 "novacron context add lab https://example.org/vms --token-file lab.token --proxy env": "a gateway, through the proxy in https_proxy",
             },
             add_cluster_context,
-            argument("NAME", "name of the new cluster connection", type=_parse_context_name),
+            argument("NAME", "name of the new cluster connection", type=parse_context_name),
             argument(
                 "HOST:PORT",
                 "REST API address of a cluster node (default port 7400), or a URL",
@@ -175,16 +186,8 @@ COMMANDS = [
             option(
                 "--token-file FILE", "API token file", required=True, type=_parse_existing_file_path
             ),
-            option(
-                "--ca-file FILE",
-                "the cluster's pki/ca.pem (default: the system's CAs)",
-                type=_parse_existing_file_path,
-            ),
-            option(
-                "--proxy URL|env",
-                "HTTP proxy to tunnel through, or env to use https_proxy, http_proxy or all_proxy as curl does; no_proxy applies to both (default: none)",
-                type=_parse_proxy_option,
-            ),
+            CA_FILE,
+            PROXY,
             option(
                 "--project PROJECT",
                 "project that commands work in (default: the token's only one, else default)",

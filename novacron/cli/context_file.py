@@ -96,6 +96,15 @@ class Contexts:
             ) from exc
 
 
+def login_directory() -> Path:
+    """Return where ``novacron login`` keeps the secret of each context."""
+    return Path(user_directory(), "novacron", "logins")
+
+
+def is_login_file(token_file: str | Path) -> bool:
+    return Path(token_file).parent == login_directory()
+
+
 def selected_context(args: argparse.Namespace) -> str:
     """Return the name of a command's context: from options, else variables, else the file."""
     if named := getattr(args, "context", None):
@@ -141,6 +150,11 @@ def read_token(path: Path, *, required: bool) -> str | None:
     except (FileNotFoundError, PermissionError, IsADirectoryError) as exc:
         if not required:
             return None
+        if isinstance(exc, FileNotFoundError) and is_login_file(path):
+            raise NodeDeniedError(
+                f"not logged in to {path.stem}",
+                remedy=f"run `novacron login --context {path.stem}`",
+            ) from None
         why = exc.strerror or "the file is unreadable"
     except (OSError, UnicodeDecodeError):
         why = _NO_TOKEN

@@ -27,7 +27,10 @@ COMMAND_GROUPS = {
             "reload health alerts components environment database",
         ),
         "File transfers and links": ("send receive", "transfers links mode dwcp hde ml"),
-        "Security": ("token audit", "access certificate pki keys"),
+        "Security": (
+            "token audit",
+            "login logout whoami logins user group provider access certificate pki keys",
+        ),
         "Other": ("", "help version completion support proto"),
     },
     "novacron vm": {

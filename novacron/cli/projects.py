@@ -13,6 +13,7 @@ from novacron.cli.current_project import parse_project
 from novacron.cli.options import argument, option, section, together
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, pairs, table
+from novacron.cli.people.users import GRANT, REVOKE
 from novacron.cli.sizes import parse_disk_size, parse_memory
 from novacron.cli.stored import ArgumentError
 
@@ -215,6 +216,8 @@ COMMANDS = [
             _PROJECT,
             _SETTINGS,
         ),
+        GRANT,
+        REVOKE,
         Command(
             "delete - Delete an empty project",
             "Delete a project that has no VMs, networks, images or trash. All nodes must be up.",

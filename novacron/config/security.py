@@ -86,6 +86,11 @@ class SecuritySettings(Section):
         le=3600.0,
         description="Seconds for which a node caches a cluster token. It bounds the delay of a revocation, and how long known tokens work while the database is unavailable.",
     )
+    login_seconds: Seconds = Field(
+        43200.0,
+        le=30 * 86400.0,
+        description="Seconds after which a person's login expires. The voter that opens the login applies its own value.",
+    )
     audit_anchor_seconds: Seconds = Field(
         300.0,
         le=86400.0,

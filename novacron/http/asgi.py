@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 import trio
 
-from novacron.parsing.address import host_of, join_address
+from novacron.parsing.address import host_of, is_loopback, join_address
 from novacron.record import Record
 
 Scope = MutableMapping[str, Any]
@@ -97,6 +97,14 @@ def wants_websocket(headers: Headers) -> bool:
 def is_encrypted(scope: Scope) -> bool:
     """Return whether the request used TLS both to this listener and to any trusted proxy."""
     return bool(scope["scheme"] == scope["state"].get("proxy_scheme", "https") == "https")
+
+
+def is_confidential(scope: Scope) -> bool:
+    """Return whether the request used TLS or loopback, both to any trusted proxy and from it."""
+    hops = [(scope["scheme"], scope["client"][0] if scope.get("client") else "")]
+    if "proxy_scheme" in (state := scope["state"]):
+        hops.append((state["proxy_scheme"], state["proxy_address"]))
+    return all(scheme == "https" or is_loopback(address) for scheme, address in hops)
 
 
 def is_proxied(scope: Scope) -> bool:

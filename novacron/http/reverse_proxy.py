@@ -44,7 +44,7 @@ class ReverseProxy:
         if client is None or not self._is_trusted_proxy(client):
             return
         state = scope["state"]
-        state["proxy_scheme"] = scope["scheme"]
+        state["proxy_scheme"], state["proxy_address"] = scope["scheme"], str(client)
         # Each proxy appends its peer. Entries before the first untrusted one may be forged.
         for entry in reversed(_header_values(scope, b"x-forwarded-for")[-MAX_HOPS:]):
             if (earlier := _parse_ip_address(host_of(entry))) is None:

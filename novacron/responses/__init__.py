@@ -18,6 +18,7 @@ from novacron.responses.links import *  # noqa: F403
 from novacron.responses.models import *  # noqa: F403
 from novacron.responses.networks import *  # noqa: F403
 from novacron.responses.node import *  # noqa: F403
+from novacron.responses.people import *  # noqa: F403
 from novacron.responses.placement import *  # noqa: F403
 from novacron.responses.pools import *  # noqa: F403
 from novacron.responses.projects import *  # noqa: F403

@@ -3,6 +3,7 @@
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import Object, Timestamp, open_ended
+from novacron.responses.people import LoginView, ProjectRole
 
 LoopState = Literal["waiting", "idle", "running", "failing", "finished", "stopped"]
 State = Literal["healthy", "degraded", "unhealthy", "unknown"]
@@ -44,10 +45,14 @@ class Version(TypedDict):
 class CallerView(TypedDict):
     """The authenticated caller."""
 
-    kind: Annotated[str, "How the caller authenticated: token or certificate."]
-    name: Annotated[str, "The caller's token id or node id."]
+    kind: Annotated[str, "How the caller authenticated: token, user or certificate."]
+    name: Annotated[str, "The caller's token id, user name or node id."]
     role: str
     resources: Annotated[list[str], "The resources that the caller is restricted to."]
+    cluster_role: NotRequired[Annotated[str | None, "A user's role in the whole cluster."]]
+    projects: NotRequired[Annotated[list[ProjectRole], "The caller's roles in projects."]]
+    login: NotRequired[Annotated[LoginView | None, "A user's login."]]
+    has_totp: NotRequired[Annotated[bool, "Whether a local user has a second factor."]]
 
 
 class HealthView(TypedDict):

@@ -30,6 +30,7 @@ from novacron.errors import NovaCronError
 from novacron.http.asgi import AsgiApp, Message, Receive, Scope, Send, find_header
 from novacron.http.websocket import MAX_MESSAGE_BYTES, StoppingError, unwrap_group
 from novacron.security.access.policy import RULES
+from novacron.security.access.roles import Role
 
 if TYPE_CHECKING:
     from novacron.api.gate import ApiGate
@@ -62,6 +63,7 @@ class Grpc:
         exchange = GrpcExchange(descriptor, scope, receive, send)
         state["reads"] = not (method and RULES[method.row.action].changes)
         state["lasts"] = descriptor and not (method and method.kind == "unary")
+        state["public"] = method and RULES[method.row.action].role is Role.ANONYMOUS
         if descriptor and path.startswith("/grpc.health."):
             await self._health.serve_check_list_or_watch(
                 descriptor.name, exchange, state["stopping"]

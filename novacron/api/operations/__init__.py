@@ -28,6 +28,7 @@ from novacron.api.operations.models import Models
 from novacron.api.operations.networks import Firewalls, Networks, Nics
 from novacron.api.operations.node import Node
 from novacron.api.operations.operation import Operation, Services
+from novacron.api.operations.people import Logins, Users
 from novacron.api.operations.placement import Placement
 from novacron.api.operations.projects import ProjectOperations
 from novacron.api.operations.replicas import Replicas
@@ -47,6 +48,8 @@ _GROUPS = (
     Alerts,
     Transfers,
     Tokens,
+    Logins,
+    Users,
     Trust,
     VmOperations,
     Nics,

@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING
 from novacron.api.errors import ForbiddenError
 
 if TYPE_CHECKING:
+    from novacron.api.logins.person import Person
     from novacron.security import Principal
 
 
 class Caller:
     """An authenticated principal, and how its call arrived."""
 
-    __slots__ = ("here", "principal", "private", "target", "via")
+    __slots__ = ("credential", "here", "person", "principal", "private", "source", "target", "via")
 
     def __init__(self, principal: Principal, *, private: bool = True, via: str = "") -> None:
         self.principal = principal
@@ -24,6 +25,10 @@ class Caller:
         """Whether the caller addressed this specific node, rather than any suitable one."""
         self.private = private  # Whether the connection is encrypted.
         self.target = ""  # The audit target, if the path does not identify it.
+        # The gate sets these three; a forwarded call has none of them.
+        self.person: Person | None = None
+        self.credential = ""  # The secret of the token or login, for a voter to check.
+        self.source = ""  # The client's address.
 
     def __str__(self) -> str:
         """Format the caller as recorded in tasks and the audit log."""

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from novacron import responses
+    from novacron.api.logins.wiring import LoginServices
     from novacron.api.operations.caller import Caller
     from novacron.cache import Cache
     from novacron.cluster.state.component import StateComponent
@@ -58,6 +59,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.ceph.requests",
     "novacron.orchestration.projects.requests",
     "novacron.orchestration.doctor.requests",
+    "novacron.api.operations.login_requests",
 )
 RESPONSE_MODULE = "novacron.api.operations.response_models"
 
@@ -132,6 +134,8 @@ class Operation(Record):
     for read-only operations that reveal no secret."""
     dry_run: Literal["never", "always", "on request"] = "never"
     """Whether the call is a dry run. on request: if the request's field ``dry_run`` is true."""
+    at_voter: Literal["", "any", "first"] = ""
+    """Which voter serves it, having checked the caller's proof; see ``api/logins/relay.py``."""
 
     @property
     def access(self) -> Access:
@@ -221,6 +225,11 @@ class Services(Record):
     state: StateComponent | None = None
     monitoring: Monitoring | None = None
     resources: Resources | None = None
+    logins: Callable[[], LoginServices] | None = None  # Built by the first call.
+
+    def use_logins(self) -> LoginServices:
+        assert self.logins is not None
+        return self.logins()
 
 
 class Group:

@@ -26,6 +26,7 @@ from novacron.component import (
 from novacron.orchestration.feature import Feature
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.vms.component import Vms
+from novacron.security.access.resources import projects_in
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -80,14 +81,20 @@ class Status(Group):
     @operation("whoami", "GET /whoami", action="access.read")
     @members(shows="all")
     async def whoami(self, caller: Caller, request: requests.Nothing) -> responses.CallerView:
-        """Get the caller's identity (token or certificate), role and resource restrictions."""
+        """Get the caller's identity (token, user or certificate), role, resource restrictions and
+        projects."""
         principal = caller.principal
-        return {
+        found: responses.CallerView = {
             "kind": principal.kind,
             "name": principal.name,
             "role": principal.role.value,
             "resources": list(principal.resources),
         }
+        if caller.person is not None:
+            return caller.person.describe(found)
+        if names := projects_in(principal.resources):
+            found["projects"] = [{"project": name, "role": found["role"]} for name in names]
+        return found
 
     @operation("health", "GET /health", action="health.read")
     @closed()

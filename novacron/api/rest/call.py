@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -11,6 +12,9 @@ from novacron.api.operations.operation import Operation
 from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, find_header
 from novacron.log import spans
 from novacron.security import Principal
+
+if TYPE_CHECKING:
+    from novacron.api.logins.person import Person
 
 PREFIX = "/api/v1"
 SESSION_PATH = PREFIX + "/session"
@@ -44,6 +48,8 @@ class ApiCall:
         parent = spans.parse_traceparent(find_header(scope["headers"], b"traceparent"))
         self.span = spans.begin(self.method, "server", parent)
         self.principal: Principal | None = None
+        self.person: Person | None = None  # If the caller has logged in.
+        self.credential = ""  # The secret that the caller has presented.
         self.caller: Caller | None = None  # Set once the call is authorised.
         self.status: int | None = None  # Set once the response has started.
         self.reading = False

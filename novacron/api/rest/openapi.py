@@ -13,12 +13,13 @@ from novacron.api.operations.operation import Operation, Services
 from novacron.api.rest.call import PREFIX
 from novacron.api.websocket.streams import StreamOperation, Streams
 from novacron.security.access.policy import RULES
+from novacron.security.access.roles import Role
 
 REFERENCE = "#/components/schemas/{model}"
 
 DESCRIPTION = """\
-The API of one NovaCron node. Every call except the three probes requires a token
-(`Authorization: Bearer …`, created with `novacron token create`) or a node's client certificate.
+The API of one NovaCron node. Every call except the three probes and those that log a person in requires a token
+(`Authorization: Bearer …`, from `novacron token create` or a login) or a node's client certificate.
 A call about a VM or task can be sent to any node and is forwarded as needed; `{vm}` may also be
 NAME@NODE. Where a call accepts the header `Novacron-Node`, it selects the node that handles the call.
 Errors are problem documents (RFC 9457).
@@ -125,7 +126,8 @@ def _describe_operation(operation: Operation, schemas: dict[str, Any]) -> dict[s
                 },
             },
         },
-        "security": [{"token": []}] + ([{"certificate": []}] if rule.node else []),
+        "security": [{"token": []}] * (rule.role is not Role.ANONYMOUS)
+        + ([{"certificate": []}] if rule.node else []),
         "x-role": rule.role.value if rule.role is not None else "",
     }
     if operation.has_body and (body := _body_schema(operation, request_schema)):

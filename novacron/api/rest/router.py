@@ -120,6 +120,16 @@ class Router:
         if operation.orchestrated or node:
             await wait_for_orchestration(self._services)
             handler = await self._select_handler(operation, caller, request, node)
+        if operation.at_voter and not caller.via:
+            relayed = await self._services.use_logins().relay.call(
+                operation.name,
+                request,
+                caller.credential,
+                caller.source,
+                first=operation.at_voter == "first",
+            )
+            if relayed is not None:
+                return relayed
         if operation.lasts:
             state["deadline"].deadline += getattr(request, operation.lasts)
         if operation.lasts == "wait" and "stopping" in state:

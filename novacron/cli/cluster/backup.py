@@ -131,7 +131,7 @@ COMMANDS = [
         YES,
         flag(
             "--with-tokens",
-            "after --start-over: also restore API tokens; revoke again any revoked since the backup",
+            "after --start-over: also restore API tokens, users without their passwords, and the roles of groups; revoke again any revoked since the backup",
         ),
     ),
 ]

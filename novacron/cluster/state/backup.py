@@ -58,6 +58,8 @@ MAX_TRANSFERS: Final = 2
 MAX_BATCH_RECORDS: Final = 50
 MAX_ATTEMPTS: Final = 10
 _API_TOKENS: Final = f"{VOTERS_ONLY_PREFIX}api-tokens/"
+_PEOPLE: Final = (f"{VOTERS_ONLY_PREFIX}users/", f"{VOTERS_ONLY_PREFIX}groups/")
+"""Restored only along with tokens, since a missing one may have been removed."""
 _VMS: Final = f"{PREFIX}vms/"
 _RESTORABLE_TRUST_PREFIXES: Final = (
     f"{VOTERS_ONLY_PREFIX}certificates/",
@@ -219,6 +221,9 @@ def _plan_restore(
                     tokens_left_out += 1
         elif key in live:
             continue
+        elif key.startswith(_PEOPLE):
+            if with_tokens:
+                puts.append(Put(key, value))
         elif key.startswith(_VMS):
             # "missing" lets `vm recover` assume that the VM is not running, which may be stale.
             vm = _parse_json_object(value)

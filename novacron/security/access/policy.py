@@ -162,6 +162,23 @@ RULES: dict[str, Rule] = {
     "token.create": Rule(Role.ADMIN, changes=True),
     "token.revoke": Rule(Role.ADMIN, changes=True),
     "token.rotate": Rule(Role.ADMIN, changes=True),
+    "login.options": Rule(Role.ANONYMOUS),
+    "login.password": Rule(Role.ANONYMOUS, changes=True),
+    "login.provider": Rule(Role.ANONYMOUS, changes=True),
+    # One's own logins and password. The handlers require an administrator for those of others.
+    "login.read": Rule(Role.VIEWER),
+    "login.revoke": Rule(Role.VIEWER, changes=True),
+    "account.change": Rule(Role.VIEWER, changes=True),
+    "user.read": Rule(Role.ADMIN),
+    **{
+        action: Rule(Role.ADMIN, changes=True)
+        for action in (
+            *("user.add", "user.edit", "user.reset", "user.remove", "grant.set", "grant.remove"),
+            *("group.map", "group.unmap", "provider.set", "provider.remove"),
+        )
+    },
+    # The voter's gate authenticates, authorizes and audits the call inside.
+    "login.relay": Rule(None, node=True),
     # Only sequence numbers, times and hashes, so an auditor needs no further privileges.
     "anchors.read": Rule(Role.VIEWER),
     # The only action that a join token permits.
@@ -297,6 +314,11 @@ FREES_SPACE = frozenset(
     | {"amst.link"}
 )
 """The actions that free space, stop a writer or move VMs away. They may use up the disk reserve."""
+
+CONFIDENTIAL_ACTIONS = frozenset(
+    {"login.password", "login.provider", "account.change", "user.add", "user.reset", "provider.set"}
+)
+"""The actions that carry a password or its like, and so need TLS except on loopback."""
 
 
 class Decision(Record):

@@ -21,6 +21,8 @@ class Role(enum.StrEnum):
     NODE = "node"
     JOIN = "join"
     """The role of a join token, which may only request one node certificate."""
+    ANONYMOUS = "anonymous"
+    """The role of every caller of an operation that logs people in, and of no other."""
 
     def allows(self, required: Role) -> bool:
         """Return whether this role includes the permissions of *required*."""
@@ -36,9 +38,9 @@ class Principal(Record):
     """An authenticated caller."""
 
     kind: str
-    """``token``, ``certificate`` or ``join``."""
+    """``token``, ``user``, ``certificate``, ``join`` or ``anonymous``."""
     name: str
-    """The id of the token or of the node, as the audit log names it."""
+    """The name of the user, or the id of the token or node, as the audit log has it."""
     role: Role
     resources: tuple[str, ...] = ("*",)  # restrict the role; see ``access.resources``
     address: str = ""

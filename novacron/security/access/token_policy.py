@@ -7,6 +7,7 @@ and identifies the store:
 ``nct``  node tokens, in a file (:mod:`novacron.security.access.tokens`)
 ``ncc``  cluster tokens, in the shared database (:mod:`novacron.cluster.tokens.component`)
 ``ncs``  cluster tokens, in the cluster state (:mod:`novacron.cluster.tokens.state_tokens`)
+``ncl``  logins of people, in the cluster state (:mod:`novacron.api.logins`)
 ``ncj``  join tokens, in a file (:mod:`novacron.security.pki.join_tokens`)
 """
 
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 PREFIX = "nct"
 CLUSTER_PREFIX = "ncc"
 STATE_PREFIX = "ncs"
+LOGIN_PREFIX = "ncl"
 JOIN_PREFIX = "ncj"
 RETENTION_SECONDS = 30 * 86400.0  # how long an expired or revoked token stays listed
 MAX_NAME_LENGTH = 64

@@ -8,7 +8,7 @@ import { h, refresh, update } from "./parts/dom.js";
 import { dateTime } from "./parts/format.js";
 import { navigation, SECTIONS } from "./parts/navigation.js";
 import { empty, errorBanner, heading } from "./parts/widgets.js";
-import { logIn, logInAgain } from "./views/login.js";
+import { finishProviderLogin, logIn, logInAgain } from "./views/login.js";
 
 // Views also poll, because not every change emits an event.
 const POLL_INTERVAL_MS = 4000;
@@ -133,13 +133,16 @@ const whoami = () => get("/whoami").catch((error) => (error.status === 401 ? nul
 
 connection.logInAgain = logInAgain;
 try {
-  let identity = (await readWithRetry(() => get("/session"))).open && (await readWithRetry(whoami));
-  while (!identity) {
-    await logIn(main);
+  let refusal = await finishProviderLogin().catch((error) => error);
+  let identity = !refusal && (await readWithRetry(() => get("/session"))).open && (await readWithRetry(whoami));
+  for (; !identity; refusal = null) {
+    await logIn(main, refusal);
     identity = await readWithRetry(whoami);
   }
   const { nodes } = await readWithRetry(() => getOptional("/nodes"));
   Object.assign(user, identity, { node: nodes?.[0].name ?? "this node" });
+  // An operator of any project needs the controls; the node refuses them in the other projects.
+  if (user.role === "viewer" && user.projects?.some(({ role }) => role === "operator")) user.role = "operator";
   document.body.dataset.role = user.role;
   addEventListener("hashchange", showCurrentView);
   addEventListener("redraw", () => current.loaded && renderView());

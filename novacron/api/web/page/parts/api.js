@@ -7,7 +7,7 @@ const UNAVAILABLE_STATUSES = [502, 503, 504];
 /** The logged-in user from /whoami, plus `node`, the name of the node that serves the page. */
 export const user = {};
 
-/** `interrupted`: the node may have restarted, ending all sessions. `login`: a pending `logInAgain()`, which main.js supplies. */
+/** `interrupted`: the node may have restarted, ending the sessions of tokens. `login`: a pending `logInAgain()`, which main.js supplies. */
 export const connection = { interrupted: false, login: null, logInAgain: null };
 
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
@@ -53,7 +53,7 @@ function renewLogin() {
 
 /** Send a request, retrying only on 401 and 429. Throws an Error with the problem's fields. */
 export async function call(method, route, body, headers = {}) {
-  const loggedIn = user.role && route !== "/session" && !(connection.login && route === "/whoami");
+  const loggedIn = user.role && !/^\/(session|login)(\/|$)/.test(route) && !(connection.login && route === "/whoami");
   if (loggedIn) await connection.login;
   const lost = () => Promise.reject(unreachableError(method));
   const response = await fetch(PREFIX + route, {

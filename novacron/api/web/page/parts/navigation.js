@@ -34,6 +34,9 @@ async function logOut() {
   location.reload();
 }
 
+const roles = () =>
+  [user.cluster_role, ...user.projects.map(({ project, role }) => `${role} in ${project}`)].filter(Boolean).join(", ");
+
 export const brand = () =>
   h("strong", { class: "brand" }, h("img", { src: "web/icon.svg", alt: "" }), "NovaCron");
 
@@ -55,7 +58,7 @@ export function navigation(current) {
     h(
       "footer",
       {},
-      note(`Logged in as ${user.role}\non ${user.node}`),
+      note(`Logged in as ${user.kind === "user" ? `${user.name}\n${roles()}` : user.role}\non ${user.node}`),
       dropdown("Theme", THEMES, root.dataset.theme, useTheme),
       button("Log out", () => runRequest(logOut)),
     ),

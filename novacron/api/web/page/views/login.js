@@ -1,51 +1,136 @@
-// Exchanges a token for a session cookie. The token is sent once, in a header, and never stored.
+// Logs in with a password, through the identity provider or with a token. Each yields a secret that
+// is sent once, in a header, to get the session cookie, and is never stored.
 
-import { call, reloadPage, user } from "../parts/api.js";
+import { call, get, post, reloadPage, user } from "../parts/api.js";
 import { h, update } from "../parts/dom.js";
 import { brand } from "../parts/navigation.js";
-import { errorBanner, note } from "../parts/widgets.js";
+import { button, errorBanner, note, warning } from "../parts/widgets.js";
 
-function loginForm(className, title, hint, loggedIn) {
-  const input = h("input", { type: "password", required: true, autocomplete: "current-password" });
-  const errorBox = h("div", {});
+// The provider sends the browser back to the page itself, and only this tab knows the login that it
+// began. So it does not matter which node serves the page then, or below which path.
+const REDIRECT_URI = new URL(".", document.baseURI).href;
+const BEGUN = "login through the provider";
 
-  async function onsubmit(event) {
-    event.preventDefault();
-    try {
-      const token = input.value.trim().replace(/^Bearer\s+/i, "");
-      if (!/^[!-~]+$/.test(token)) throw new Error("Invalid token: contains spaces or special characters");
-      await call("POST", "/session", undefined, { authorization: `Bearer ${token}` });
-      loggedIn();
-    } catch (error) {
-      update(errorBox, errorBanner(error));
-      input.select();
-    }
-  }
+const openSession = (secret) => call("POST", "/session", undefined, { authorization: `Bearer ${secret}` });
 
-  const label = h("label", {}, h("span", {}, "Token"), input);
-  return h("form", { class: className, onsubmit }, title, label, note(hint), errorBox, h("button", { class: "primary" }, "Log in"));
+function input(text, attributes) {
+  const field = h("input", { required: true, autocapitalize: "off", spellcheck: "false", ...attributes });
+  return [field, h("label", {}, h("span", {}, text), field)];
 }
 
-/** Show the login form and wait until the user has logged in. */
-export async function logIn(main) {
-  const hint = ["The initial token is in ", h("code", {}, "secrets/admin.token"), " in the node's data directory."];
-  await new Promise((resolve) => {
-    main.replaceChildren(loginForm("card login", h("h1", {}, brand()), hint, resolve));
-    main.querySelector("input").focus();
+async function beginProviderLogin() {
+  const { url, state, verifier } = await post("/login/redirect", { redirect_uri: REDIRECT_URI });
+  sessionStorage.setItem(BEGUN, JSON.stringify({ state, verifier, hash: location.hash }));
+  location.assign(url);
+}
+
+/** Finish a login if the provider has just sent the browser back. Throws if that login fails. */
+export async function finishProviderLogin() {
+  const query = new URLSearchParams(location.search);
+  if (!query.has("state")) return;
+  const begun = JSON.parse(sessionStorage.getItem(BEGUN));
+  sessionStorage.removeItem(BEGUN);
+  history.replaceState(null, "", REDIRECT_URI + (begun?.hash ?? ""));
+  // Anyone can make a link with such a query, so its text is shown only for a login of this tab.
+  if (begun?.state !== query.get("state")) return;
+  if (!query.has("code")) {
+    throw new Error(`The identity provider refused the login: ${query.get("error_description") ?? query.get("error")}`);
+  }
+  const proof = { code: query.get("code"), state: begun.state, verifier: begun.verifier };
+  await openSession((await post("/login/redirect/finish", { ...proof, redirect_uri: REDIRECT_URI, origin })).token);
+}
+
+/** `attempt(work)` runs a login, which resolves to whether it is complete, and shows its error. */
+function passwordForm(attempt, className) {
+  const [name, nameLabel] = input("User", { autocomplete: "username" });
+  const [password, passwordLabel] = input("Password", { type: "password", autocomplete: "current-password" });
+  const [code, codeLabel] = input("Code", { autocomplete: "one-time-code", required: false });
+  codeLabel.append(note("From your authenticator app, or a recovery code"));
+
+  function askForCode() {
+    passwordLabel.after(codeLabel);
+    code.focus();
+  }
+
+  async function logInWithPassword() {
+    const proof = { user: name.value.trim(), password: password.value, code: code.value, origin };
+    const result = await post("/login/password", proof).catch((error) => {
+      // A recovery code gets past the limit.
+      if (error.code === "login.throttled") askForCode();
+      else (codeLabel.isConnected ? code : password).select();
+      throw error;
+    });
+    return result.state === "done" ? openSession(result.token) : askForCode();
+  }
+
+  return h("form", { onsubmit: attempt(logInWithPassword) }, nameLabel, passwordLabel, h("button", { class: className }, "Log in"));
+}
+
+function tokenForm(attempt, hint) {
+  const [field, label] = input("Token", { type: "password", autocomplete: "current-password" });
+
+  async function logInWithToken() {
+    field.select();
+    const token = field.value.trim().replace(/^Bearer\s+/i, "");
+    if (!/^[!-~]+$/.test(token)) throw new Error("Invalid token: contains spaces or special characters");
+    return openSession(token);
+  }
+
+  return h("form", { onsubmit: attempt(logInWithToken) }, label, note(hint), h("button", { class: "primary" }, "Log in"));
+}
+
+/** Fill `box` with the ways to log in, and wait until one has worked. */
+async function offerLogins(box, title, tokenHint, { refusal, withToken } = {}) {
+  const { password, provider } = await get("/login").catch(() => ({}));
+  const hasPeople = Boolean(password || provider);
+  const errorBox = h("div", {}, refusal && errorBanner(refusal));
+  return new Promise((resolve) => {
+    let busy = false;
+    const attempt = (work) => async (event) => {
+      event.preventDefault();
+      if (busy) return;
+      busy = true;
+      update(errorBox, []);
+      await work().then((done) => done && resolve(), (error) => update(errorBox, errorBanner(error)));
+      busy = false;
+    };
+    // Only over TLS or loopback is the page a secure context.
+    const people = () =>
+      isSecureContext
+        ? [
+            provider && button(`Log in with ${provider}`, attempt(beginProviderLogin), { class: "primary" }),
+            password && passwordForm(attempt, provider ? null : "primary"),
+          ]
+        : warning("People can log in only over HTTPS.");
+
+    function show(token) {
+      const other = hasPeople && button(token ? "Log in as a person" : "Use a token", () => show(!token));
+      const content = [title, errorBox, token ? tokenForm(attempt, tokenHint) : people(), other];
+      box.replaceChildren(...content.flat().filter(Boolean));
+      box.querySelector("input, button").focus();
+    }
+    show(withToken || !hasPeople);
   });
+}
+
+/** Show the login form, with the error `refusal` if any, and wait until the user has logged in. */
+export async function logIn(main, refusal) {
+  const hint = ["The initial token is in ", h("code", {}, "secrets/admin.token"), " in the node's data directory."];
+  const box = h("div", { class: "card login" });
+  main.replaceChildren(box);
+  await offerLogins(box, h("h1", {}, brand()), hint, { refusal });
   main.replaceChildren();
 }
 
-/** Show a login dialog after a node restart. The page resumes if the token is the same. */
+/** Show a login dialog after an outage. The page resumes if the token or the person is the same. */
 export async function logInAgain() {
-  const dialog = h("dialog", { class: "locked", "aria-label": "Log in again" });
-  const hint = `Restarting ${user.node} ends all sessions. Log in to continue where you left off.`;
-  await new Promise((resolve) => {
-    dialog.append(loginForm("", h("h2", {}, "Log in again"), hint, resolve));
-    dialog.onclose = () => dialog.isConnected && dialog.showModal();
-    document.body.prepend(dialog);
-    dialog.showModal();
-  });
+  const box = h("div", {});
+  const dialog = h("dialog", { class: "locked", "aria-label": "Log in again" }, box);
+  const hint = `Restarting ${user.node} ends the sessions of tokens. Log in to continue where you left off.`;
+  dialog.onclose = () => dialog.isConnected && dialog.showModal();
+  document.body.prepend(dialog);
+  dialog.showModal();
+  await offerLogins(box, h("h2", {}, "Log in again"), hint, { withToken: user.kind !== "user" });
   const now = await call("GET", "/whoami").catch(() => ({}));
   if (now.name !== user.name) await reloadPage();
   dialog.remove();

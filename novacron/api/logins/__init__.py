@@ -1,0 +1,13 @@
+"""People: users, their logins and their roles. No boot imports this package.
+
+``records``    what the cluster state holds
+``person``     a login's rights, and the principal that they give for one call
+``accounts``   reads and changes the records
+``checks``     checks a login on any node
+``ledger``     opens, lists and revokes logins
+``local``      users with a password; ``throttle`` slows guessing down
+``provider``   users of an OpenID Connect provider; ``oidc`` speaks its protocol
+``grants``     roles of users and of groups
+``relay``      passes a call to a voter, with its proof
+``wiring``     builds the above
+"""

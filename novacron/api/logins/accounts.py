@@ -1,0 +1,205 @@
+"""Reads the records of people from this node's replica, and changes them on a voter."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.api.logins.errors import (
+    AccountConflictError,
+    AccountNotFoundError,
+    LoginUnavailableError,
+)
+from novacron.api.logins.person import Rights, combine
+from novacron.api.logins.records import (
+    CREDENTIALS,
+    GROUPS,
+    PROVIDER_KEY,
+    PROVIDERS,
+    USERS,
+    Credentials,
+    Provider,
+    User,
+    group_key,
+)
+from novacron.cluster.state.errors import StateUnavailableError, VoterRequiredError
+from novacron.cluster.state.store import Delete, Expect, Put
+from novacron.orchestration.projects.records import PROJECTS
+from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.collection import Collection, T
+    from novacron.cluster.collections.service import Collections
+    from novacron.cluster.state.component import StateComponent
+    from novacron.cluster.state.service import ClusterStateService
+
+MAX_USERS: Final = 2000
+"""Every node holds all of them, and their logins."""
+QUORUM_TIMEOUT_SECONDS: Final = 8.0
+OPEN_TIMEOUT_SECONDS: Final = 10.0
+SYNC_TIMEOUT_SECONDS: Final = 2.0
+MAX_ATTEMPTS: Final = 20
+
+Changes = Sequence[Put | Delete]
+
+
+class Account(Record):
+    """A user's records as a quorum has them, and the conditions that they are still the same."""
+
+    user: User | None
+    credentials: Credentials | None
+    unchanged: Sequence[Expect]
+
+
+class Accounts:
+    """Call :meth:`load` before reading views. Only a change starts a standalone node's state."""
+
+    def __init__(self, state: StateComponent | None) -> None:
+        self._state = state
+        self._service: ClusterStateService | None = None
+        self._synchronize_until: float | None = None
+
+    @property
+    def collections(self) -> Collections | None:
+        """The records as of the last :meth:`load`; None on a node that has none."""
+        return None if self._service is None else self._service.collections
+
+    async def load(self) -> ClusterStateService | None:
+        """Wait until the views are usable; return None on a node without a cluster state."""
+        if self._state is None:
+            return None
+        service = self._state.started_service
+        if service is None:
+            if self._state.is_standalone:
+                return None
+            service = await self._start()
+        self._service = service
+        if not service.collections.synchronized.is_set():
+            # A node that was down has missed revocations. Without a quorum only the first calls wait.
+            if self._synchronize_until is None:
+                self._synchronize_until = trio.current_time() + SYNC_TIMEOUT_SECONDS
+            with trio.move_on_at(self._synchronize_until):
+                await service.collections.synchronized.wait()
+        return service
+
+    async def _start(self) -> ClusterStateService:
+        if self._state is not None:
+            with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
+                return await self._state.service()
+        raise LoginUnavailableError(
+            "cannot read the cluster's users",
+            why="this node has not opened the cluster state",
+            remedy="try again in a few seconds, or use another node; see `novacron components`",
+        )
+
+    def view(self, collection: Collection[T]) -> Mapping[str, T]:
+        return {} if self._service is None else self._service.collections.view(collection)
+
+    @property
+    def provider(self) -> Provider | None:
+        return self.view(PROVIDERS).get(PROVIDER_KEY)
+
+    def rights(self, user: User) -> Rights:
+        """Return what *user* may do: nothing if disabled, or of a provider that is no longer set."""
+        provider, mapped = self.provider, self.view(GROUPS)
+        if user.disabled or user.issuer not in ("", provider and provider.issuer):
+            return Rights(None, {})
+        groups = (mapped[key] for key in map(group_key, user.groups) if key in mapped)
+        return combine([user, *groups], self.view(PROJECTS))
+
+    async def writable(self) -> Collections:
+        """Return the records for a change. Raises VoterRequiredError on another node."""
+        if await self.load() is None:
+            await self._start()
+        service = await self.load()
+        assert service is not None
+        if service.collections.is_voter():
+            return service.collections
+        voters = service.voter_list.current
+        names = ", ".join(sorted(map(service.display_name, voters.nodes))) if voters else ""
+        raise VoterRequiredError(
+            "cannot change users or logins on this node",
+            why="only a voter can, and it does not accept this node's own tokens",
+            remedy=f"run the command on a voter ({names or 'see `novacron cluster status`'}), or with a login or a cluster token",
+        )
+
+    async def read(self, name: str) -> Account:
+        collections = await self.writable()
+        with quorum_needed():
+            user, first = await collections.read(USERS, name, within=QUORUM_TIMEOUT_SECONDS)
+            secret, second = await collections.read(
+                CREDENTIALS, name, within=QUORUM_TIMEOUT_SECONDS
+            )
+        return Account(user, secret, [USERS.expect(name, first), CREDENTIALS.expect(name, second)])
+
+    async def commit(self, expected: Sequence[Expect], changes: Changes) -> bool:
+        """Make *changes*; return False if a record is no longer as *expected*."""
+        collections = await self.writable()
+        with quorum_needed():
+            made = await collections.commit(expected, changes, within=QUORUM_TIMEOUT_SECONDS)
+        return made is not None
+
+    async def update(self, name: str, plan: Callable[[Account], Changes]) -> None:
+        """Commit the changes that *plan* derives from a user's records; it runs again on a conflict."""
+        for _ in range(MAX_ATTEMPTS):
+            account = await self.read(name)
+            if await self.commit(account.unchanged, plan(account)):
+                return
+        raise LoginUnavailableError(
+            f"cannot update the user {name}",
+            why="too many other requests change the user at the same time",
+            remedy="try again",
+        )
+
+    async def seal(self, secret: str, context: str) -> str:
+        """Encrypt *secret* for the field that *context* names; an empty one stays empty."""
+        assert self._state is not None
+        with quorum_needed():
+            return secret and await (await self._state.secrets()).seal(secret, context)
+
+    async def unseal(self, sealed: str, context: str) -> str:
+        assert self._state is not None
+        return sealed and await (await self._state.secrets()).open(sealed, context)
+
+    def check_room_for_user(self) -> None:
+        if len(self.view(USERS)) >= MAX_USERS:
+            raise AccountConflictError(
+                "cannot add a user",
+                why=f"the cluster has {MAX_USERS} users, which is the limit",
+                remedy="remove those who have left with `novacron user remove`",
+            )
+
+
+def existing(name: str, user: User | None) -> User:
+    """Return *user*, or raise AccountNotFoundError."""
+    if user is None:
+        raise AccountNotFoundError(
+            f"user {name} not found",
+            remedy="list users with `novacron user list`; those of a provider appear at their first login",
+        )
+    return user
+
+
+def new_generation() -> str:
+    return secrets.token_hex(8)
+
+
+def no_quorum_error(why: str) -> LoginUnavailableError:
+    return LoginUnavailableError(
+        "cannot log anyone in or change users without a quorum",
+        why=why,
+        remedy="existing logins and tokens still work; `sudo novacron cluster status` on a node shows which voters to bring back",
+    )
+
+
+@contextlib.contextmanager
+def quorum_needed() -> Iterator[None]:
+    """Explain a StateUnavailableError to the person who wants to log in."""
+    try:
+        yield
+    except StateUnavailableError as exc:
+        raise no_quorum_error(exc.why or exc.what) from exc

@@ -1,0 +1,68 @@
+"""Errors of logins, users and the identity provider."""
+
+from __future__ import annotations
+
+from novacron.errors import (
+    ApiError,
+    ConflictError,
+    DeniedError,
+    InvalidError,
+    NotFoundError,
+    RateLimitedError,
+    RemoteProtocolError,
+    UnavailableError,
+)
+
+
+class LoginRefusedError(ApiError, DeniedError):
+    """The password, the code or the provider's response does not prove who the person is."""
+
+    code = "login.refused"
+
+
+class NoAccessError(ApiError, DeniedError):
+    """The person is known, but is disabled or has no role."""
+
+    code = "login.no_access"
+
+
+class LoginThrottledError(RateLimitedError):
+    """Too many logins have failed."""
+
+    code = "login.throttled"
+
+
+class LoginUnavailableError(ApiError, UnavailableError):
+    """No voter with a quorum can be reached, or it is busy."""
+
+    code = "login.unavailable"
+
+
+class AccountNotFoundError(ApiError, NotFoundError):
+    """The user, login, grant, group, project or provider does not exist."""
+
+    code = "login.not_found"
+
+
+class AccountConflictError(ApiError, ConflictError):
+    """The change does not fit the user or the records as they are."""
+
+    code = "login.conflict"
+
+
+class AccountInvalidError(ApiError, InvalidError):
+    """The fields of a request do not fit together."""
+
+    code = "login.invalid"
+
+
+class ProviderUnavailableError(ApiError, UnavailableError):
+    """The identity provider does not respond."""
+
+    code = "login.provider_unavailable"
+
+
+class ProviderResponseError(ApiError, RemoteProtocolError):
+    """The identity provider's response is invalid, or rejects the cluster as its client."""
+
+    code = "login.provider_response"

@@ -1,0 +1,96 @@
+"""Users, logins and roles in the cluster state. Only voters may write them: they grant access.
+
+Times are seconds since the epoch.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.security.access.roles import Role
+
+
+class Grant(SharedRecord):
+    """A role in one project."""
+
+    role: Role
+    project_created_at: float
+    """Tells the project from a later one of the same name."""
+
+
+class Roles(SharedRecord):
+    """What a user or a group may do."""
+
+    role: Role | None = None  # In the whole cluster.
+    grants: dict[str, Grant] = {}  # noqa: RUF012 - Pydantic copies it
+
+
+class User(Roles):
+    created_at: float
+    generation: str
+    """Random. A login is valid only while it has the same, so a new one ends them all, and a later
+    user of this name inherits none."""
+    disabled: bool = False
+    has_totp: bool = False
+    last_login_at: float | None = None
+    issuer: str = ""
+    """With :attr:`subject`, the identity of a provider's user; empty for a local one."""
+    subject: str = ""
+    groups: tuple[str, ...] = ()  # As of the last login.
+
+
+class Credentials(SharedRecord):
+    password_hash: str
+    totp_secret: str = ""  # Sealed.
+    totp_step: int = 0  # Of the last accepted code; neither it nor an earlier one works again.
+    recovery_hashes: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
+    """Where the user has logged in from, the latest last; see ``throttle``."""
+
+
+class Group(Roles):
+    """The roles of everybody whom the provider reports in the group *name*."""
+
+    name: str
+
+
+class Login(SharedRecord):
+    user: str
+    generation: str
+    hash: str
+    created_at: float
+    expires_at: float
+    address: str
+    origin: str = ""
+    """Of the page that opened it. Such a login works only from :attr:`address`."""
+
+
+class Provider(SharedRecord):
+    issuer: str
+    client_id: str
+    client_secret: str = ""  # Sealed.
+    label: str
+    scopes: str
+    name_claim: str
+    groups_claim: str
+    ca_certificate: str = ""
+    proxy: str = ""
+
+
+USERS: Final = Collection("users", User, voters_only=True)
+"""By name."""
+CREDENTIALS: Final = Collection(f"credentials{SECRET_SUFFIX}", Credentials, voters_only=True)
+"""Of local users, by name."""
+GROUPS: Final = Collection("groups", Group, voters_only=True)
+"""By :func:`group_key`."""
+LOGINS: Final = Collection(f"logins{SECRET_SUFFIX}", Login, voters_only=True)
+"""By id. Revoking a login deletes it."""
+PROVIDERS: Final = Collection(f"providers{SECRET_SUFFIX}", Provider, voters_only=True)
+PROVIDER_KEY: Final = "oidc"
+
+
+def group_key(name: str) -> str:
+    """Return the key of a group, whose name may be any text."""
+    return hashlib.sha256(name.encode()).hexdigest()[:32]

@@ -1,0 +1,42 @@
+"""The objects behind logins, which a node builds when they are first needed."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+import trio
+
+from novacron.api.logins.accounts import Accounts
+from novacron.api.logins.checks import LoginChecks
+from novacron.api.logins.grants import Grants
+from novacron.api.logins.ledger import Ledger
+from novacron.api.logins.local import LocalUsers
+from novacron.api.logins.relay import VoterRelay
+
+if TYPE_CHECKING:
+    from novacron.api.logins.provider import ProviderLogins
+    from novacron.cluster.state.component import StateComponent
+    from novacron.config.component import Configuration
+    from novacron.network import Network
+
+
+class LoginServices:
+    def __init__(
+        self, state: StateComponent | None, network: Network | None, configuration: Configuration
+    ) -> None:
+        self.accounts = Accounts(state)
+        self.checks = LoginChecks(self.accounts)
+        self.ledger = Ledger(
+            self.accounts, lambda: configuration.loaded.settings.security.login_seconds
+        )
+        self.local = LocalUsers(self.accounts, self.ledger)
+        self.grants = Grants(self.accounts)
+        self.relay = VoterRelay(self.accounts, network)
+        self._provider: ProviderLogins | None = None
+
+    async def provider(self) -> ProviderLogins:
+        """Return the logins through a provider, whose libraries take a while to import."""
+        module = await trio.to_thread.run_sync(import_module, "novacron.api.logins.provider")
+        self._provider = self._provider or module.ProviderLogins(self.accounts, self.ledger)
+        return self._provider

@@ -1,0 +1,198 @@
+"""Request records of the operations on logins, users, groups and the identity provider."""
+
+from typing import Annotated, Literal
+
+from pydantic import AfterValidator, Field
+
+from novacron.api.operations.base_requests import Request
+
+_NAME = "^[A-Za-z0-9][A-Za-z0-9._@+-]{0,63}$"
+_PROJECT = "^[A-Za-z0-9]([A-Za-z0-9-]{0,30}[A-Za-z0-9])?$"
+_TEXT = r"^[^\x00-\x1f\x7f]*$"
+
+UserName = Annotated[str, Field(pattern=_NAME), AfterValidator(str.lower)]
+ProjectName = Annotated[str, Field(pattern=_PROJECT), AfterValidator(str.lower)]
+NewPassword = Annotated[str, Field(min_length=12, max_length=256)]
+Code = Annotated[str, Field(max_length=64)]
+Verifier = Annotated[str, Field(pattern="^[A-Za-z0-9_-]{43}$")]
+
+
+class _FromClient(Request):
+    origin: str = Field(
+        "",
+        pattern="^(https?://[!-~]{1,290})?$",
+        description="A web page gives its origin. The login then works only from the caller's address, and `POST /session` turns it into a cookie.",
+    )
+
+
+class _Proof(Request):
+    password: str = Field(max_length=1024, repr=False, description="The current password.")
+    code: Code = Field("", repr=False, description="A TOTP code or a recovery code.")
+
+
+class LogIn(_FromClient, _Proof):
+    """A local user's proof."""
+
+    user: UserName = Field(description="The user's name.")
+
+
+class BeginRedirect(Request):
+    """A login through the provider in a browser."""
+
+    redirect_uri: str = Field(
+        pattern="^https?://[!-~]+$",
+        max_length=1000,
+        description="Where the provider sends the browser back to; it must be registered there.",
+    )
+
+
+class FinishRedirect(_FromClient, BeginRedirect):
+    """What the provider sent the browser back with."""
+
+    code: str = Field(min_length=1, max_length=4000, repr=False, description="From the provider.")
+    state: str = Field(max_length=200, description="From the provider.")
+    verifier: Verifier = Field(repr=False, description="From the beginning of this login.")
+
+
+class FinishDevice(Request):
+    """A login that the person confirms on another device."""
+
+    device_code: str = Field(
+        min_length=1, max_length=4000, repr=False, description="From the beginning of this login."
+    )
+    verifier: Verifier = Field(repr=False, description="From the beginning of this login.")
+
+
+class ListLogins(Request):
+    """A selection of logins."""
+
+    user: UserName | None = Field(None, description="Only the logins of this user.")
+
+
+class OfLogin(Request):
+    """One login."""
+
+    id: str = Field(
+        pattern="^[A-Za-z0-9]{1,32}$", description="The login's id, or `current` for the caller's."
+    )
+
+
+class _SecondFactor(Request):
+    totp_secret: str | None = Field(
+        None,
+        pattern="^([A-Z2-7]{32})?$",
+        repr=False,
+        description="A new TOTP secret of 20 random bytes in base32, which also renews the recovery codes. Empty: no second factor.",
+    )
+    totp_code: Code | None = Field(
+        None, repr=False, description="A code from the new secret, to check the app's setup."
+    )
+
+
+class ChangeAccount(_SecondFactor, _Proof):
+    """New credentials of the caller, with the current ones."""
+
+    new_password: NewPassword | None = Field(None, repr=False, description="The new password.")
+
+
+class OfUser(Request):
+    """One user."""
+
+    user: UserName = Field(description="The user's name.")
+
+
+class AddUser(_SecondFactor):
+    """A new local user."""
+
+    name: UserName = Field(description="The user's name; it is stored in lower case.")
+    password: NewPassword = Field(repr=False, description="The user's password.")
+    role: Literal["viewer", "operator", "admin"] | None = Field(
+        None, description="The role in the whole cluster. Null: only what projects grant."
+    )
+
+
+class EditUser(OfUser):
+    """Changes to a user."""
+
+    role: Literal["viewer", "operator", "admin", "none"] | None = Field(
+        None, description="The role in the whole cluster."
+    )
+    disabled: bool | None = Field(None, description="Whether to end and refuse the user's logins.")
+
+
+class ResetUser(_SecondFactor, OfUser):
+    """New credentials of a local user."""
+
+    password: NewPassword | None = Field(None, repr=False, description="The new password.")
+
+
+class OfGrant(OfUser):
+    """A user's role in a project."""
+
+    project: ProjectName = Field(description="The project's name.")
+
+
+class SetGrant(OfGrant):
+    """A role for a user in a project."""
+
+    role: Literal["viewer", "operator"] = Field(description="The role in the project.")
+
+
+class _OfGroup(Request):
+    group: str = Field(
+        min_length=1,
+        max_length=256,
+        pattern=_TEXT,
+        description="The group's name, exactly as the provider reports it.",
+    )
+
+
+class UnmapGroup(_OfGroup):
+    """Roles to take from a group."""
+
+    project: ProjectName | None = Field(None, description="Only the role in this project.")
+
+
+class MapGroup(_OfGroup):
+    """A role for the members of a group."""
+
+    role: Literal["viewer", "operator", "admin"] = Field(
+        description="admin only without a project."
+    )
+    project: ProjectName | None = Field(None, description="Null: the whole cluster.")
+
+
+class SetProvider(Request):
+    """The cluster's OpenID Connect provider."""
+
+    issuer: str = Field(min_length=1, max_length=500, description="The provider's issuer URL.")
+    client_id: str = Field(
+        min_length=1, max_length=256, pattern=_TEXT, description="The cluster's id at the provider."
+    )
+    client_secret: str = Field(
+        "", max_length=1024, repr=False, description="Empty for a public client."
+    )
+    label: str = Field(
+        "", max_length=64, pattern=_TEXT, description="Its name on the login page; empty: its host."
+    )
+    scopes: str = Field(
+        "",
+        max_length=500,
+        pattern=_TEXT,
+        description="Separated by spaces. Empty: openid, profile, email and, if offered, groups.",
+    )
+    name_claim: str = Field(
+        "preferred_username", min_length=1, max_length=200, description="Names a new user."
+    )
+    groups_claim: str = Field(
+        "groups",
+        min_length=1,
+        max_length=200,
+        description="Lists the groups, in the ID token or userinfo. Dots lead into objects.",
+    )
+    ca_certificate: str = Field(
+        "", max_length=32768, description="The provider's CA in PEM; empty: the hosts' CAs."
+    )
+    proxy: str = Field(
+        "", max_length=500, description="An HTTP proxy's URL, or `env` for that in https_proxy."
+    )

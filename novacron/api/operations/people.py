@@ -1,0 +1,301 @@
+"""Operations on logins, users, their roles and the identity provider."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from novacron import observe
+from novacron.api.operations.operation import Group, closed, members, operation
+from novacron.security.access.policy import decide
+from novacron.security.access.roles import Role
+
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.api.logins.wiring import LoginServices
+    from novacron.api.operations import login_requests as requests
+    from novacron.api.operations.base_requests import Nothing
+    from novacron.api.operations.caller import Caller
+
+_OPENED = observe.Counter("novacron_logins_total", "Logins opened, by proof.", ("proof",))
+
+
+class _People(Group):
+    @property
+    def _logins(self) -> LoginServices:
+        return self._services.use_logins()
+
+
+class Logins(_People):
+    @operation("login.options", "GET /login")
+    @closed()
+    async def options(self, caller: Caller, request: Nothing) -> responses.LoginOptions:
+        """Get the ways to log in."""
+        from novacron.api.logins.records import CREDENTIALS
+
+        accounts = self._logins.accounts
+        await accounts.load()
+        return {
+            "password": bool(accounts.view(CREDENTIALS)),
+            "provider": accounts.provider.label if accounts.provider else None,
+        }
+
+    @operation("login.password", "POST /login/password", at_voter="first")
+    @closed()
+    async def log_in(self, caller: Caller, request: requests.LogIn) -> responses.LoginResult:
+        """Log a local user in. Send the response's token like an API token, to any node."""
+        from novacron.api.logins.ledger import Client
+        from novacron.api.logins.local import Proof
+        from novacron.api.logins.records import USERS
+
+        await self._logins.accounts.load()
+        # People type their password into the wrong field, so only a real name is recorded.
+        if request.user in self._logins.accounts.view(USERS):
+            caller.target = f"user:{request.user}"
+        result = await self._logins.local.log_in(
+            request.user,
+            Proof(request.password, request.code),
+            Client(caller.source, request.origin),
+        )
+        return await self._audited(caller, "password", result)
+
+    @operation(
+        "login.redirect.begin", "POST /login/redirect", action="login.provider", at_voter="any"
+    )
+    @closed()
+    async def begin_redirect(
+        self, caller: Caller, request: requests.BeginRedirect
+    ) -> responses.LoginRedirect:
+        """Begin a login through the provider in a browser: the code flow with PKCE."""
+        return await (await self._logins.provider()).begin_redirect(request.redirect_uri)
+
+    @operation(
+        "login.redirect.finish",
+        "POST /login/redirect/finish",
+        action="login.provider",
+        at_voter="any",
+    )
+    @closed()
+    async def finish_redirect(
+        self, caller: Caller, request: requests.FinishRedirect
+    ) -> responses.LoginResult:
+        """Finish a login in a browser, on any node, with the code that the provider has sent."""
+        from novacron.api.logins.ledger import Client
+
+        result = await (await self._logins.provider()).finish_redirect(
+            request.code,
+            request.state,
+            request.verifier,
+            request.redirect_uri,
+            Client(caller.source, request.origin),
+        )
+        return await self._audited(caller, "provider", result)
+
+    @operation("login.device.begin", "POST /login/device", action="login.provider", at_voter="any")
+    @closed()
+    async def begin_device(self, caller: Caller, request: Nothing) -> responses.DeviceLogin:
+        """Begin a login through the provider without a browser at hand: the device flow."""
+        return await (await self._logins.provider()).begin_device()
+
+    @operation(
+        "login.device.finish", "POST /login/device/finish", action="login.provider", at_voter="any"
+    )
+    @closed()
+    async def finish_device(
+        self, caller: Caller, request: requests.FinishDevice
+    ) -> responses.LoginResult:
+        """Ask whether the person has confirmed the login; repeat this until the state is done."""
+        from novacron.api.logins.ledger import Client
+
+        result = await (await self._logins.provider()).finish_device(
+            request.device_code, request.verifier, Client(caller.source)
+        )
+        return await self._audited(caller, "provider", result)
+
+    async def _audited(
+        self, caller: Caller, proof: str, result: responses.LoginResult
+    ) -> responses.LoginResult:
+        """Record a login. The gate records only the denials of callers without a name."""
+        if login := result.get("login"):
+            _OPENED.inc(proof)
+            await self._services.security.audit.append(
+                action=f"login.{proof}",
+                actor=f"user:{login['user']}",
+                target=f"login:{login['id']}",
+                source=caller.source,
+                details={"client": login["client"], **({"via": caller.via} if caller.via else {})},
+            )
+        return result
+
+    @operation("login.list", "GET /logins", action="login.read")
+    @members("user", shows="all")
+    async def list_logins(
+        self, caller: Caller, request: requests.ListLogins
+    ) -> responses.LoginList:
+        """List the valid logins, oldest first: one's own, or for an administrator everybody's."""
+        owner, current = _owner_and_current(caller)
+        found = await self._logins.ledger.list_logins(owner, current)
+        return {"logins": [one for one in found if request.user in (None, one["user"])]}
+
+    @operation("login.revoke", "DELETE /logins/{id}", at_voter="any")
+    @members("id", shows="all")
+    async def revoke(self, caller: Caller, request: requests.OfLogin) -> responses.LoginView:
+        """End one's own login, or as an administrator anybody's. Its open streams end too."""
+        owner, current = _owner_and_current(caller)
+        id = current if request.id == "current" and current else request.id.lower()
+        caller.target = f"login:{id}"
+        return await self._logins.ledger.revoke(id, owner, current)
+
+    @operation("account.change", "POST /account", at_voter="first")
+    @members("password code new_password totp_secret totp_code", shows="all")
+    async def change_account(
+        self, caller: Caller, request: requests.ChangeAccount
+    ) -> responses.UserSecrets:
+        """Change one's own password or second factor. One's other logins end."""
+        from novacron.api.logins.errors import AccountInvalidError
+        from novacron.api.logins.local import NewCredentials, Proof
+
+        if caller.person is None:
+            raise AccountInvalidError(
+                "a token has no password",
+                remedy="log in with `novacron login`, or as an administrator use `novacron user reset`",
+            )
+        caller.target = f"user:{caller.person.name}"
+        codes = await self._logins.local.change_own(
+            caller.person,
+            Proof(request.password, request.code),
+            caller.source,
+            NewCredentials(request.new_password, request.totp_secret, request.totp_code),
+        )
+        user = await self._logins.grants.read_user(caller.person.name)
+        return {"user": user, "recovery_codes": codes}
+
+
+def _owner_and_current(caller: Caller) -> tuple[str | None, str]:
+    """Return whose logins the caller may see (None: everybody's), and the id of their own."""
+    name, id = (caller.person.name, caller.person.login_id) if caller.person else ("", "")
+    return None if decide(caller.principal, "user.edit").allowed else name, id
+
+
+class Users(_People):
+    @operation("user.list", "GET /users", action="user.read")
+    @closed()
+    async def list_users(self, caller: Caller, request: Nothing) -> responses.UserList:
+        """List the local users, and those of the provider who have logged in."""
+        return {"users": await self._logins.grants.list_users()}
+
+    @operation("user.read", "GET /users/{user}")
+    @closed()
+    async def read(self, caller: Caller, request: requests.OfUser) -> responses.UserView:
+        """Get a user with their groups and roles."""
+        return await self._logins.grants.read_user(request.user)
+
+    @operation("user.add", "POST /users", creates=True, at_voter="any")
+    @closed()
+    async def add(self, caller: Caller, request: requests.AddUser) -> responses.UserSecrets:
+        """Add a local user."""
+        from novacron.api.logins.local import NewCredentials
+
+        caller.target = f"user:{request.name} role={request.role or 'none'}"
+        new = NewCredentials(request.password, request.totp_secret, request.totp_code)
+        role = Role(request.role) if request.role else None
+        codes = await self._logins.local.add(request.name, role, new)
+        return {"user": await self._logins.grants.read_user(request.name), "recovery_codes": codes}
+
+    @operation("user.edit", "PATCH /users/{user}", at_voter="any")
+    @closed()
+    async def edit(self, caller: Caller, request: requests.EditUser) -> responses.UserView:
+        """Change a user's role in the cluster, or disable the user. It applies to open logins."""
+        changed = request.model_dump(exclude_none=True, exclude={"user"}).items()
+        caller.target = " ".join(
+            [f"user:{request.user}", *(f"{k}={v}".lower() for k, v in changed)]
+        )
+        await self._logins.grants.edit_user(request.user, request.role, request.disabled)
+        return await self._logins.grants.read_user(request.user)
+
+    @operation("user.reset", "POST /users/{user}/reset", at_voter="any")
+    @closed()
+    async def reset(self, caller: Caller, request: requests.ResetUser) -> responses.UserSecrets:
+        """Set a local user's password or second factor. It ends their logins, and forgets their
+        failed attempts."""
+        from novacron.api.logins.local import NewCredentials
+
+        caller.target = f"user:{request.user}"
+        new = NewCredentials(request.password, request.totp_secret, request.totp_code)
+        codes = await self._logins.local.reset(request.user, new)
+        return {"user": await self._logins.grants.read_user(request.user), "recovery_codes": codes}
+
+    @operation("user.remove", "DELETE /users/{user}", at_voter="any")
+    @closed()
+    async def remove(self, caller: Caller, request: requests.OfUser) -> responses.UserView:
+        """Remove a user with their grants, logins and open streams. A provider's user can log in
+        again while a group gives them a role; disable them instead."""
+        caller.target = f"user:{request.user}"
+        return await self._logins.grants.remove_user(request.user)
+
+    @operation("grant.set", "POST /users/{user}/grants", at_voter="any")
+    @closed()
+    async def grant(self, caller: Caller, request: requests.SetGrant) -> responses.UserView:
+        """Give a user a role in a project, in place of any that they had there."""
+        caller.target = f"user:{request.user} project={request.project} role={request.role}"
+        await self._logins.grants.grant(request.project, request.user, Role(request.role))
+        return await self._logins.grants.read_user(request.user)
+
+    @operation("grant.remove", "DELETE /users/{user}/grants/{project}", at_voter="any")
+    @closed()
+    async def revoke(self, caller: Caller, request: requests.OfGrant) -> responses.UserView:
+        """Take a user's role in a project away. The streams that relied on it end."""
+        caller.target = f"user:{request.user} project={request.project}"
+        await self._logins.grants.revoke(request.project, request.user)
+        return await self._logins.grants.read_user(request.user)
+
+    @operation("group.list", "GET /groups", action="user.read")
+    @closed()
+    async def list_groups(self, caller: Caller, request: Nothing) -> responses.GroupList:
+        """List the provider's groups that have a role."""
+        return {"groups": await self._logins.grants.list_groups()}
+
+    @operation("group.map", "POST /groups/map", at_voter="any")
+    @closed()
+    async def map_group(self, caller: Caller, request: requests.MapGroup) -> responses.GroupView:
+        """Give the members of a provider's group a role, in the cluster or in a project."""
+        caller.target = (
+            f"group:{request.group} project={request.project or '*'} role={request.role}"
+        )
+        return await self._logins.grants.map_group(
+            request.group, Role(request.role), request.project
+        )
+
+    @operation("group.unmap", "POST /groups/unmap", at_voter="any")
+    @closed()
+    async def unmap_group(
+        self, caller: Caller, request: requests.UnmapGroup
+    ) -> responses.GroupView:
+        """Take a group's role in a project away, or all its roles. It applies to open logins."""
+        caller.target = f"group:{request.group} project={request.project or '*'}"
+        return await self._logins.grants.unmap_group(request.group, request.project)
+
+    @operation("provider.read", "GET /provider", action="user.read")
+    @closed()
+    async def read_provider(self, caller: Caller, request: Nothing) -> responses.ProviderView:
+        """Get the settings of the identity provider, without the client secret."""
+        return await (await self._logins.provider()).read()
+
+    @operation("provider.set", "POST /provider", at_voter="any")
+    @closed()
+    async def set_provider(
+        self, caller: Caller, request: requests.SetProvider
+    ) -> responses.ProviderView:
+        """Set the cluster's OpenID Connect provider, after fetching its metadata and keys. With
+        another issuer than before, the users of the former one lose their access."""
+        from novacron.api.logins.records import Provider
+
+        wanted = Provider.model_validate(request.model_dump(exclude={"client_secret"}))
+        provider = await (await self._logins.provider()).set(wanted, request.client_secret)
+        caller.target = provider["issuer"]
+        return provider
+
+    @operation("provider.remove", "DELETE /provider", at_voter="any")
+    @closed()
+    async def remove_provider(self, caller: Caller, request: Nothing) -> responses.ProviderView:
+        """Remove the identity provider. Its users lose their access."""
+        return await (await self._logins.provider()).remove()

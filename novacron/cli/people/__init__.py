@@ -1,0 +1,1 @@
+"""Commands for logins, users, groups and the identity provider."""

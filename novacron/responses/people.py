@@ -1,0 +1,125 @@
+"""Responses for logins, users, groups and the identity provider."""
+
+from typing import Annotated, Literal, NotRequired, TypedDict
+
+from novacron.responses.fields import Timestamp
+
+
+class ProjectRole(TypedDict):
+    """A role in one project."""
+
+    project: str
+    role: str
+
+
+class LoginOptions(TypedDict):
+    """The ways to log in."""
+
+    password: Annotated[bool, "Whether the cluster has local users."]
+    provider: Annotated[str | None, "The label of the identity provider, if there is one."]
+
+
+class LoginView(TypedDict):
+    """A login of a person."""
+
+    id: str
+    user: str
+    client: Literal["browser", "program"]
+    address: Annotated[str, "Where it was opened from."]
+    created_at: Timestamp
+    expires_at: Timestamp
+    current: Annotated[bool, "Whether it is the caller's."]
+
+
+class LoginList(TypedDict):
+    """Valid logins, oldest first."""
+
+    logins: list[LoginView]
+
+
+class LoginResult(TypedDict):
+    """A new login, or what it still needs."""
+
+    state: Literal["done", "code_required", "pending", "slow_down"]
+    """code_required: repeat the call with a code. slow_down: add five seconds to the interval."""
+    token: NotRequired[Annotated[str, "The login's secret, which is returned only here."]]
+    login: NotRequired[LoginView | None]
+
+
+class LoginRedirect(TypedDict):
+    """The beginning of a login in a browser."""
+
+    url: Annotated[str, "Where to send the browser."]
+    state: Annotated[str, "What the provider will send back with the code."]
+    verifier: Annotated[str, "A secret to keep for finishing the login."]
+
+
+class DeviceLogin(TypedDict):
+    """The beginning of a login that the person confirms on another device."""
+
+    url: Annotated[str, "Where the person confirms it."]
+    user_code: Annotated[str, "What the person enters or compares there."]
+    device_code: Annotated[str, "A secret to keep for finishing the login."]
+    verifier: Annotated[str, "Another such secret."]
+    interval_seconds: Annotated[float, "How long to wait between attempts to finish."]
+    expires_in_seconds: float
+
+
+class UserView(TypedDict):
+    """A person who may log in."""
+
+    name: str
+    source: Literal["local", "provider"]
+    issuer: str | None
+    subject: Annotated[str | None, "The user's id at the provider."]
+    groups: Annotated[list[str], "What the provider reported at the last login."]
+    role: Annotated[str | None, "The user's own role in the whole cluster."]
+    grants: Annotated[list[ProjectRole], "The user's own roles in projects."]
+    cluster_role: Annotated[str | None, "The role that applies, groups included."]
+    projects: Annotated[list[ProjectRole], "The roles that apply in projects, groups included."]
+    disabled: bool
+    has_totp: bool
+    created_at: Timestamp
+    last_login_at: Timestamp | None
+
+
+class UserList(TypedDict):
+    """Users, by name."""
+
+    users: list[UserView]
+
+
+class UserSecrets(TypedDict):
+    """A user whose credentials were set."""
+
+    user: UserView
+    recovery_codes: list[str]
+    """Each replaces a TOTP code once. They are returned only here, and only for a new secret."""
+
+
+class GroupView(TypedDict):
+    """The roles of the members of a provider's group."""
+
+    name: str
+    role: Annotated[str | None, "In the whole cluster."]
+    grants: list[ProjectRole]
+
+
+class GroupList(TypedDict):
+    """The groups that have a role, by name."""
+
+    groups: list[GroupView]
+
+
+class ProviderView(TypedDict):
+    """The cluster's OpenID Connect provider."""
+
+    issuer: str
+    label: str
+    client_id: str
+    has_client_secret: bool
+    scopes: str
+    name_claim: str
+    groups_claim: str
+    has_ca_certificate: bool
+    proxy: str
