@@ -19,7 +19,13 @@ from novacron.api.websocket.remote import ForwardedClientStream, error_to_json
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError
 from novacron.http.websocket import unwrap_group
-from novacron.orchestration.nodes.calls import CALL, STREAM, ForwardedRequest, ForwardedResponse
+from novacron.orchestration.nodes.calls import (
+    CALL,
+    OF_MEMBER,
+    STREAM,
+    ForwardedRequest,
+    ForwardedResponse,
+)
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
 
@@ -27,6 +33,7 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from novacron.api.operations import Operation
+    from novacron.api.operations.operation import Response
     from novacron.api.websocket.streams import StreamOperation, Streams
     from novacron.orchestration.peers import Peers
     from novacron.security import AuditLog
@@ -61,15 +68,23 @@ class ForwardedCalls:
     ) -> ForwardedResponse:
         async def authorize_and_run_operation() -> JsonObject:
             operation, caller, request = _parse_request(self._operations, node, body)
-            work = partial(operation.handler, caller, request)
+            work = partial(self._run_in_callers_projects, operation, caller, request)
             target = _audit_target(operation, request)
             dry_run = operation.is_dry_run(body.request)
             result: JsonObject = await self._run_audited(
-                operation.action, caller, target, work, dry_run=dry_run
+                operation, caller, target, work, dry_run=dry_run
             )
             return result
 
         return await _respond(authorize_and_run_operation)
+
+    async def _run_in_callers_projects(
+        self, operation: Operation, caller: Caller, request: BaseModel
+    ) -> Response:
+        if (guard := self._streams.guard(operation, caller, request)) is None:
+            return await operation.handler(caller, request)
+        request = await guard.resolve_here(await guard.admit(request))
+        return guard.filter(await operation.handler(caller, request))
 
     async def _open_stream(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
         """Authorise a forwarded stream and return a single-use service name for opening it."""
@@ -77,7 +92,9 @@ class ForwardedCalls:
         async def register_single_use_stream() -> JsonObject:
             """Authorise a peer's forwarded stream request and register a one-time service for it."""
             row, caller, request = _parse_request(self._stream_rows, node, body)
-            await self._require_permission(row.action, caller, _audit_target(row, request))
+            await self._require_permission(row, caller, _audit_target(row, request))
+            if guard := self._streams.guard(row, caller, request):
+                request = await guard.admit(request)
             service = f"operation.{secrets.token_hex(16)}"
             self._peers.serve_streams(
                 service, partial(self._serve_forwarded_stream, service, row, caller, request)
@@ -105,22 +122,23 @@ class ForwardedCalls:
         work = partial(self._streams.run, row, caller, request, remote)
         problem: JsonObject | None = None
         try:
-            await self._run_audited(row.action, caller, _audit_target(row, request), work)
+            await self._run_audited(row, caller, _audit_target(row, request), work)
         except Exception as exc:
             problem = _encode_error(unwrap_group(exc))
         await remote.finish(problem)
 
     async def _run_audited(
         self,
-        action: str,
+        row: Operation | StreamOperation,
         caller: Caller,
         target: str,
         work: Callable[[], Awaitable[Any]],
         *,
         dry_run: bool = False,
     ) -> Any:
-        """Run *work* if *caller* may perform *action*. A change is audited before it starts."""
-        await self._require_permission(action, caller, target, dry_run=dry_run)
+        """Run *work* if *caller* may call *row*. A change is audited before it starts."""
+        await self._require_permission(row, caller, target, dry_run=dry_run)
+        action = row.action
         if not RULES[action].changes:
             return await work()
         await self._write_audit_record(action, caller, target, "started", dry_run=dry_run)
@@ -142,9 +160,15 @@ class ForwardedCalls:
         return result
 
     async def _require_permission(
-        self, action: str, caller: Caller, target: str, *, dry_run: bool = False
+        self,
+        row: Operation | StreamOperation,
+        caller: Caller,
+        target: str,
+        *,
+        dry_run: bool = False,
     ) -> None:
-        decision = decide(caller.principal, action)
+        action = row.action
+        decision = decide(caller.principal, action, open_to_members=row.access.is_open)
         if decision.allowed:
             return
         details = {"reason": ForbiddenError.code, "why": decision.why, **_origin(caller)}
@@ -187,7 +211,7 @@ def _parse_request(
     from pydantic import ValidationError
 
     try:
-        row = rows[body.name]
+        row = rows[body.name.removeprefix(OF_MEMBER)]
         request = row.request_record().model_validate(body.request)
         role = body.caller.role
         if role.allows(MAX_FORWARDED_ROLE) and not getattr(row, "gathered", False):
@@ -198,6 +222,7 @@ def _parse_request(
             role,
             body.caller.resources,
             body.caller.address[:_MAX_CALLER_FIELD_CHARS],
+            project=(body.caller.project or "")[:_MAX_CALLER_FIELD_CHARS],
         )
     except (KeyError, TypeError, ValueError, ValidationError) as exc:
         # Omit the values: they may be secrets.

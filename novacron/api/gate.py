@@ -36,6 +36,7 @@ from novacron.api.rest.call import (
     SESSION_PATH,
     ApiCall,
     Disconnected,
+    current_project,
     linger_on_close,
     replay_body,
 )
@@ -59,6 +60,7 @@ from novacron.log import spans
 from novacron.pacing.rates import Buckets, address_key
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
+from novacron.security.access.resources import is_member
 from novacron.security.access.token_policy import STATE_PREFIX
 
 if TYPE_CHECKING:
@@ -213,6 +215,8 @@ class ApiGate:
                 call.dry_run = call.operation.is_dry_run(_parse_json_fields(body))
         if RULES[action].changes:
             call.principal = call.principal._replace(address=call.source)
+        if project := current_project(call.scope, is_stream=bool(stream)):
+            call.principal = call.principal._replace(project=project)
         call.caller = Caller(call.principal, private=is_encrypted(call.scope))
         call.scope["state"]["caller"] = call.caller
         if stream or call.scope["state"].get("lasts"):
@@ -253,6 +257,10 @@ class ApiGate:
                     why="the token is unknown, has expired or was revoked",
                     remedy="create a token with `novacron token create`",
                 )
+            if is_member(principal.resources):
+                from novacron.api.projects.records import ProjectRecords
+
+                return await ProjectRecords(self._services).check_token(principal)
             return principal
         certificate: bytes | None = call.scope["state"].get("client_certificate")
         if certificate is not None:
@@ -401,6 +409,7 @@ class ApiGate:
                 "method": call.method[:16],
                 "status": call.status,
                 **_audit_user(call),
+                **_audit_project(call),
                 **self._token_name(call),
                 **({"dry_run": True} if call.dry_run else {}),
             },
@@ -502,6 +511,12 @@ def _audit_user(call: ApiCall) -> dict[str, str]:
     """Return the user name from the ``Novacron-User`` header, as audit details."""
     named = find_header(call.scope["headers"], b"novacron-user")
     return {"user": unquote(named.decode("latin-1"))[:100]} if named else {}
+
+
+def _audit_project(call: ApiCall) -> dict[str, str]:
+    """Return the call's project, without which the names in its path say too little."""
+    project = call.caller.principal.project if call.caller else ""
+    return {"project": project} if project else {}
 
 
 def _target_name_for_audit(call: ApiCall) -> str:

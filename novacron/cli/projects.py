@@ -64,7 +64,12 @@ def _parse_access(text: str) -> list[str]:
 
 def _settings(args: argparse.Namespace) -> dict[str, object]:
     found: dict[str, object] = {name: vars(args)[name] for name in ("description", *_LIMITS)}
-    for field, empty in (("pools", "all"), ("networks", "none"), ("allows", "none")):
+    for field, empty in {
+        "pools": "all",
+        "networks": "none",
+        "images": "none",
+        "allows": "none",
+    }.items():
         if (lists := vars(args)[field]) is not None:
             names = [name for one in lists for name in one]
             found[field] = [name for name in names if name.lower() != empty]
@@ -117,6 +122,7 @@ def _format_project(args: argparse.Namespace, project: responses.Project) -> str
         "reserved": [f"{one['name']} on {one['node']}" for one in project["reservations"]] or None,
         "pools": project["pools"] or "all",
         "networks": ["its own", *project["networks"]],
+        "images": ["its own", *project["images"]],
         "allows": project["allows"] or "no way to the hosts",
     }
     return pairs({name: value for name, value in shown.items() if value is not None})
@@ -157,6 +163,12 @@ _SETTINGS = together(
         option(
             "--networks NETWORKS",
             "lans and other projects' networks, by their full names, or none",
+            action="append",
+            type=_parse_names,
+        ),
+        option(
+            "--images IMAGES",
+            "other projects' images, by their full names, or none",
             action="append",
             type=_parse_names,
         ),

@@ -39,6 +39,7 @@ class Project(TypedDict):
     reservations: list[ProjectReservation]
     pools: Annotated[list[str], "The only pools for new disks and images. Empty: all."]
     networks: Annotated[list[str], "The lans and other projects' networks that its VMs may use."]
+    images: Annotated[list[str], "The images of other projects that its members may use."]
     allows: Annotated[list[str], "The ways in which its VMs may reach their hosts."]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
+from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,9 @@ if TYPE_CHECKING:
     from novacron import responses
 
 MAX_EVENTS = 2048
+
+Shows = Callable[[str, str, Mapping[str, object]], bool] | None
+"""Chooses a reader's events by their kind, name and data; None takes all."""
 
 
 class Event(Record):
@@ -62,6 +66,7 @@ class Events:
         wait: float = 0.0,
         kind: str | None = None,
         name: str | None = None,
+        shows: Shows = None,
     ) -> responses.EventList:
         """Return the events after number *after*, waiting up to *wait* seconds for the first.
 
@@ -69,10 +74,10 @@ class Events:
         """
         position = self._next - 1 if after is None else after
         with trio.move_on_after(wait):
-            while not (self.since(position, kind, name) or self.missed(position)):
+            while not (self.since(position, kind, name, shows) or self.missed(position)):
                 await self._changed.wait()
         return {
-            "events": [event.view() for event in self.since(position, kind, name)],
+            "events": [event.view() for event in self.since(position, kind, name, shows)],
             "next": self._next - 1,
             "lost": self.missed(position),
         }
@@ -96,7 +101,9 @@ class Events:
             return None
         return {event.subject for event in self.since(position, kind, None)}
 
-    def since(self, position: int, kind: str | None, name: str | None) -> list[Event]:
+    def since(
+        self, position: int, kind: str | None, name: str | None, shows: Shows = None
+    ) -> list[Event]:
         """Return the events after *position*, filtered by comma-separated kinds and name or id."""
         newest = islice(reversed(self._buffer), max(0, self._next - 1 - position))
         return [
@@ -104,4 +111,5 @@ class Events:
             for event in newest
             if (kind is None or event.kind in kind.split(","))
             and (name is None or name.lower() in (event.name.lower(), event.subject))
+            and (shows is None or shows(event.kind, event.name, event.data))
         ][::-1]

@@ -581,5 +581,8 @@ class Tasks:
         """Return whether *reference* matches a task on this node."""
         return bool(matching_ids(reference, self._entries))
 
+    def matching(self, reference: str) -> Sequence[Task]:
+        return [self._entries[id].task for id in matching_ids(reference, self._entries)]
+
     def _find_task(self, reference: str) -> TaskEntry:
         return find(reference, self._entries, lambda entry: "", "task", "novacron task list")

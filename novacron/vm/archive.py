@@ -554,7 +554,8 @@ def _relocate_vm(
             continue
         pool = layout.pool_of(disk_member_name(disk))
         if (copy := registry.drive_of(disk).spec_for_vm_copy(id, pool.name)) is not None:
-            disks.append(copy.model_copy(update={"image": None}))
+            # A crafted archive could otherwise have QEMU read the backup of any VM.
+            disks.append(copy.model_copy(update={"image": None, "restoring": None}))
     changes |= {"id": id, "pool": layout.home.name, "disks": tuple(disks)}
     changes["ancestors"] = original.ancestors_of_copy(contents.shared_until)
     changes["instance_id"] = instance_id(original)

@@ -6,15 +6,19 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError
+from novacron.parsing.project_names import SEPARATOR
+from novacron.security.access.resources import is_restricted
 
 if TYPE_CHECKING:
+    from novacron.api.operations.operation import Access
     from novacron.security import Principal
+    from novacron.security.access.scope import ProjectScope
 
 
 class Caller:
     """An authenticated principal, and how its call arrived."""
 
-    __slots__ = ("here", "principal", "private", "target", "via")
+    __slots__ = ("_scope", "here", "principal", "private", "target", "via")
 
     def __init__(self, principal: Principal, *, private: bool = True, via: str = "") -> None:
         self.principal = principal
@@ -24,6 +28,31 @@ class Caller:
         """Whether the caller addressed this specific node, rather than any suitable one."""
         self.private = private  # Whether the connection is encrypted.
         self.target = ""  # The audit target, if the path does not identify it.
+        self._scope: ProjectScope | None = None
+
+    @property
+    def scope(self) -> ProjectScope:
+        """The projects of the call, for handlers that leave others out before they cost time."""
+        if self._scope is None:
+            # Imported lazily to keep boot fast.
+            from novacron.security.access.scope import ProjectScope
+
+            self._scope = ProjectScope.of(self.principal)
+        return self._scope
+
+    @scope.setter
+    def scope(self, scope: ProjectScope) -> None:
+        self._scope = scope
+
+    def needs_guard(self, access: Access, request: object) -> bool:
+        """Return whether projects play a part in this call; most calls skip that code."""
+        principal = self.principal
+        if is_restricted(principal.resources):
+            return not access.is_open or bool(access.fields) or access.shows != "all"
+        if principal.project:
+            return bool(access.fields) or access.shows != "all"
+        # `Shop_web` and `default_web` are not how those names are stored.
+        return bool(access.fields) and SEPARATOR in str([*vars(request).values()])
 
     def __str__(self) -> str:
         """Format the caller as recorded in tasks and the audit log."""

@@ -36,18 +36,23 @@ class Cluster(Group):
         `nodes` shows which nodes did not respond; their VMs have their last known values. A VM that
         another node has taken over is listed only there.
         """
-        vms = (await self._use(Vms)).vms
+        vms, projects = (await self._use(Vms)).vms, caller.scope.listed
         if self._orchestration.context.is_standalone:
-            return {"vms": list(vms.list()), "elsewhere": [], "nodes": []}
+            return {"vms": list(vms.list(projects)), "elsewhere": [], "nodes": []}
         others = (await self._use(Nodes)).neighbours
-        neighbours = await others.query_all() if request.fresh else others.cached()
+        if not request.fresh:
+            neighbours = others.cached(projects)
+        elif projects is None:
+            neighbours = await others.query_all()
+        else:
+            neighbours = await others.query_projects(projects)
         failover = await self._orchestration.feature(VmFailover).use_if_up()
-        stranded = await failover.stranded.list(neighbours) if failover else []
+        stranded = await failover.stranded.list(neighbours, projects) if failover else []
         answering = [one.vms for one in neighbours if one.state == "answers"]
         # Listed last: a returning node may have dropped a VM during the queries.
         own = [
             vm
-            for vm in vms.list()
+            for vm in vms.list(projects)
             if not any(_supersedes(theirs.get(vm["id"]), vm) for theirs in answering)
         ]
         return {
@@ -129,7 +134,8 @@ class Cluster(Group):
         nodes = await self._use(Nodes)
         conditions = PeerConditions()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(conditions.query, nodes.forwarder, caller.principal)
+            if not caller.scope.is_member:  # The peers would deny it, and audit that.
+                nursery.start_soon(conditions.query, nodes.forwarder, caller.principal)
             neighbours = {one.node.id: one for one in await nodes.neighbours.query_all()}
         # After the queries, which may find that the node with a VM's replica is down.
         own_condition = await check_condition(self._services)

@@ -37,7 +37,9 @@ class ClusterActivity(Group):
         async def read_local_events(caller: Caller, request: ReadEvents) -> responses.EventList:
             await wait_for_orchestration(self._services)
             events = self._host.events
-            return await events.read(request.after, request.wait, request.kind, request.name)
+            return await events.read(
+                request.after, request.wait, request.kind, request.name, caller.scope.events
+            )
 
         reader = await self._open_cluster_reader(caller, request.node)
         return await reader.read_merged_events(request, read_local_events)

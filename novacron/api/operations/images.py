@@ -45,7 +45,7 @@ class Images(Group):
         return (await self._use(VmImages)).images.view(request.image)
 
     @operation("image.import", "POST /images")
-    @members("name:new project:project pool:pool url:download checksum:checksum kind sha256")
+    @members("name:new project:project pool:pool url:download checksum kind sha256")
     async def fetch(self, caller: Caller, request: ImportImage) -> responses.TaskStarted:
         """Download an image from a URL or the catalog.
 

@@ -22,7 +22,7 @@ class Networks(Group):
     @members(shows="networks")
     async def list_networks(self, caller: Caller, request: Nothing) -> responses.NetworkList:
         """List the cluster's guest networks, without their NICs."""
-        return await (await self._use(GuestNetworks)).networks.list()
+        return await (await self._use(GuestNetworks)).networks.list(caller.scope.allows)
 
     @operation("network.read", "GET /networks/{network}", orchestrated=True)
     @members("network:network", shows="network")
@@ -99,7 +99,7 @@ class Firewalls(Group):
     @members("vm:vm")
     async def view(self, caller: Caller, request: OfVm) -> responses.VmFirewall:
         """Get a VM's firewall: its policies, its rules, and every rule that is enforced."""
-        return await (await self._use(GuestNetworks)).firewalls.read(request)
+        return await (await self._use(GuestNetworks)).firewalls.read(request, caller.scope.allows)
 
     @operation("vm.firewall.edit", "PATCH /vms/{vm}/firewall")
     @members(
@@ -107,7 +107,8 @@ class Firewalls(Group):
     )
     async def edit(self, caller: Caller, request: requests.EditFirewall) -> responses.VmFirewall:
         """Set what happens to traffic that no rule matches, or reset a VM's firewall."""
-        return await (await self._use(GuestNetworks)).firewalls.edit(request)
+        changed = await (await self._use(GuestNetworks)).firewalls.edit(request)
+        return await self._as_seen_by(caller, request, changed)
 
     @operation("vm.firewall.add", "POST /vms/{vm}/firewall/rules")
     @members("vm:vm peer:peer action direction traffic position")
@@ -115,7 +116,8 @@ class Firewalls(Group):
         self, caller: Caller, request: requests.AddFirewallRule
     ) -> responses.VmFirewall:
         """Add a firewall rule. A direction's first rule, if it allows, makes deny its policy."""
-        return await (await self._use(GuestNetworks)).firewalls.add_rule(request)
+        changed = await (await self._use(GuestNetworks)).firewalls.add_rule(request)
+        return await self._as_seen_by(caller, request, changed)
 
     @operation("vm.firewall.remove", "DELETE /vms/{vm}/firewall/rules/{rule}")
     @members("vm:vm rule")
@@ -123,4 +125,11 @@ class Firewalls(Group):
         self, caller: Caller, request: requests.RemoveFirewallRule
     ) -> responses.VmFirewall:
         """Remove a firewall rule, also that of a published port. The later rules move up by one number."""
-        return await (await self._use(GuestNetworks)).firewalls.remove_rule(request)
+        changed = await (await self._use(GuestNetworks)).firewalls.remove_rule(request)
+        return await self._as_seen_by(caller, request, changed)
+
+    async def _as_seen_by(
+        self, caller: Caller, request: OfVm, firewall: responses.VmFirewall
+    ) -> responses.VmFirewall:
+        """A rule about a shared network is enforced by the addresses of all projects' VMs in it."""
+        return firewall if caller.scope.usable is None else await self.view(caller, request)

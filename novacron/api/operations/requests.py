@@ -122,7 +122,7 @@ class TokenRequest(Request):
         ["*"],
         min_length=1,
         max_length=32,
-        description="Resources to restrict the token to: tenant:NAME or directory:/PATH, with a trailing * to match a prefix. For each kind listed, the token can access only those resources; other kinds are governed by its role.",
+        description="Resources to restrict the token to: either project:NAME, for a member of that project, or tenant:NAME and directory:/PATH, with a trailing * to match a prefix. For each of the last two kinds listed, the token can access only those resources; the other is governed by its role.",
     )
     scope: Literal["node", "cluster"] | None = Field(
         None,

@@ -49,7 +49,8 @@ class TaskEvents:
         id, after = (request.name or "").lower(), request.after
         if request.kind != "task" or caller.here or not _TASK_ID.fullmatch(id):
             return None
-        if not orchestration.host.tasks.has(id):
+        local = orchestration.host.tasks.matching(id)
+        if not any(caller.scope.allows_task(one.kind, one.subject) for one in local):
             nodes = await orchestration.feature(Nodes).use()
             owner = await nodes.forwarder.owner_of_task(id, caller.principal)
             return None if owner is None else cls(orchestration, caller, id, owner)

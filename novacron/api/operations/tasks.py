@@ -46,4 +46,6 @@ class Tasks(Group):
 
         if task := await TaskEvents.find(self._orchestration, caller, request):
             return await task.read(request.after, request.wait)
-        return await self._host.events.read(request.after, request.wait, request.kind, request.name)
+        return await self._host.events.read(
+            request.after, request.wait, request.kind, request.name, caller.scope.events
+        )

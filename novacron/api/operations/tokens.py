@@ -10,6 +10,7 @@ import trio
 from novacron.api.errors import NotSharedError
 from novacron.api.operations.operation import Group, closed, operation
 from novacron.errors import UnavailableError
+from novacron.security.access.resources import check_patterns, projects_in
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -43,7 +44,12 @@ class Tokens(Group):
         """Create an API token. Its secret is returned only in this response."""
         in_database = self._services.cluster_tokens
         scope = request.scope or ("node" if in_database is None else "cluster")
-        token_args = (request.name, request.role, request.ttl, request.resources)
+        resources = request.resources
+        if projects_in(resources):
+            from novacron.api.projects.records import ProjectRecords
+
+            resources = await ProjectRecords(self._services).stamp(check_patterns(resources))
+        token_args = (request.name, request.role, request.ttl, resources)
         if scope == "node":
             own = self._services.security.tokens
             created = await trio.to_thread.run_sync(own.create_blocking, *token_args)

@@ -71,7 +71,7 @@ class VmOperations(Group):
     @members(shows="vms")
     async def list_vms(self, caller: Caller, request: Nothing) -> responses.VmList:
         """List this node's VMs, without their disks, NICs and snapshots."""
-        return {"vms": list((await self._use(Vms)).vms.list())}
+        return {"vms": list((await self._use(Vms)).vms.list(caller.scope.listed))}
 
     @operation("vm.read", "GET /vms/{vm}")
     @members("vm:vm")

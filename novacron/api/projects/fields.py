@@ -50,6 +50,8 @@ async def _with_path_rewritten(record: Request, path: str, kind: str, rewrite: R
         return item
 
     old = getattr(record, name)
-    new = tuple([await replace(one) for one in old]) if isinstance(old, tuple) else await replace(old)
+    new = (
+        tuple([await replace(one) for one in old]) if isinstance(old, tuple) else await replace(old)
+    )
     # An unchanged field stays unset, which an older node needs and some handlers tell apart.
     return record if new == old else record.model_copy(update={name: new})

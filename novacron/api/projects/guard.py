@@ -20,7 +20,7 @@ from novacron.api.projects.views import VIEWS, without_other_projects
 from novacron.orchestration.vms.component import Vms
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project, project_of
 from novacron.security.access.policy import RULES
-from novacron.security.access.project_scope import EVERYTHING, ProjectScope
+from novacron.security.access.scope import EVERYTHING, ProjectScope
 from novacron.tasks.references import find, pinned, unknown_error
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from novacron.vm.spec import Vm
 
 
-class ProjectGuard(Group):
+class CallGuard(Group):
     """Confines one call: :meth:`admit`, where it is handled :meth:`resolve_here`, then :meth:`filter`."""
 
     def __init__(self, services: Services, caller: Caller, action: str, access: Access) -> None:
@@ -47,7 +47,8 @@ class ProjectGuard(Group):
         await wait_for_orchestration(self._services)
         await self._records.load()
         caller.scope = self._with_records(self._scope_of_caller())
-        if (project := caller.principal.project) and (fields or self._access.shows != "all"):
+        # A client whose chosen project is gone must still be able to see the others.
+        if (project := caller.principal.project) and self._action != "project.read":
             if not caller.scope.may_use(project):
                 raise not_a_member_error(project, caller.scope.usable or ())
             if not caller.scope.is_member:
@@ -98,9 +99,10 @@ class ProjectGuard(Group):
             return find(reference, ids, lambda _: "", "task", "novacron task list")
         if kind == "entry":
             entries = (await self._use(Vms)).trash_store.entries()
-            own = {one.id: one for one in entries if scope.allows_trash(one.vm and one.vm.name)}
-            entry = find(reference, own, lambda _: "", "trash entry", "novacron trash list")
-            return pinned(in_project(project_of(entry.vm.name if entry.vm else ""), entry.id))
+            vms = {one.id: one.vm.name if one.vm else None for one in entries}
+            ids = {id: id for id, vm in vms.items() if scope.allows_trash(vm)}
+            id = find(reference, ids, lambda _: "", "trash entry", "novacron trash list")
+            return pinned(in_project(project_of(vms[id] or ""), id))
         return value
 
     def filter(self, response: Response) -> Response:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from novacron.api.errors import UnauthenticatedError, UnknownProjectError
+from novacron.api.errors import UnauthenticatedError
 from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.projects.core import not_found_error
 from novacron.orchestration.projects.records import PROJECTS, Project
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.security.access.resources import STAMP, projects_in, without_stamp
@@ -38,10 +39,10 @@ class ProjectRecords:
         await self.cluster.load(READ_SECONDS)
 
     async def require(self, name: str) -> None:
-        """Raise UnknownProjectError unless the project exists."""
+        """Raise VmNotFoundError unless the project exists."""
         await self.load()
         if name != DEFAULT_PROJECT and name not in self.known and not await self._read(name):
-            raise _unknown_project_error(name)
+            raise not_found_error(name)
 
     async def stamp(self, patterns: Iterable[str]) -> list[str]:
         """Return a new token's *patterns*, each tied to the project that has the name now."""
@@ -49,26 +50,23 @@ class ProjectRecords:
         for pattern in map(without_stamp, patterns):
             for name in set(projects_in([pattern])) - {DEFAULT_PROJECT}:
                 if (record := await self._read(name)) is None:
-                    raise _unknown_project_error(name)
+                    raise not_found_error(name, "cannot create the token")
                 pattern += STAMP + _stamp_of(record)
             stamped.append(pattern)
         return stamped
 
-    async def without_deleted(self, principal: Principal) -> Principal:
-        """Return a token's *principal* with those of its projects that still exist."""
+    async def check_token(self, principal: Principal) -> Principal:
+        """Return a token's *principal* without stamps, if the projects that it was made for exist."""
         await self.load()
-        left = []
         for pattern in principal.resources:
-            plain, _, stamp = pattern.partition(STAMP)
-            if not stamp or await self._has_stamp(projects_in([plain])[0], stamp):
-                left.append(plain)
-        if not left:
-            raise UnauthenticatedError(
-                "authentication failed",
-                why="the token's project was deleted",
-                remedy="create a token with `novacron token create --project PROJECT`",
-            )
-        return principal._replace(resources=tuple(left))
+            [name], stamp = projects_in([pattern]), pattern.partition(STAMP)[2]
+            if stamp and not await self._has_stamp(name, stamp):
+                raise UnauthenticatedError(
+                    "authentication failed",
+                    why=f"the token's project {name} was deleted",
+                    remedy="create a token with `novacron token create --project PROJECT`",
+                )
+        return principal._replace(resources=tuple(map(without_stamp, principal.resources)))
 
     async def _has_stamp(self, name: str, stamp: str) -> bool:
         record = self.known.get(name)
@@ -86,10 +84,3 @@ class ProjectRecords:
 
 def _stamp_of(record: Project) -> str:
     return str(round(record.created_at * 1e6))
-
-
-def _unknown_project_error(name: str) -> UnknownProjectError:
-    return UnknownProjectError(
-        f"project {name} does not exist",
-        remedy="see `novacron project list`, or create it with `novacron project create`",
-    )

@@ -17,6 +17,8 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.projects.core import not_found_error
+from novacron.orchestration.projects.records import or_default
 from novacron.parsing.project_names import (
     DEFAULT_PROJECT,
     SEPARATOR,
@@ -25,8 +27,8 @@ from novacron.parsing.project_names import (
     project_of,
     short_name,
 )
-from novacron.tasks.references import may_be_id, pinned, unknown_error
-from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.tasks.references import is_within, matching_ids, may_be_id, pinned, unknown_error
+from novacron.vm.errors import ProjectRuleError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.storage.images.names import is_catalog_name, stored_name
 
@@ -64,9 +66,10 @@ class References(Group):
                 raise _closed_error(f"the option {field}", "omit it")
         elif kind == "project":
             is_needed = getattr(record, "name", None) is None
-            return await self._target_project(str(value or "")) if is_needed else value
+            return self._target_project(str(value or "")) if is_needed else None
         elif kind == "pool" and isinstance(value, str):
-            return self._pool(value, is_given=field in record.model_fields_set)
+            if self._is_chosen and field not in record.model_fields_set:
+                return self._default_pool(value)
         elif kind == "one-backup" and value is None and self._scope.is_member:
             raise _closed_error("a whole backup target", "name a VM or a backup")
         elif kind == "event" and getattr(record, "kind", None) == "node":
@@ -89,20 +92,18 @@ class References(Group):
 
     async def _new(self, text: str) -> str:
         name = full_name(self._current, text)
-        await self._check_target(project_of(name))
+        self._check_target(project_of(name))
         return name
 
-    async def _target_project(self, given: str) -> str | None:
+    def _target_project(self, given: str) -> str | None:
         if not given and not self._is_chosen:
             return None
-        await self._check_target(project := given or self._current)
+        self._check_target(project := given or self._current)
         return project
 
-    async def _check_target(self, project: str) -> None:
+    def _check_target(self, project: str) -> None:
         if not self._scope.may_use(project):
             raise not_a_member_error(project, self._scope.usable or ())
-        if not self._scope.is_member:
-            await self._records.require(project)
         self._about(project)
 
     async def _name(self, text: str) -> str:
@@ -202,8 +203,8 @@ class References(Group):
         return ",".join([await self._network(one) for one in text.split(",")])
 
     async def _own_image(self, text: str) -> str:
-        if self._scope.is_member and (shared := await self._shared_image(text)):
-            raise _closed_error(f"deleting the shared image {shared}", "ask an administrator")
+        if self._scope.is_member and await self._shared_image(text):
+            raise _closed_error(f"deleting the shared image {text}", "ask an administrator")
         return await self._by_name_or_id(text, self._current, "image", self._known_images)
 
     async def _image(self, text: str) -> str:
@@ -214,9 +215,10 @@ class References(Group):
         if not self._scope.allows(name := full_name(self._current, text)):
             raise unknown_error("image", name, "novacron image list")
         if not self._may_download(project_of(name)):
-            if not any(one.name.lower() == stored_name(name) for one in await self._images()):
+            stored = stored_name(name)
+            if all(one.name.lower() != stored for one in await self._images([stored])):
                 raise _downloads_error(project_of(name))
-            return stored_name(name)
+            return stored
         return name
 
     async def _shared_image(self, text: str) -> str:
@@ -224,60 +226,55 @@ class References(Group):
         if not (names := self._shared("images")):
             return ""
         key, at, node = text.lower().partition("@")
-        images, name = await self._images(), full_name(self._current, key)
-        stored = {one.name.lower() for one in images}
-        if SEPARATOR not in key and name not in stored:
+        images, name = await self._images(names), full_name(self._current, key)
+        if SEPARATOR not in key and all(one.name.lower() != name for one in images):
             name = _shared_namesake(key, names) or name
-        if name in stored and name in names:
-            return name + at + node
         id = short_name(key)
-        found = [
+        found = [one for one in images if one.name.lower() == name] or [
             one
             for one in images
-            if may_be_id(id)
-            and (one.id.startswith(id) or one.sha256 == id)
-            and (SEPARATOR not in key or project_of(one.name) == project_of(key))
+            if is_within(key, one.name) and (matching_ids(id, [one.id]) or one.sha256 == id)
         ]
         shared = [one for one in found if one.name.lower() in names]
         if not shared or any(self._scope.allows(one.name) for one in found if one not in shared):
             return ""
-        whole = id if id == shared[0].sha256 else shared[0].id
-        return pinned(in_project(project_of(shared[0].name), whole))
+        if len({one.sha256 for one in shared}) > 1:
+            return shared[0].name + at + node
+        # By id, preferably this node's: an error about a name would suggest its owner's other images.
+        meant = shared[0].name, shared[0].sha256
+        copy = next(one for one in images if (one.name, one.sha256) == meant)
+        return pinned(in_project(project_of(copy.name), copy.id))
 
-    async def _images(self) -> list[Image]:
+    async def _images(self, expected: Collection[str] = ()) -> list[Image]:
+        """Return all copies of images. The nodes are asked unless all *expected* ones are known."""
         locator = (await self._use(VmImages)).locator
         await locator.load()
-        return [copy.image for copy in locator.copies(await locator.query_hosts())]
+        copies = locator.copies()
+        if not expected or not {copy.image.name.lower() for copy in copies}.issuperset(expected):
+            copies = locator.copies(await locator.query_hosts())
+        return [copy.image for copy in copies]
 
     async def _known_images(self) -> Iterable[tuple[str, str]]:
         return [(id, one.name) for one in await self._images() for id in (one.id, one.sha256)]
 
     def _may_download(self, project: str) -> bool:
-        record = self._records.known.get(project)
+        record = or_default(project, self._records.known.get(project))
         return not self._scope.is_member or (record is not None and "downloads" in record.allows)
 
     async def _download(self, text: str) -> str:
-        if not self._may_download(self.subject_project):
+        """The admission of the image refuses a URL, for whoever asks."""
+        if is_catalog_name(text) and not self._may_download(self.subject_project):
             raise _downloads_error(self.subject_project)
         return text
 
-    async def _checksum(self, text: str) -> str:
-        from novacron.vm.storage.images.sums import is_checksum_url
-
-        return await self._download(text) if is_checksum_url(text) else text
-
-    def _pool(self, name: str, *, is_given: bool) -> str:
+    def _default_pool(self, name: str) -> str:
+        """A project that may not use the usual pool gets its first. Admission refuses the others."""
         record = self._records.known.get(self.subject_project)
-        if record is None or record.pools is None or name in record.pools:
-            return name
-        if record.pools and not is_given:
-            return record.pools[0]
-        if self._scope.is_member:
-            raise ForbiddenError(
-                f"project {self.subject_project} may not use pool {name}",
-                why=f"its pools are {', '.join(record.pools) or 'none'}",
-                remedy="choose one of them with --pool, or ask an administrator",
-            )
+        return record.pools[0] if record and record.pools and name not in record.pools else name
+
+    async def _own_project(self, name: str) -> str:
+        if not self._scope.may_use(name):
+            raise not_found_error(name)
         return name
 
     async def _node(self, text: str) -> str:
@@ -301,12 +298,12 @@ KINDS: Final[Mapping[str, Callable[[References, str], Awaitable[str]] | None]] =
     "one-backup": References._backup,  # the same, which members must not leave out
     "event": References._event,  # what the listed events are about
     "download": References._download,  # a URL, or a name in the catalog
-    "checksum": References._checksum,  # a checksum, or a URL
+    "own-project": References._own_project,
     "node": References._node,
     "project": None,  # where something without a name goes
     "pool": None,
     "closed": None,  # an option that members must leave out
-    "task": None,  # by id; the node that has it resolves it, in ProjectGuard.resolve_here
+    "task": None,  # by id; the node that has it resolves it, in CallGuard.resolve_here
     "entry": None,  # of the trash; likewise
     "peer": None,  # of a firewall rule, which can only name what its VM's project may use
 }
@@ -330,9 +327,9 @@ def _closed_error(what: str, remedy: str) -> ForbiddenError:
     return ForbiddenError(f"{what} is closed to the members of projects", remedy=remedy)
 
 
-def _downloads_error(project: str) -> ForbiddenError:
-    return ForbiddenError(
-        f"project {project} does not allow downloads",
-        why="the node would fetch a URL from its host's network",
-        remedy=f"upload the file with `novacron image import FILE`, or ask an administrator for `novacron project edit {project} --allow downloads`",
+def _downloads_error(project: str) -> ProjectRuleError:
+    return ProjectRuleError(
+        "cannot download an image from the catalog",
+        why=f"project {project} does not allow downloads",
+        remedy=f"use one from `novacron image list`, upload a file, or have an administrator add downloads with `novacron project edit {project} --allow`",
     )

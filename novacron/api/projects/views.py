@@ -14,7 +14,7 @@ from novacron.parsing.project_names import DEFAULT_PROJECT, SEPARATOR, project_o
 from novacron.security.access.resources import projects_in
 
 if TYPE_CHECKING:
-    from novacron.security.access.project_scope import ProjectScope
+    from novacron.security.access.scope import ProjectScope
 
 Json = Mapping[str, Any]
 _FULL_NAME: Final = re.compile(rf"(?<![\w./-])([a-z0-9-]+){SEPARATOR}[A-Za-z0-9][A-Za-z0-9.-]*")
@@ -79,7 +79,9 @@ def _events(response: Json, scope: ProjectScope) -> Json:
 
 def _trash(response: Json, scope: ProjectScope) -> Json:
     return _only(
-        response, "entries", lambda one: scope.lists(one["vm"] or "") and scope.allows_trash(one["vm"])
+        response,
+        "entries",
+        lambda one: scope.lists(one["vm"] or "") and scope.allows_trash(one["vm"]),
     )
 
 
@@ -96,7 +98,9 @@ def _image(image: Json, scope: ProjectScope) -> Json:
 
 def _images(response: Json, scope: ProjectScope) -> Json:
     shown = _only(
-        response, "images", lambda one: scope.lists(one["name"]) or one["name"].lower() in scope.images
+        response,
+        "images",
+        lambda one: scope.lists(one["name"]) or one["name"].lower() in scope.images,
     )
     return _each(shown, "images", lambda image: _image(image, scope))
 
@@ -196,6 +200,11 @@ def _backup_schedules(response: Json, scope: ProjectScope) -> Json:
     return _each(_only(response, "schedules", is_shown), "schedules", with_own_vms)
 
 
+def _projects(response: Json, scope: ProjectScope) -> Json:
+    """Also with a current project: this is the list to choose one from."""
+    return _only(response, "projects", lambda one: scope.may_use(one["name"]))
+
+
 def _tokens(response: Json, scope: ProjectScope) -> Json:
     def is_shown(token: Json) -> bool:
         projects = projects_in(token["resources"]) or [DEFAULT_PROJECT]
@@ -225,6 +234,7 @@ VIEWS: Final[Mapping[str, Callable[[Json, ProjectScope], Json] | None]] = {
     "backup_targets": _backup_targets,
     "backup_status": _backup_status,
     "backup_schedules": _backup_schedules,
+    "projects": _projects,
     "tokens": _tokens,
 }
 """The filters that a declaration can name."""

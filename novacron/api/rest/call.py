@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import secrets
+from urllib.parse import parse_qsl
 
 import trio
 
+from novacron.api.errors import InvalidRequestError
 from novacron.api.operations.caller import Caller
 from novacron.api.operations.operation import Operation
 from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, find_header
 from novacron.log import spans
+from novacron.parsing.project_names import PROJECT_PATTERN
 from novacron.security import Principal
 
 PREFIX = "/api/v1"
@@ -85,6 +89,19 @@ class ApiCall:
         if self.status is not None:
             span.attributes["http.response.status_code"] = self.status
             span.error = f"status {self.status}" if self.status >= 500 else ""
+
+
+def current_project(scope: Scope, *, is_stream: bool) -> str:
+    """Return the project that a call names, or "". A browser's streams can have no headers."""
+    where, header = "header.Novacron-Project", find_header(scope["headers"], b"novacron-project")
+    text = header.decode("latin-1") if header else ""
+    if is_stream and not text:
+        query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
+        where, text = "query.project", query.get("project", "")
+    if (name := text.strip().lower()) and not re.fullmatch(PROJECT_PATTERN, name):
+        fault = "must be up to 32 letters, digits and -, and start and end with a letter or digit"
+        raise InvalidRequestError([(where, fault)])
+    return name
 
 
 def replay_body(body: bytes, receive: Receive) -> Receive:

@@ -116,15 +116,25 @@ class Router:
     ) -> Response:
         """Run an authorised operation on this node or its target node, and return the result."""
         caller: Caller = state["caller"]
-        handler = operation.handler
+        handler, guard = operation.handler, None
+        if caller.needs_guard(operation.access, request):
+            # Imported lazily to keep boot fast.
+            from novacron.api.projects.guard import CallGuard
+
+            guard = CallGuard(self._services, caller, operation.action, operation.access)
+            request = await guard.admit(request)
         if operation.orchestrated or node:
             await wait_for_orchestration(self._services)
             handler = await self._select_handler(operation, caller, request, node)
+        if guard is not None and handler is operation.handler:
+            request = await guard.resolve_here(request)
         if operation.lasts:
             state["deadline"].deadline += getattr(request, operation.lasts)
         if operation.lasts == "wait" and "stopping" in state:
-            return await _poll_until_shutdown(handler, caller, request, state["stopping"])
-        return await handler(caller, request)
+            response = await _poll_until_shutdown(handler, caller, request, state["stopping"])
+        else:
+            response = await handler(caller, request)
+        return response if guard is None else guard.filter(response)
 
     async def _select_handler(
         self, operation: Operation, caller: Caller, request: Any, node: str

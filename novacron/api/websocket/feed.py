@@ -14,7 +14,7 @@ from novacron import observe
 from novacron.api.errors import FeedFullError
 from novacron.http.websocket import WebSocket, text_frames
 from novacron.orchestration.nodes.restarts import read_with_retry
-from novacron.tasks.events import Event, Events
+from novacron.tasks.events import Event, Events, Shows
 
 if TYPE_CHECKING:
     from novacron.api.operations.task_events import TaskEvents
@@ -30,9 +30,11 @@ _followers = observe.Gauge(
 
 
 class _Client:
-    def __init__(self, stream: WebSocket, request: FollowEvents, position: int) -> None:
+    def __init__(
+        self, stream: WebSocket, request: FollowEvents, position: int, shows: Shows
+    ) -> None:
         self.stream = stream
-        self.filters = request.kind, request.name
+        self.filters = request.kind, request.name, shows
         self.position = position
         self.behind = trio.Event()
 
@@ -45,11 +47,13 @@ class EventFeed:
         self._up_to_date: set[_Client] = set()
         self._broadcast_lock = trio.Lock()
 
-    async def serve(self, events: Events, request: FollowEvents, stream: WebSocket) -> None:
+    async def serve(
+        self, events: Events, request: FollowEvents, stream: WebSocket, shows: Shows = None
+    ) -> None:
         """Stream the requested events until the client closes; raise FeedFullError at the limit."""
         # Before accepting: the client must get every event after it sees the stream open.
         position = events.number - 1 if request.after is None else request.after
-        client = _Client(stream, request, position)
+        client = _Client(stream, request, position, shows)
         await self._run_senders_until_client_closes(
             stream,
             partial(self._send_backlog_when_behind, events, client),
@@ -125,8 +129,10 @@ class EventFeed:
 
     def _send_events_without_blocking(self, events: Events, clients: set[_Client]) -> None:
         @cache
-        def encode_events_since(position: int, kind: str | None, name: str | None) -> bytes:
-            return text_frames(map(_event_to_json, events.since(position, kind, name)))
+        def encode_events_since(
+            position: int, kind: str | None, name: str | None, shows: Shows
+        ) -> bytes:
+            return text_frames(map(_event_to_json, events.since(position, kind, name, shows)))
 
         newest = events.number - 1
         for client in clients:

@@ -57,6 +57,8 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from novacron.api.operations.caller import Caller
+    from novacron.api.operations.operation import Operation
+    from novacron.api.projects.guard import CallGuard
     from novacron.orchestration.images.requests import SendImage
     from novacron.orchestration.imports import requests as import_requests
     from novacron.orchestration.requests import FollowEvents, OfVm, OpenConsole, OpenPort, ReadLog
@@ -109,7 +111,7 @@ class Streams(Group):
         if task := await TaskEvents.find(self._orchestration, caller, request):
             await self._event_feed.serve_task(task, request.after, stream)
         else:
-            await self._event_feed.serve(self._host.events, request, stream)
+            await self._event_feed.serve(self._host.events, request, stream, caller.scope.events)
 
     @members("vm:vm replay")
     async def console(self, caller: Caller, request: OpenConsole, stream: WebSocket) -> None:
@@ -149,9 +151,7 @@ class Streams(Group):
                     remedy="check the program that listens on that port",
                 )
 
-    @members(
-        "name:new project:project pool:pool checksum:checksum kind file sha256 size data_bytes"
-    )
+    @members("name:new project:project pool:pool checksum kind file sha256 size data_bytes")
     async def upload_image(
         self, caller: Caller, request: SendImage, stream: WebSocket | HttpUpload
     ) -> None:
@@ -261,6 +261,13 @@ class Streams(Group):
             raise StreamInvalidError("cannot open the WebSocket stream", why=fault)
         query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
         in_path, node = split_vm_node(in_path, scope["state"].get("node", ""))
+        # The gate has read `project`, which is also a field of the uploads.
+        is_field = "project" in row.request_record().model_fields
+        query = [
+            (name, text.strip().lower() if name == "project" else text)
+            for name, text in query
+            if name != "project" or (is_field and text)
+        ]
         request = parse_query(row.request_record(), in_path, query)
         work = await self.select_handler(row, scope["state"]["caller"], request, node)
         if uploaded:
@@ -302,6 +309,8 @@ class Streams(Group):
     ) -> Callable[[Any], Awaitable[None]]:
         """Return a handler that runs the stream locally or relays it to its target node."""
         await wait_for_orchestration(self._services)
+        if guard := self.guard(row, caller, request):
+            request = await guard.admit(request)
         forwarder = await forwarder_for(self._orchestration, request, node)
         owner = await forwarder.find_owner(request, caller.principal, node) if forwarder else None
         caller.here = bool(node)
@@ -318,10 +327,22 @@ class Streams(Group):
 
         return run_or_relay_stream
 
+    def guard(
+        self, row: Operation | StreamOperation, caller: Caller, request: BaseModel
+    ) -> CallGuard | None:
+        """Return what confines a call to its caller's projects, unless those play no part."""
+        if not caller.needs_guard(row.access, request):
+            return None
+        from novacron.api.projects.guard import CallGuard
+
+        return CallGuard(self._services, caller, row.action, row.access)
+
     async def run(self, row: StreamOperation, caller: Caller, request: Any, stream: Any) -> None:
         """Run the stream operation *row* on this node."""
+        guard = self.guard(row, caller, request)
         try:
-            await row.handler(caller, request, stream)
+            with guard.while_vm_stays(request) if guard else contextlib.nullcontext():
+                await row.handler(caller, request, stream)
         except OSError as exc:
             raise GuestUnreachableError(
                 "cannot connect to the VM",

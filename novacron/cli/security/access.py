@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import time
+from typing import cast
 
 from novacron.cli.command import DATA_DIRECTORY, Command, Group
 from novacron.cli.options import argument, one_of, option
@@ -40,12 +41,26 @@ def check_action_allowed(args: argparse.Namespace) -> int:
     concerned = (
         None if args.resource is None else [_parse_resource_option(text) for text in args.resource]
     )
-    decision = decide(principal, args.name, concerned)
+    is_open = resources.is_member(principal.resources) and args.name in _actions_of_members()
+    decision = decide(principal, args.name, concerned, open_to_members=is_open)
     lines = [f"{'Allowed' if decision.allowed else 'Denied'}: {decision.why}."]
     if decision.remedy:
         lines.append(f"To be allowed: {decision.remedy}.")
     print_result(args, {**decision._asdict(), "resources": list(principal.resources)}, lines)
     return 0 if decision.allowed else 1
+
+
+def _actions_of_members() -> set[str]:
+    """Return the actions of which some operation is open to the members of projects."""
+    from novacron.api.operations import build_table
+    from novacron.api.operations.operation import Services
+    from novacron.api.websocket.streams import Streams
+
+    no_node = cast(Services, None)  # Only the handlers need one.
+    of_streams = (
+        row.action for row in Streams(no_node).list_stream_operations() if row.access.is_open
+    )
+    return {*of_streams, *(row.action for row in build_table(no_node) if row.access.is_open)}
 
 
 def _principal_for_token(args: argparse.Namespace) -> Principal:
@@ -63,7 +78,9 @@ def _principal_for_token(args: argparse.Namespace) -> Principal:
             why=f"the token is {state}",
             remedy="create a new token with `novacron token create`",
         )
-    return Principal("token", args.token, found.role, found.resources)
+    return Principal(
+        "token", args.token, found.role, tuple(map(resources.without_stamp, found.resources))
+    )
 
 
 def _parse_resource_option(text: str) -> str:
@@ -73,7 +90,7 @@ def _parse_resource_option(text: str) -> str:
         raise ArgumentError(
             f"invalid resource {text[:80]!r}",
             why=f"expected KIND:NAME, where KIND is one of {', '.join(resources.KINDS)}",
-            remedy="use tenant:NAME or directory:/PATH",
+            remedy="use project:NAME, tenant:NAME or directory:/PATH",
         )
     return resources.directory(name) if kind == "directory" else text
 

@@ -30,16 +30,20 @@ _RESERVED_BYTES = 512  # The longest token, a join token, has 136 bytes.
 
 
 def create_api_or_join_token(args: argparse.Namespace) -> int:
-    from novacron.security.access.resources import UNRESTRICTED, check_patterns
+    from novacron.security.access.resources import UNRESTRICTED, check_patterns, is_member, project
 
     _check_token_create_options(args)
-    resources = list(check_patterns(args.resource or UNRESTRICTED))
+    # Only the option: a token must not get other rights from the shell that it was created in.
+    named = [*(args.resource or ()), *([project(args.project)] if args.project else ())]
+    resources = list(check_patterns(named or UNRESTRICTED))
     details = {"name": args.name, "role": args.role, "resources": resources}
     # Revoke the token if it cannot be audited or written to the output file.
     with contextlib.ExitStack() as undo, contextlib.ExitStack() as output:
         write = output.enter_context(_secret_writer(args.output))
-        if args.cluster:
-            client, request = client_for(args), {**details, "ttl": args.ttl, "scope": "cluster"}
+        # Only a running node knows the projects.
+        if args.cluster or is_member(resources):
+            scope = "cluster" if args.cluster else "node"
+            client, request = client_for(args), {**details, "ttl": args.ttl, "scope": scope}
             created: responses.CreatedToken = client.post("tokens", request, "create the token")
             id, secret = created["id"], created["secret"]
             undo.callback(
@@ -133,11 +137,11 @@ def _check_token_create_options(args: argparse.Namespace) -> None:
         raise ArgumentError(
             "cannot use --node-id", why="--node-id requires --role node", remedy="omit --node-id"
         )
-    if args.role == "node" and (args.cluster or args.resource):
+    if args.role == "node" and (args.cluster or args.resource or args.project):
         raise ArgumentError(
-            "cannot use --cluster or --resource",
+            "cannot use --cluster, --project or --resource",
             why="a join token is issued by the node that holds the CA, and admits one node",
-            remedy="omit both options",
+            remedy="omit these options",
         )
     if args.name is None and args.role != "node":
         raise ArgumentError(
@@ -240,9 +244,10 @@ COMMANDS = [
         },
         Command(
             "create - Create a token",
-            "Create a token and print it. The node stores only a hash, so it cannot be shown again.",
+            "Create a token and print it. The node stores only a hash, so it cannot be shown again.\nWith --project, which needs a running node, the token is a member of that project and sees no other.",
             {
                 "novacron token create backup --role operator --ttl 12h --output backup.token": "into a file that only you can read",
+                "novacron token create deploy --role operator --project shop --cluster": "manages only the project shop, through any node",
                 "novacron token create --role node --ttl 10m": "for `novacron join` on another host",
                 "novacron token create acme --role operator --resource tenant:acme --resource directory:/srv/acme": "limited to one tenant's files in one directory",
             },
@@ -267,7 +272,7 @@ COMMANDS = [
             ),
             option(
                 "--resource KIND:NAME",
-                "restrict the token to tenant:NAME or directory:/PATH; a trailing * matches a prefix (repeatable; default: no restriction)",
+                "restrict the token to project:NAME, or to tenant:NAME or directory:/PATH, where a trailing * matches a prefix (repeatable; default: no restriction)",
                 action="append",
             ),
             _OUTPUT,

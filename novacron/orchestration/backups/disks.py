@@ -28,6 +28,7 @@ from novacron.orchestration.vms.trash.entries import (
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.references import pinned
 from novacron.vm.backups.reader import BackupReader, RestoredDisk
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import optional_devices, validate_devices, writable_disks
@@ -127,7 +128,7 @@ class BackupDisks:
         self, kind: type[ReplaceTask], request: ReplaceFromBackup, vm: Vm, caller: str
     ) -> Task:
         target = await self._library.find_target(request.target)
-        resolved = {"vm": vm.id, "target": target.name, "source": request.source or vm.name}
+        resolved = {"vm": vm.id, "target": target.name, "source": request.source or pinned(vm.name)}
         arguments = kind.model_validate(request.model_dump() | resolved)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller)
 

@@ -21,6 +21,7 @@ from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.queue import TaskContext
+from novacron.tasks.references import as_name
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.locks import ResticNode
 from novacron.vm.backups.manifest import Lineage
@@ -121,7 +122,7 @@ class BackupLibrary:
         if found := own or (namesakes if or_namesake else ()):
             return found[-1]
         limit = "" if at is None else time.strftime(" up to %F %T %Z", time.localtime(at))
-        what = f"backup target {target} has no backup of {source}{limit}"
+        what = f"backup target {target} has no backup of {as_name(source)}{limit}"
         if namesakes:
             raise VmNotFoundError(
                 what,

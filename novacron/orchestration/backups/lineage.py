@@ -10,8 +10,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from novacron.orchestration.backups import core
-from novacron.parsing.project_names import project_of
+from novacron.parsing.project_names import project_of, short_name
 from novacron.record import Record
+from novacron.tasks.references import as_name, is_within
 from novacron.vm.backups.index import Backup
 from novacron.vm.backups.manifest import Lineage
 
@@ -27,6 +28,8 @@ def lineage_of(id: str, name: str, spec: Mapping[str, Any]) -> Lineage:
 
 
 def is_own(backup: Backup, vm: Lineage) -> bool:
+    if project_of(backup.vm_name) != project_of(vm.name):
+        return backup.vm_id == vm.id  # An imported archive may claim any ancestors.
     until = vm.ancestors.get(backup.vm_id, -math.inf)
     if until == FOREVER and backup.cluster:
         return False  # The older release's VM was restored before its original was upgraded.
@@ -60,12 +63,17 @@ class Match(Record):
 
 
 def match(backups: Sequence[Backup], source: str, vms: Sequence[Lineage], cluster: str) -> Match:
-    """Return what *source* means in *cluster*, which has *vms*: a VM's name or id, or a backup's id."""
-    source, backups = source.lower(), with_namesakes_marked(backups, vms)
+    """Return what *source* means in *cluster*, which has *vms*: a VM's name or id, or a backup's id.
+
+    A *source* with a project in front means only backups that were made in that project.
+    """
+    vms = [vm for vm in vms if is_within(source, vm.name)]
+    backups = with_namesakes_marked((b for b in backups if is_within(source, b.vm_name)), vms)
+    source, id = as_name(source).lower(), short_name(source).lower()
     named = [one for one in backups if one.vm_name.lower() == source]
-    if vm := next((vm for vm in vms if source in (vm.id, vm.name.lower())), None):
+    if vm := next((vm for vm in vms if id == vm.id or source == vm.name.lower()), None):
         return Match(own_backups(backups, vm), [one for one in named if not is_own(one, vm)])
     # A VM that was deleted here comes before another cluster's.
     named.sort(key=lambda one: bool(cluster) and one.cluster == cluster)
-    by_id = [one for one in backups if one.vm_id == source]
-    return Match(named or by_id or core.with_id(backups, source))
+    by_id = [one for one in backups if one.vm_id == id]
+    return Match(named or by_id or core.with_id(backups, id))

@@ -18,6 +18,7 @@ from novacron.parsing.project_names import in_project, project_of
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.references import as_name
 from novacron.vm.archive import UnpackedVm
 from novacron.vm.backups.index import Index
 from novacron.vm.backups.reader import BackupReader
@@ -68,7 +69,7 @@ class BackupRestores:
     async def restore(self, request: RestoreBackup, caller: str) -> Task:
         await self._library.find_target(request.target)
         self._pools.get(request.pool or LOCAL)
-        name = _new_name(request, request.source)
+        name = _new_name(request, as_name(request.source))
         await self._check_name_free(name)
         arguments = RestoreTask(id=new_id(), request=request)
         task = await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
@@ -126,7 +127,9 @@ class BackupRestores:
             notes.append(f"the backup was made by another cluster, {cluster[:8]}")
         restored = lineage_of(vm.id, vm.name, vm.model_dump(include=LINEAGE_FIELDS))
         candidates = self._library.match(index, request.source).backups
-        is_gone = all(one.name.lower() != request.source.lower() for one in self._library.vms())
+        is_gone = all(
+            one.name.lower() != as_name(request.source).lower() for one in self._library.vms()
+        )
         if is_gone and not all(is_own(one, restored) for one in candidates):
             notes.append(
                 f"several VMs had the name {vm.name}, and this is the one with the id {vm.id[:8]}; `novacron backup list {vm.name}` shows the backups of all"

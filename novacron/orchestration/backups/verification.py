@@ -19,6 +19,7 @@ from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.references import as_name
 from novacron.units import GIB
 from novacron.vm import archive
 from novacron.vm.backups.reader import BackupReader
@@ -70,7 +71,9 @@ class BackupVerification:
         if request.source is None and (request.boot or request.at is not None):
             raise VmInvalidError("--boot and --at apply to one backup", remedy="name its VM")
         arguments, subject = VerifyTask(id=new_id(), request=request), request.source or target.name
-        return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
+        return await self._tasks.enqueue(
+            arguments, as_name(subject), caller=caller, holds=[arguments.id]
+        )
 
     async def _run(self, task: TaskContext, arguments: VerifyTask) -> None:
         request = arguments.request

@@ -23,6 +23,7 @@ from novacron.orchestration.nodes.neighbours import (
 )
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.views import details, summary
+from novacron.parsing.project_names import project_of
 from novacron.tasks.references import find
 from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
 
@@ -151,9 +152,13 @@ class StrandedVms:
             remedy=self._recovery_advice(record),
         )
 
-    async def list(self, neighbours: Sequence[Neighbour]) -> list[responses.VmSummary]:
-        """Return summaries of the stranded VMs."""
+    async def list(
+        self, neighbours: Sequence[Neighbour], projects: Collection[str] | None = None
+    ) -> list[responses.VmSummary]:
+        """Return summaries of the stranded VMs: all, or those of *projects*."""
         records = self._stranded_records(neighbours)
+        if projects is not None:
+            records = {id: one for id, one in records.items() if project_of(one.name) in projects}
         listed = {}
         for id, record in records.items():
             with suppress(VmError):
@@ -164,7 +169,9 @@ class StrandedVms:
         outcomes: Mapping[str, FailoverOutcome] = {}
         if free := [id for id, why in waits.items() if not why and not records[id].obstacle]:
             nodes: Collection[str] = {records[id].node for id in free}
-            survivors = await self._forecast.query_survivors(neighbours, nodes)
+            # Room depends on the VMs of all projects.
+            hosts = neighbours if projects is None else self._neighbours.cached()
+            survivors = await self._forecast.query_survivors(hosts, nodes)
             outcomes = await self._forecast.place_vms([listed[id] for id in free], survivors)
         for id, vm in listed.items():
             record, outcome = records[id], outcomes.get(id, FailoverOutcome())

@@ -12,7 +12,8 @@ import trio
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.database.store import DatabaseConflictError
 from novacron.orchestration.host.relations import with_current_names, without_dependency
-from novacron.tasks.references import find, matching_ids
+from novacron.parsing.project_names import short_name
+from novacron.tasks.references import as_name, find, is_within, matching_ids
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image, Vm
@@ -105,9 +106,10 @@ class Inventory:
 
     def matching(self, reference: str) -> list[Vm]:
         """Return the VMs that match *reference* by id, else by name, else by id prefix."""
-        if reference not in self._vms and (named := self.vms_named(reference)):
+        if reference not in self._vms and (named := self.vms_named(as_name(reference))):
             return named
-        return [self._vms[id] for id in matching_ids(reference, self._vms)]
+        by_id = (self._vms[id] for id in matching_ids(short_name(reference), self._vms))
+        return [vm for vm in by_id if is_within(reference, vm.name)]
 
     def check_name(self, name: str, except_id: str = "") -> None:
         """Raise VmConflictError if a VM other than *except_id* has this name."""
@@ -270,7 +272,7 @@ class Inventory:
         """Look up an image by name, id or SHA-256. Raises VmNotFoundError, VmInvalidError."""
         known = {id: one for id, one in self._images.items() if not kinds or one.kind in kinds}
         for one in known.values():
-            if content_reference(one) == reference.lower():
+            if content_reference(one) == as_name(reference).lower():
                 return one
         for one in self._images.values():
             if one.id not in known and reference.lower() in (one.id, one.name.lower()):

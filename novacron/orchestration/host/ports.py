@@ -11,6 +11,7 @@ import trio
 from novacron.environment.host_files import HostFiles as Host
 from novacron.environment.ports import find_port_owners
 from novacron.parsing.address import join_address
+from novacron.parsing.project_names import name_for
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Publish, Vm
 
@@ -33,10 +34,12 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
             if other.id != vm.id and any(
                 _ports_conflict(port, theirs) for theirs in other.published_ports()
             ):
+                user = name_for(vm.name, other.name, "VM")
                 raise VmConflictError(
                     f"cannot publish {_format_port(port)} for {vm.name}",
-                    why=f"the port is in use by {other.name}",
-                    remedy=f"choose another port, or stop {other.name}",
+                    why=f"the port is in use by {user}",
+                    remedy="choose another port"
+                    + (f", or stop {user}" if user == other.name else ""),
                 )
         if not any(_ports_conflict(port, one) for one in held):
             await trio.to_thread.run_sync(_check_port_bindable, vm.name, port)

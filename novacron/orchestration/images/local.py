@@ -16,6 +16,7 @@ from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.images.requests import ImportImage, ListImages
+from novacron.orchestration.images.users import is_user_in
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -95,9 +96,11 @@ class ImageInUseError(VmConflictError):
 
     @classmethod
     def from_users(cls, name: str, users: Sequence[str]) -> ImageInUseError:
-        more = f" and {len(users) - 5} more" if len(users) > 5 else ""
+        named = [one for one in users if is_user_in(one, project_of(name).__eq__)]
+        more = f" and {len(named) - 5} more" if len(named) > 5 else ""
+        others = ["VMs of other projects"] if len(named) < len(users) else []
         error = cls(
-            f"image {name} is in use by {', '.join(users[:5])}{more}",
+            f"image {name} is in use by {', '.join(others + named[:5])}{more}",
             remedy="delete those first, or wait until they no longer need the image",
         )
         error.users = users

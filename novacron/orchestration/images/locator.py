@@ -23,7 +23,7 @@ from novacron.orchestration.images.records import (
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.peers import Node, Peers
 from novacron.record import Record
-from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, find
+from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, as_name, find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Image
 from novacron.vm.storage.images.names import content_reference
@@ -250,8 +250,8 @@ def resolve(reference: str, copies: Sequence[Copy]) -> list[Copy]:
     Raises VmNotFoundError, VmInvalidError: no image matches, or several with different content.
     """
     key, at, node = reference.lower().partition("@")
-    found = [copy for copy in copies if content_reference(copy.image) == key] or [
-        copy for copy in copies if copy.image.name.lower() == key
+    found = [copy for copy in copies if content_reference(copy.image) == as_name(key)] or [
+        copy for copy in copies if copy.image.name.lower() == as_name(key)
     ]
     if not found:
         images = {copy.image.id: copy.image for copy in copies}

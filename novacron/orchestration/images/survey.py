@@ -66,7 +66,8 @@ class ImageSurvey:
         await self._locator.load()
         listed: dict[Node, list[Image]] = {}
         users: dict[str, set[ImageUser]] = {}
-        for node, response in await self.forwarder.broadcast("image.list", ListImages(), principal):
+        anywhere = principal._replace(project="")
+        for node, response in await self.forwarder.broadcast("image.list", ListImages(), anywhere):
             try:
                 images = [Image.model_validate(one | {"file": ""}) for one in response["images"]]
             except ValidationError:

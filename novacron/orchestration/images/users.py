@@ -10,7 +10,6 @@ from novacron.parsing.project_names import project_of
 def is_user_in(user: str, is_wanted: Callable[[str], bool]) -> bool:
     """Return whether the project of *user*, such as ``the replica of shop_web (b)``, is wanted.
 
-    Each description has the VM's full name before any brackets, or else counts as in ``default``.
+    The VM's full name is the last word before any brackets. Without one it counts as in ``default``.
     """
-    words = user.partition(" (")[0].split()
-    return is_wanted(project_of(next((one for one in words if "_" in one and "." not in one.partition("_")[0]), "")))
+    return is_wanted(project_of(user.partition(" (")[0].rpartition(" ")[2]))

@@ -128,7 +128,7 @@ class ImageUses:
             user, ids = vm.name, images_of(vm)
         elif kind == TRASH and (folder := self._trash.folders.get(id)) and folder.vm:
             entries = ", ".join(entry.id[:8] for entry in trash_entries_of_folder(folder))
-            user, ids = f"the trash entry {entries}", images_of(folder.vm)
+            user, ids = f"the trash entry {entries} of {folder.vm.name}", images_of(folder.vm)
         elif kind == REPLICA:
             name, contents = self._replicas.needs(id)
             user = f"the replica of {name}"

@@ -11,6 +11,7 @@ from novacron.orchestration.networks.addresses import addresses_of, why_misfit
 from novacron.orchestration.networks.ledger import NicLedger, address_key, port_key
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.parsing.address import join_address
+from novacron.parsing.project_names import name_for
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Nic, Publish, Vm
 
@@ -89,19 +90,26 @@ class NetworkAvailability:
         for port in ports:
             holder = self._ledger.holder(port_key(port), port.host_address, vm.id)
             if holder is not None and not port.host_address.startswith("127."):
+                user = name_for(vm.name, holder.vm_name, "VM")
+                if user == holder.vm_name:
+                    user += f" in network {holder.network}"
                 raise VmConflictError(
                     f"cannot publish {join_address(port.host_address, port.host_port)} for {vm.name}",
-                    why=f"the port is in use by {holder.vm_name} in network {holder.network}",
+                    why=f"the port is in use by {user}",
                     remedy="choose another port",
                 )
 
     def _why_unusable(self, vm: Vm, nic: Nic) -> str:
         record = self._topology.nics.get(nic.mac.lower())
         if record is not None and record.vm_id != vm.id:
-            return f"the MAC address {nic.mac} is in use by {record.vm_name}"
+            return (
+                f"the MAC address {nic.mac} is in use by {name_for(vm.name, record.vm_name, 'VM')}"
+            )
         for address in addresses_of(nic):
             if holder := self._ledger.holder(address_key(nic.network, address), address, vm.id):
-                return f"the address {address} is in use by {holder.vm_name}"
+                return (
+                    f"the address {address} is in use by {name_for(vm.name, holder.vm_name, 'VM')}"
+                )
         return why_misfit(nic, self._topology.find(nic.network or ""))
 
     def _problem(self, name: str) -> str:

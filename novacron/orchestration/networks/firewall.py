@@ -63,10 +63,13 @@ class Firewalls:
         self._hooks = hooks
         self._vms = VmFilters(topology, inventory)
 
-    async def read(self, request: OfVm) -> responses.VmFirewall:
+    async def read(
+        self, request: OfVm, shows_vm: Callable[[str], bool] = bool
+    ) -> responses.VmFirewall:
+        """The response has the addresses and ports only of VMs whose names *shows_vm* accepts."""
         if managed_nics(self._inventory.find_vm(request.vm)):
             await self._host.load_records()
-        return self._view(self._inventory.find_vm(request.vm))
+        return self._view(self._inventory.find_vm(request.vm), shows_vm)
 
     async def add_rule(self, request: AddFirewallRule) -> responses.VmFirewall:
         """Add a rule, unless the VM already has it. Raises VmError."""
@@ -212,18 +215,21 @@ class Firewalls:
             else "see `novacron vm list`, or give an address, a subnet or network:NAME",
         )
 
-    def _view(self, vm: Vm) -> responses.VmFirewall:
+    def _view(self, vm: Vm, shows_vm: Callable[[str], bool] = bool) -> responses.VmFirewall:
         from novacron.orchestration.networks.effective_firewall import Directory
         from novacron.orchestration.networks.firewall_view import firewall_view
 
         topology = self._topology
         names = {nic.vm_id: nic.vm_name for nic in topology.nics.values()}
         names |= {id: one.name for id, one in self._inventory.vms.items()}
+        hidden = {id for id, name in names.items() if not shows_vm(name)}
         # A rule keeps applying to a peer that has moved to another project, under its former name.
         for rule in vm.firewall.rules if vm.firewall else ():
             if rule.peer_vm in names and project_of(names[rule.peer_vm]) != project_of(vm.name):
                 names[rule.peer_vm] = f"{rule.peer_vm_name} (in another project)"
-        reservations, vms = NicLedger(topology).in_force(), self._vms.all()
+        in_force = NicLedger(topology).in_force()
+        reservations = {mac: nic for mac, nic in in_force.items() if nic.vm_id not in hidden}
+        vms = {id: one for id, one in self._vms.all().items() if id not in hidden}
         directory = Directory(topology.networks, reservations, topology.nodes.values(), vms)
         view = firewall_view(vm, directory, names)
         return view | {"notes": [*view["notes"], *self._why_not_enforced(vm)]}

@@ -12,6 +12,7 @@ from novacron.orchestration.networks.listeners import HostPort, Listeners
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.parsing.address import join_address
+from novacron.parsing.project_names import name_for
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Nic, Publish, Vm
 
@@ -108,7 +109,7 @@ def _user_of_port(port: Publish, vm: Vm, topology: NetworkTopology) -> str:
             for theirs in map(Publish.model_validate, nic["publish"]):
                 forwarded = nic["kind"] == "user" and not theirs.host_address.startswith("127.")
                 if forwarded and _ports_overlap(port, theirs):
-                    return f"{record.name} on {record.node_name}"
+                    return f"{name_for(vm.name, record.name, 'VM')} on {record.node_name}"
     return ""
 
 

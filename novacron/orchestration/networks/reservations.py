@@ -45,6 +45,7 @@ from novacron.orchestration.networks.records import NETWORKS, NICS, GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.orchestration.vms.blueprint import new_mac, with_published_ports
+from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.pci import NIC_SLOTS
@@ -302,7 +303,7 @@ class NicReservations:
         network = await self.find_network(name, latest=bool(request.trunk))
         addresses = {one.version: str(one) for one in parse_one_per_version(request.ips, what)}
         for address in addresses.values():
-            if why := self._why_unusable(address, network):
+            if why := self._why_unusable(vm, address, network):
                 remedy = f"choose a free address in {' or '.join(network.subnets)}, or omit --ip"
                 if not network.subnets:
                     remedy = "omit --ip to use the LAN's DHCP, or create the network with --subnet"
@@ -335,10 +336,12 @@ class NicReservations:
             if holder is not None and holder.vm_id != vm.id and address in holder.addresses:
                 raise taken_error(vm.name, address, "address", holder.vm_name)
 
-    def _why_unusable(self, address: str, network: GuestNetwork) -> str:
+    def _why_unusable(self, vm: Vm, address: str, network: GuestNetwork) -> str:
         for other in self._topology.networks.values():
             if address in other.outside_addresses:
-                return f"{address} is the outside address of network {other.name}"
+                is_own = other is network or project_of(other.name) == project_of(vm.name)
+                owner = f"network {other.name}" if is_own else "a network of another project"
+                return f"{address} is the outside address of {owner}"
         for node in self._topology.nodes.values():
             if address == node.address:
                 return f"{address} is the address of node {node.name}"
@@ -470,7 +473,7 @@ class NicReservations:
         addresses = {
             ip_address(one).version: str(ip_address(one))
             for one in addresses_of(nic)
-            if draft.fixed_addresses or not (one in lost or self._why_unusable(one, network))
+            if draft.fixed_addresses or not (one in lost or self._why_unusable(vm, one, network))
         }
         for subnet in map(ip_network, network.subnets if network.kind == "private" else ()):
             if subnet.version in addresses:

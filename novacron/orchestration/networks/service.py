@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import trio
@@ -185,9 +185,11 @@ class NetworkAdministration:
         ]
         return self._describe(network, len(nics)) | {"nics": nics}
 
-    async def list(self) -> responses.NetworkList:
+    async def list(self, counts_vm: Callable[[str], bool] = bool) -> responses.NetworkList:
+        """List the networks, counting the NICs of the VMs whose names *counts_vm* accepts."""
         await self._topology.cluster.load()
-        counts = Counter(nic.network for nic in self._topology.nics.values())
+        nics = self._topology.nics.values()
+        counts = Counter(nic.network for nic in nics if counts_vm(nic.vm_name))
         networks = sorted(self._topology.networks.items())
         return {"networks": [self._describe(one, counts[name]) for name, one in networks]}
 

@@ -40,6 +40,8 @@ class HostQuery(PeerMessage):
     """Request only the changes since :attr:`number`. Earlier releases return all VMs."""
     find: str | None = None
     """Return only the VMs that match this name or id."""
+    projects: tuple[str, ...] | None = None
+    """Beside the changes, return the current VMs of these projects."""
     about: tuple[str, ...] | None = None
     """Return only the node's cached reports of the nodes with these ids."""
 
@@ -61,6 +63,7 @@ class HostReport(PeerMessage):
     changed: ListedVms | None = None
     """With :attr:`removed`, replaces :attr:`vms`: the changes since the caller's version."""
     removed: tuple[str, ...] | None = None
+    of_projects: ListedVms | None = None
     reserving: str | None = None
     """Id of the VM that is reserving the searched name."""
     about: tuple[Hearsay, ...] | None = None
@@ -80,6 +83,13 @@ class ForwardedCaller(PeerMessage):
     resources: tuple[str, ...]
     address: str = ""
     """The client's address, as seen by the forwarding node or its trusted proxy."""
+    project: str | None = None
+    """The call's project, for lists. The request's names are full ones already."""
+
+
+OF_MEMBER: Final = "member:"
+"""Precedes the name of a call by a project's member. An earlier release would not filter its
+response, and so must take it for an unknown operation."""
 
 
 class ForwardedRequest(PeerMessage):

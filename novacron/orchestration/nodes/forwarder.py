@@ -29,6 +29,7 @@ from novacron.errors import (
 )
 from novacron.orchestration.nodes.calls import (
     CALL,
+    OF_MEMBER,
     STREAM,
     ForwardedCaller,
     ForwardedRequest,
@@ -43,7 +44,9 @@ from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neigh
 from novacron.orchestration.peer_calls import Empty, PeerCall
 from novacron.orchestration.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
 from novacron.security import Principal
-from novacron.tasks.references import ID_LENGTH
+from novacron.security.access.resources import is_member
+from novacron.security.access.scope import ProjectScope
+from novacron.tasks.references import ID_LENGTH, as_name, matching_ids
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
 
@@ -96,7 +99,8 @@ class Forwarder:
         self._neighbours = neighbours
         self._vms = vms
         self._own_tasks = tasks
-        self._tasks: OrderedDict[str, Node] = OrderedDict()
+        self._tasks: OrderedDict[str, tuple[Node, str, str]] = OrderedDict()
+        """The node, kind and subject of other nodes' tasks, by id."""
         self._limiters: dict[str, trio.CapacityLimiter] = {}
 
     async def find_owner(
@@ -110,7 +114,7 @@ class Forwarder:
             found = self._neighbours.find(node)
             return None if found.id == self._neighbours.own.id else found
         if vm := getattr(request, "vm", None):
-            await self._names.check_unambiguous(vm)
+            await self._names.check_unambiguous(as_name(vm))
             if self._vms.has(vm) or not self._peers.all_nodes():
                 return None
             neighbour = await self._neighbours.find_owner(vm, self._names.still_has_name)
@@ -122,9 +126,12 @@ class Forwarder:
         return None
 
     async def _owner_of_trash_entry(self, reference: str, principal: Principal) -> Node | None:
-        if self._trash.has_entry(reference) or not self._peers.all_nodes():
+        scope, entries = ProjectScope.of(principal), self._trash.entries()
+        own = {one.id for one in entries if scope.allows_trash(one.vm.name if one.vm else None)}
+        if matching_ids(reference, own) or not self._peers.all_nodes():
             return None
-        for node, response in await self.broadcast("trash.list", Empty(), principal):
+        anywhere = principal._replace(project="")
+        for node, response in await self.broadcast("trash.list", Empty(), anywhere):
             if any(entry["id"].startswith(reference.lower()) for entry in response["entries"]):
                 return node
         return None
@@ -155,7 +162,7 @@ class Forwarder:
             )
         for task in (response.get("task"), *(response.get("tasks") or ())):
             if isinstance(task, dict) and "id" in task:
-                self._cache_task_owner(task["id"], node)
+                self._cache_task_owner(task, node)
                 _name_node_of_failure(task, node)
         if operation in ("task.read", "task.cancel"):
             _name_node_of_failure(response, node)
@@ -243,9 +250,9 @@ class Forwarder:
             raise error_from_problem(response.problem).on_node(node.name)
         return response.answer or {}
 
-    def _cache_task_owner(self, task: str, node: Node) -> None:
-        self._tasks[task] = node
-        self._tasks.move_to_end(task)
+    def _cache_task_owner(self, task: JsonObject, node: Node) -> None:
+        self._tasks[task["id"]] = node, task.get("kind", ""), task.get("subject", "")
+        self._tasks.move_to_end(task["id"])
         while len(self._tasks) > _MAX_CACHED_TASKS:
             self._tasks.popitem(last=False)
 
@@ -254,16 +261,19 @@ class Forwarder:
 
         Raises VmUnresponsiveError if *reference* is a full id that an unreachable node may have.
         """
-        if self._own_tasks.has(reference) or not self._peers.all_nodes():
+        # A task of another project must take the same way as one that does not exist.
+        allows = ProjectScope.of(principal).allows_task
+        own = any(allows(one.kind, one.subject) for one in self._own_tasks.matching(reference))
+        if own or not self._peers.all_nodes():
             return None
-        if reference in self._tasks:
-            return self._tasks[reference]
+        if (known := self._tasks.get(reference)) and allows(known[1], known[2]):
+            return known[0]
         # This node has restarted since, or the task was submitted through another node.
         from novacron.orchestration.requests import WatchTask
 
         found, missing = await self.gather("task.read", WatchTask(task=reference), principal)
         for node, task in found:
-            self._cache_task_owner(task["id"], node)
+            self._cache_task_owner(task, node)
         silent = [one.node.name for one in missing if not one.refused]
         # A client must retry rather than conclude that its task is gone. A short id may be a typo.
         if silent and not found and len(reference) == ID_LENGTH:
@@ -285,7 +295,7 @@ def _build_forwarded_request(
     name: str, request: BaseModel, principal: Principal
 ) -> ForwardedRequest:
     return ForwardedRequest(
-        name=name,
+        name=OF_MEMBER + name if is_member(principal.resources) else name,
         # The target fills in omitted fields: its release may have different defaults.
         request=request.model_dump(mode="json", exclude_unset=True),
         caller=ForwardedCaller(
@@ -294,6 +304,7 @@ def _build_forwarded_request(
             role=principal.role,
             resources=tuple(principal.resources),
             address=principal.address,
+            project=principal.project or None,
         ),
     )
 

@@ -23,8 +23,9 @@ from novacron.orchestration.nodes.status import HostStatus, read_host
 from novacron.orchestration.nodes.vm_list import VmList
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
+from novacron.parsing.project_names import project_of, short_name
 from novacron.record import Record
-from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
+from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, as_name, is_within
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -157,12 +158,17 @@ class Neighbours:
     def pool_names(self) -> set[str]:
         return {pool.name for one in self.cached() if one.host for pool in one.host.pools}
 
-    def cached(self) -> Sequence[Neighbour]:
-        """Return the last known state of the other nodes, sorted by name, without querying them."""
+    def cached(self, projects: Collection[str] | None = None) -> Sequence[Neighbour]:
+        """Return the last known state of the other nodes, sorted by name, without querying them.
+
+        With *projects*, each has only the VMs of those.
+        """
         found = [
             self._known.get(node.id, Neighbour(node, "silent", "not queried yet"))
             for node in self._peers.all_nodes()
         ]
+        if projects is not None:
+            found = [one._replace(vms=one.vms.of_projects(projects)) for one in found]
         return sorted(found, key=lambda one: (one.node.name.lower(), one.node.id))
 
     def why_down(self, id: str) -> str:
@@ -190,9 +196,27 @@ class Neighbours:
         await self._refresh_node_states(QUERY_TIMEOUT_SECONDS, questions)
         return self.cached()
 
+    async def query_projects(self, projects: Collection[str]) -> Sequence[Neighbour]:
+        """Like :meth:`query_all` with only the VMs of *projects*, and at the cost of only those."""
+        questions = {
+            one.node.id: HostQuery(
+                number=one.number or None, changes_only=True, projects=tuple(projects)
+            )
+            for one in self.cached()
+        }
+        reports = await self._refresh_node_states(QUERY_TIMEOUT_SECONDS, questions)
+
+        def with_current_vms(one: Neighbour) -> Neighbour:
+            report = reports.get(one.node.id)
+            if isinstance(report, HostReport) and report.of_projects is not None:
+                return one._replace(vms=VmList(report.of_projects))
+            return one._replace(vms=one.vms.of_projects(projects))
+
+        return [with_current_vms(one) for one in self.cached()]
+
     async def _refresh_node_states(
         self, timeout_seconds: float, questions: Mapping[str, HostQuery]
-    ) -> None:
+    ) -> Mapping[str, QueryResult]:
         earlier = dict(self._reports)
         # A delta applies to the version that was requested, whatever arrives meanwhile.
         lists = {id: one.vms for id, one in self._known.items()}
@@ -217,6 +241,7 @@ class Neighbours:
         unheard = [id for id, one in self._known.items() if one.heard_at is None]
         if unheard:
             await self._query_indirectly(unheard)
+        return responses
 
     def _state_from_response(self, node: Node, response: QueryResult, vms: VmList) -> Neighbour:
         """Build a peer's state from its response to a host query, or from the query's error."""
@@ -354,10 +379,11 @@ class Neighbours:
         """
         for one in self.cached():
             # A full id is unambiguous, so skip the search on this frequent path.
-            if one.state == "answers" and one.vms.get(reference) is not None:
+            listed = one.vms.get(short_name(reference))
+            if one.state == "answers" and listed and is_within(reference, listed["name"]):
                 return one
         search = await self.search(reference)
-        found = search.found
+        found, reference = search.found, as_name(reference)
         lowered = reference.lower()
         found = {id: pair for id, pair in found.items() if pair[1].lower() == lowered} or found
         found = {
@@ -393,11 +419,11 @@ class Neighbours:
     def _raise_not_found_hint(self, reference: str, mute: Sequence[str]) -> None:
         """Raise VmNotFoundError if there is a similar name or an unreachable node to mention."""
         names = {
-            vm["name"].lower(): f"{vm['name']} on {one.node.name}"
-            for one in self.cached()
+            short_name(vm["name"]).lower(): f"{vm['name']} on {one.node.name}"
+            for one in self.cached([project_of(reference)])
             for vm in one.vms
         }
-        near = difflib.get_close_matches(reference.lower(), names, 1)
+        near = difflib.get_close_matches(short_name(reference).lower(), names, 1)
         if near or mute:
             raise VmNotFoundError(
                 f"VM {reference} not found",
@@ -437,9 +463,9 @@ def find_node(nodes: Sequence[Node], reference: str) -> Node:
 
 def matches_vm(reference: str, id: str, name: str) -> bool:
     """Return whether *reference* is the VM's name, id or id prefix."""
-    lowered = reference.lower()
-    return name.lower() == lowered or (
-        len(lowered) >= MIN_ID_PREFIX_LENGTH and id.startswith(lowered)
+    start = short_name(reference).lower()
+    return name.lower() == as_name(reference).lower() or (
+        len(start) >= MIN_ID_PREFIX_LENGTH and id.startswith(start) and is_within(reference, name)
     )
 
 

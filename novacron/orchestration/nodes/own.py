@@ -73,6 +73,10 @@ class OwnHost:
                 vms=list(self._vm_service.summarize(self._inventory.matching(query.find))),
                 reserving=self._admission.names.reserved_for(query.find),
             )
+        if query.projects is not None:
+            report = await self.report(query.model_copy(update={"projects": None}))
+            listed = list(self._vm_service.list(query.projects))
+            return report.model_copy(update={"of_projects": listed})
         number = self._events.number
         host = (await self.status()).to_wire()
         if query.number == number:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
+
+from novacron.parsing.project_names import project_of
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -33,6 +35,9 @@ class VmList:
 
     def vms_named(self, name: str) -> list[responses.VmSummary]:
         return self._lookup_in_index("name", name.lower())
+
+    def of_projects(self, projects: Collection[str]) -> VmList:
+        return VmList(vm for vm in self if project_of(vm["name"]) in projects)
 
     def running(self) -> list[responses.VmSummary]:
         return self._lookup_in_index("running")

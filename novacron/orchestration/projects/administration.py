@@ -11,6 +11,7 @@ import trio
 
 from novacron.cluster.state.errors import StateError, StateUnavailableError, VoterRequiredError
 from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.projects.contents import ProjectContents
@@ -55,12 +56,14 @@ class ProjectAdministration:
         neighbours: Neighbours,
         usage: Usage,
         contents: ProjectContents,
+        inventory: Inventory,
     ) -> None:
         self._cluster = cluster
         self._pools = pools
         self._neighbours = neighbours
         self._usage = usage
         self._contents = contents
+        self._inventory = inventory
 
     async def list(self) -> responses.ProjectList:
         await self._cluster.load(BRIEF_SECONDS)
@@ -193,7 +196,7 @@ class ProjectAdministration:
     async def _resolve(
         self, request: ProjectSettings, old: Project | None, what: str
     ) -> ProjectSettings:
-        """Return *request* with pools and networks as they are stored. New ones must exist."""
+        """Return *request* with its lists as they are stored. New ones must exist."""
         changes: dict[str, tuple[str, ...]] = {}
         if request.pools:
             known = {*(pool.name for pool in self._pools.all()), *self._neighbours.pool_names()}
@@ -212,6 +215,14 @@ class ProjectAdministration:
             known = {*await (await self._cluster.start()).read_all(NETWORKS)}
             known.update(old.networks if old else ())
             changes["networks"] = _existing(names, known, "network", what)
+        if request.images:
+            names = [full_name(DEFAULT_PROJECT, one.lower()) for one in request.images]
+            hosts = (one.host for one in await self._neighbours.query_changes() if one.host)
+            known = {image.name.lower() for host in hosts for image in host.images}
+            known.update(image.name.lower() for image in self._inventory.images.values())
+            changes["images"] = _existing(
+                names, {*known, *(old.images if old else ())}, "image", what
+            )
         return request.model_copy(update=changes)
 
     def _describe(self, name: str, project: Project, used: Use) -> responses.Project:
@@ -238,6 +249,7 @@ class ProjectAdministration:
             ],
             "pools": [*(project.pools or ())],
             "networks": [*project.networks],
+            "images": [*project.images],
             "allows": [*project.allows],
         }
 
@@ -258,6 +270,8 @@ def _edited(project: Project, settings: ProjectSettings) -> Project:
         changes["pools"] = settings.pools or None
     if settings.networks is not None:
         changes["networks"] = settings.networks
+    if settings.images is not None:
+        changes["images"] = settings.images
     if settings.allows is not None:
         changes["allows"] = tuple(sorted(set(settings.allows)))
     return project.model_copy(update=changes)

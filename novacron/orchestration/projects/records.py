@@ -40,6 +40,8 @@ class Project(SharedRecord):
     """The pools that members may put disks and images in; None is all."""
     networks: tuple[str, ...] = ()
     """Full names of the networks of other projects to which members may attach NICs."""
+    images: tuple[str, ...] = ()
+    """Full names of the images of other projects that members may see and start VMs from."""
     allows: tuple[str, ...] = ()
     """Of :data:`HostAccess`. A later release may add more, which must not hide the project."""
 

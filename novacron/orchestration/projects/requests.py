@@ -38,6 +38,9 @@ class ProjectSettings(Request):
         max_length=64,
         description="Full names of the lans and other projects' networks that its VMs may use.",
     )
+    images: tuple[FullName, ...] | None = Field(
+        None, max_length=256, description="Full names of other projects' images that it may use."
+    )
     allows: tuple[HostAccess, ...] | None = Field(
         None, max_length=64, description="The ways in which its VMs may reach their hosts."
     )

@@ -27,7 +27,7 @@ class ProjectServices(FeatureServices):
         ledger = self._ledger = Ledger(host, context, usage)
         contents = ProjectContents(host.inventory, context, vms.trash_store, ledger)
         self.projects = ProjectAdministration(
-            cluster, host.pools, nodes.neighbours, usage, contents
+            cluster, host.pools, nodes.neighbours, usage, contents, host.inventory
         )
         self.project_rules = ProjectAdmission(host.inventory, cluster, usage, ledger, self.projects)
 

@@ -34,6 +34,7 @@ from novacron.placement.processors import features
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.references import as_name
 from novacron.vm.devices.registry import required_packages
 from novacron.vm.errors import (
     ProjectQuotaError,
@@ -265,7 +266,7 @@ class Scheduler:
         for name in request.after:
             # Start order applies only among the VMs of one node.
             for one in neighbours:
-                if one.vms.vms_named(name):
+                if one.vms.vms_named(as_name(name)):
                     return one.node.id
             return self._neighbours.own.id
         return ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -27,6 +27,7 @@ from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.secure_boot import describe_secure_boot
 from novacron.orchestration.vms.views import details, live_restore_view, summary
+from novacron.parsing.project_names import project_of
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
 from novacron.vm.errors import VmConflictError
@@ -67,9 +68,12 @@ class VmService:
         self._commands = commands
         self._live_restores = context.hooks.live_restores
 
-    def list(self) -> Sequence[responses.VmSummary]:
-        """List all VMs by name. Queries no QEMU, so a hung VM does not block the list."""
-        return self.summarize(self._inventory.vms.values())
+    def list(self, projects: Collection[str] | None = None) -> Sequence[responses.VmSummary]:
+        """List all VMs, or those of *projects*, by name. Queries no QEMU, which may hang."""
+        vms: Iterable[Vm] = self._inventory.vms.values()
+        if projects is not None:
+            vms = (vm for vm in vms if project_of(vm.name) in projects)
+        return self.summarize(vms)
 
     def summarize(self, vms: Iterable[Vm]) -> Sequence[responses.VmSummary]:
         """Return the list entries of *vms*, sorted by name."""

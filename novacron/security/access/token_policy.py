@@ -16,13 +16,18 @@ import hashlib
 import hmac
 import re
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Literal
 
 from novacron.files import documents
 from novacron.observe import Counter
 from novacron.record import Record
-from novacron.security.access.resources import UNRESTRICTED, check_patterns
+from novacron.security.access.resources import (
+    UNRESTRICTED,
+    check_patterns,
+    is_member,
+    without_stamp,
+)
 from novacron.security.access.roles import Principal, Role
 from novacron.security.errors import TokenInvalidError, TokenLimitError, TokenNotFoundError
 from novacron.security.keys.references import register_token
@@ -69,6 +74,7 @@ class Token(Record):
     def match_secret(self, hash: bytes, now: float) -> Literal["current", "former"] | None:
         """Return which secret matches *hash*: the current one, a former one in grace, or none."""
         found: Literal["current", "former"] | None = None
+        hash = _stored_hash(hash, self.resources)
         for known, until in self.former:
             # Compare them all, to avoid a timing side channel.
             if hmac.compare_digest(known, hash) and now < until:
@@ -89,7 +95,7 @@ class Token(Record):
             "id": self.id,
             "name": self.name,
             "role": self.role.value,
-            "resources": list(self.resources),
+            "resources": [without_stamp(one) for one in self.resources],
             "created": documents.format_time(self.created),
             "expires": None if self.expires is None else documents.format_time(self.expires),
             "state": state,
@@ -128,9 +134,16 @@ def new_token(
     check_token_name(name)
     _check_token_ttl(ttl)
     patterns = check_patterns(resources)
+    if is_member(patterns) and role == Role.ADMIN:
+        raise TokenInvalidError(
+            "cannot create the token",
+            why="a project's token must have the role viewer or operator",
+            remedy="choose one of those roles, or omit the project for an administrator of the cluster",
+        )
     id, secret = created = generate_secret(prefix)
+    hash = _stored_hash(hash_token(secret), patterns)
     expires = None if ttl is None else now + ttl
-    return Token(id, name, Role(role), hash_token(secret), now, expires, None, patterns), created
+    return Token(id, name, Role(role), hash, now, expires, None, patterns), created
 
 
 def verify(token: Token | None, secret: str, now: float, checks: Counter) -> Principal | None:
@@ -184,7 +197,8 @@ def rotate_token(
         )
     created = generate_secret(prefix, token.id)
     expires = token.expires if ttl is None else now + ttl
-    return token._replace(hash=hash_token(created.secret), expires=expires, former=former), created
+    hash = _stored_hash(hash_token(created.secret), token.resources)
+    return token._replace(hash=hash, expires=expires, former=former), created
 
 
 def generate_secret(prefix: str, id: str = "") -> CreatedToken:
@@ -205,6 +219,11 @@ def parse_token_id(text: str, prefix: str = PREFIX) -> str | None:
 
 def hash_token(secret: str) -> bytes:
     return hashlib.sha256(secret[:MAX_SECRET_LENGTH].encode("utf-8", "surrogateescape")).digest()
+
+
+def _stored_hash(hash: bytes, resources: Sequence[str]) -> bytes:
+    """A release without projects would let their tokens read everything, so it must not match them."""
+    return hashlib.sha256(b"project" + hash).digest() if is_member(resources) else hash
 
 
 def check_token_name(name: str) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 import trio
 
 from novacron.config.pci_addresses import normalize
+from novacron.parsing.project_names import name_for
 from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmUnavailableError
 from novacron.vm.passthrough import permissions, sysfs
@@ -99,7 +100,7 @@ class PciAllocator:
             # A restore or an offline migration asks while the VM still has its devices.
             free = [one for one in left[name] if not (one.obstacle or self.user_of(one, vm.id))]
             if not free:
-                raise self._shortage(what, name, left[name])
+                raise self._shortage(vm, what, name, left[name])
             chosen.append(free[0])
             left[name].remove(free[0])
         if obstacle := await permissions.find_obstacle(self._launcher, chosen, vm.memory_bytes):
@@ -107,10 +108,12 @@ class PciAllocator:
         return chosen
 
     def _shortage(
-        self, what: str, name: str, devices: Sequence[HostDevice]
+        self, vm: Vm, what: str, name: str, devices: Sequence[HostDevice]
     ) -> VmUnavailableError | VmCapacityError:
         why = f"no PCI device named {name} is available: " + "; ".join(
-            one.obstacle.why if one.obstacle else f"{one.address} is in use by {self.user_of(one)}"
+            one.obstacle.why
+            if one.obstacle
+            else f"{one.address} is in use by {name_for(vm.name, self.user_of(one), 'VM')}"
             for one in devices
         )
         if obstacle := next((one.obstacle for one in devices if one.obstacle), None):

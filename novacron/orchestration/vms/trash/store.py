@@ -25,7 +25,8 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.salvage import salvage
-from novacron.tasks.references import find
+from novacron.parsing.project_names import SEPARATOR, short_name
+from novacron.tasks.references import find, is_within
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmNotFoundError
@@ -79,7 +80,15 @@ class TrashStore:
     def find(self, reference: str) -> TrashEntry:
         """Look up a trash entry by id or id prefix. Raises VmNotFoundError, VmInvalidError."""
         known = {entry.id: entry for entry in self.entries()}
-        return find(reference, known, lambda entry: "", "trash entry", "novacron trash list")
+        if SEPARATOR in reference:
+            known = {
+                id: one
+                for id, one in known.items()
+                if is_within(reference, one.vm.name if one.vm else "")
+            }
+        return find(
+            short_name(reference), known, lambda _: "", "trash entry", "novacron trash list"
+        )
 
     def has_entry(self, reference: str) -> bool:
         try:
@@ -90,7 +99,7 @@ class TrashStore:
 
     def image_users(self, image: Image) -> list[str]:
         return [
-            f"trash entry {entry.id[:8]}"
+            f"trash entry {entry.id[:8]} of {folder.vm.name}"
             for folder in self._folders.values()
             if folder.vm is not None and image.id in images_of(folder.vm)
             for entry in trash_entries_of_folder(folder)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
@@ -36,6 +36,8 @@ class ProjectScope(Record):
     @classmethod
     def of(cls, principal: Principal) -> ProjectScope:
         """Return the scope as far as it follows from *principal*, without the projects' records."""
+        if not principal.project and not is_restricted(principal.resources):
+            return EVERYTHING
         own = projects_in(principal.resources)
         usable = frozenset(own or [DEFAULT_PROJECT]) if is_restricted(principal.resources) else None
         return cls(
@@ -66,6 +68,11 @@ class ProjectScope(Record):
     def allows_trash(self, vm_name: str | None) -> bool:
         """Orphaned files have no VM, and may be those of any project."""
         return not self.is_member if vm_name is None else self.allows(vm_name)
+
+    @property
+    def events(self) -> Callable[[str, str, Mapping[str, object]], bool] | None:
+        """:meth:`lists_event`, or None for all: readers without a filter share their work."""
+        return None if self.listed is None else self.lists_event
 
     def lists_event(self, kind: str, name: str, data: Mapping[str, object]) -> bool:
         if kind == "node":
