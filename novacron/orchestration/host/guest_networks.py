@@ -9,6 +9,7 @@ import contextlib
 from collections.abc import AsyncIterator, Collection
 from typing import TYPE_CHECKING
 
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
@@ -16,10 +17,9 @@ if TYPE_CHECKING:
 
     from novacron.orchestration.host.hooks import Hooks
     from novacron.orchestration.requests import CreateVm
-    from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
     from novacron.vm.networks.messages import PortDescriptors
     from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Nic, Publish, Vm
+    from novacron.vm.spec import Nic, Publish, Vm
 
 
 def networks_of(vm: Vm) -> frozenset[str]:
