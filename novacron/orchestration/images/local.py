@@ -269,9 +269,7 @@ class Images:
         derived = stored_name(published) or name_from_source(request.url)
         name = request.name or full_name(request.project or DEFAULT_PROJECT, derived)
         self._names.check(name, request.pool)
-        # The catalog's addresses are the administrator's choice.
-        downloads = not published or is_checksum_url(checksum or "")
-        await self._projects.check_image(name, request.pool, downloads=downloads)
+        await self._projects.check_image(name, request.pool, downloads=True)
         arguments = FetchTask(
             id=new_id(),
             name=name,

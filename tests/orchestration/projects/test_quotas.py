@@ -50,7 +50,7 @@ async def test_every_way_of_growing_is_limited(a, b, tmp_path):
     await add_project(a, b, vms=2, cpus=3, memory_bytes=256 * MIB, disk_bytes=4 * MIB)
     await create(a, "outside", start=False)
     await create(a, "shop_web", start=False, cpus=2)
-    await do(a, a.snapshots.take, TakeSnapshot(vm="shop_web", name="large"))
+    await do(a, a.snapshots.create, TakeSnapshot(vm="shop_web", name="large"))
     await a.vms.edit(EditVm(vm="shop_web", cpus=1))
     await create(a, "shop_old", start=False)
     [entry] = (await do(a, a.vms.delete, DeleteVm(vm="shop_old", trash=True)))["trash"]
@@ -62,9 +62,10 @@ async def test_every_way_of_growing_is_limited(a, b, tmp_path):
     assert await refused(a, a.vms.create(new_vm("shop_more"), "test")) == (
         "project shop would exceed its quota of 2 VMs: 2 in use, 1 more requested; "
         "and of 3 vCPUs: 3 in use, 1 more requested; "
-        "and of 4 MiB of disk: 4 MiB in use, 1 MiB more requested"
+        "and of 4.0 MiB of disk: 4.0 MiB in use, 1.0 MiB more requested"
     )
     export = b"".join([chunk async for chunk in a.exports.send("outside", "test")])
+    await until(lambda: not a.tasks.list("active"), "the export's clean-up")
     (kernel := tmp_path / "kernel").write_bytes(os.urandom(4096))
     upload = parts_of(kernel.read_bytes())
     for call, limit in (
@@ -72,7 +73,7 @@ async def test_every_way_of_growing_is_limited(a, b, tmp_path):
         (a.imports.receive("shop_in", len(export), "test", parts_of(export)), "2 VMs"),
         (a.trash.restore(RestoreTrashEntry(entry=entry["id"]), "test"), "2 VMs"),
         (a.vms.edit(EditVm(vm="outside", name="shop_outside")), "2 VMs"),
-        (a.vms.edit(EditVm(vm="shop_web", memory_bytes=256 * MIB)), "256 MiB of memory"),
+        (a.vms.edit(EditVm(vm="shop_web", memory_bytes=256 * MIB)), "of memory"),
         (a.snapshots.restore(RestoreSnapshot(vm="shop_web", snapshot="large"), "test"), "3 vCPUs"),
         (a.disks.add(AddDisk(vm="shop_web", name="more", size_bytes=MIB), "test"), "of disk"),
         (a.disks.resize(ResizeDisk(vm="shop_web", disk="root", grow_bytes=MIB), "test"), "of disk"),

@@ -27,7 +27,7 @@ from tests.orchestration.backups.nodes import do
 from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network
 from tests.orchestration.projects.shop import add_project, edit_project, new_vm, refused
-from tests.orchestration.qemu_host import MIB, create
+from tests.orchestration.qemu_host import MIB, create, until
 
 NOT_ALLOWED = "project.not_allowed"
 OWN = {"kind": "private", "network": "shop_net"}
@@ -80,6 +80,7 @@ async def test_every_way_in_is_checked_for_what_is_new(members, a):
     await create(a, "shop_web", start=False, pool="team")
     await create(a, "plain", start=False, pool="team")
     export = b"".join([chunk async for chunk in a.exports.send("plain", "test")])
+    await until(lambda: not a.tasks.list("active"), "the export's clean-up")
     url = "http://127.0.0.1:9/disk.qcow2"
     for call, subject in (
         (a.vms.create(new_vm("shop_db"), "test"), "the pool local"),
@@ -104,7 +105,7 @@ async def test_every_way_in_is_checked_for_what_is_new(members, a):
             publish=[{"host_port": 8080, "guest_port": 80, "host_address": "0.0.0.0"}],
         )
     )
-    await do(a, a.snapshots.take, TakeSnapshot(vm="shop_web", name="open"))
+    await do(a, a.snapshots.create, TakeSnapshot(vm="shop_web", name="open"))
     await edit_project(a, allows=[], networks=[], pools=["local"])
     await a.vms.edit(EditVm(vm="shop_web", cpus=2))
     await a.vms.edit(EditVm(vm="shop_web", publish=[]))
