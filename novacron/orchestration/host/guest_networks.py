@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.requests import CreateVm
     from novacron.vm.networks.messages import PortDescriptors
     from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Nic, Publish, Vm
+    from novacron.vm.spec import Nic, Publish, Vm
 
 
 def networks_of(vm: Vm) -> frozenset[str]:
