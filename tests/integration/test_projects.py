@@ -91,13 +91,13 @@ def test_a_quota_holds_on_one_node_and_on_three(
     one.run("vm", "create", "shop_web", *CREATE)
     said = one.run("vm", "create", "shop_db", *CREATE, fails=1)
     assert "quota of 1 VM: 1 in use, 1 more requested" in said
-    assert "64.0 MiB of 2.0 GiB" in one.run("project", "show", "shop")
+    assert "64 MiB of 2 GiB" in one.run("project", "show", "shop")
     assert "VMs shop_web" in one.run("project", "delete", "shop", fails=1)
 
     one.run("project", "create", "lab", "--cpus", "8", "--allow", "Ports,pci")
     one.run("cluster", "backup", str(tmp_path / "backup"))
     one.run("project", "delete", "lab")
-    one.run("cluster", "restore", str(tmp_path / "backup"))
+    one.run("cluster", "restore", str(tmp_path / "backup"), "--yes")
     assert one.json("project", "show", "lab")["allows"] == ["pci", "ports"]
 
     for node in (two, three):

@@ -62,7 +62,7 @@ async def test_every_way_of_growing_is_limited(a, b, tmp_path):
     assert await refused(a, a.vms.create(new_vm("shop_more"), "test")) == (
         "project shop would exceed its quota of 2 VMs: 2 in use, 1 more requested; "
         "and of 3 vCPUs: 3 in use, 1 more requested; "
-        "and of 4.0 MiB of disk: 4.0 MiB in use, 1.0 MiB more requested"
+        "and of 4 MiB of disk: 4 MiB in use, 1 MiB more requested"
     )
     export = b"".join([chunk async for chunk in a.exports.send("outside", "test")])
     await until(lambda: not a.tasks.list("active"), "the export's clean-up")

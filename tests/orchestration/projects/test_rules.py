@@ -7,7 +7,7 @@ import pytest
 from novacron.cli.projects import HOST_ACCESS
 from novacron.orchestration.doctor.projects import project_checks
 from novacron.orchestration.images.requests import ImportImage
-from novacron.orchestration.networks.requests import AddNic, EditNic
+from novacron.orchestration.networks.requests import AddNic, EditNic, OfNic
 from novacron.orchestration.nodes import own
 from novacron.orchestration.projects.core import check_needs, needs_of, permitting
 from novacron.orchestration.projects.records import PROJECTS, HostAccess, Project
@@ -98,19 +98,14 @@ async def test_every_way_in_is_checked_for_what_is_new(members, a):
         assert subject in await refused(a, call, NOT_ALLOWED)
 
     # A VM keeps what it has, but no snapshot brings it back.
-    await edit_project(a, allows=["ports"])
-    await a.vms.edit(
-        EditVm(
-            vm="shop_web",
-            publish=[{"host_port": 8080, "guest_port": 80, "host_address": "0.0.0.0"}],
-        )
-    )
+    await edit_project(a, allows=["user-network"])
+    added = await do(a, a.nics.add, AddNic(vm="shop_web", network="user"))
     await do(a, a.snapshots.create, TakeSnapshot(vm="shop_web", name="open"))
     await edit_project(a, allows=[], networks=[], pools=["local"])
     await a.vms.edit(EditVm(vm="shop_web", cpus=2))
-    await a.vms.edit(EditVm(vm="shop_web", publish=[]))
+    await do(a, a.nics.remove, OfNic(vm="shop_web", nic=added["mac"]))
     call = a.snapshots.restore(RestoreSnapshot(vm="shop_web", snapshot="open"), "test")
-    assert "the published port" in await refused(a, call, NOT_ALLOWED)
+    assert "the user network" in await refused(a, call, NOT_ALLOWED)
 
 
 @pytest.mark.slow
