@@ -100,6 +100,13 @@ def test_a_quota_holds_on_one_node_and_on_three(
     one.run("cluster", "restore", str(tmp_path / "backup"), "--yes")
     assert one.json("project", "show", "lab")["allows"] == ["pci", "ports"]
 
+    token = one.run("token", "create", "deploy", "--role", "operator", "--project", "shop")
+    (tmp_path / "token").write_text(token)
+    member = ("--token-file", str(tmp_path / "token"))
+    assert [row["name"] for row in one.json("project", "list", *member)["projects"]] == ["shop"]
+    assert "project lab not found" in one.run("project", "show", "lab", *member, fails=1)
+    assert "role" in one.run("project", "edit", "shop", "--vms", "9", *member, fails=1)
+
     for node in (two, three):
         node.join(one)
         node.start(one)

@@ -103,7 +103,7 @@ async def test_every_way_in_is_checked_for_what_is_new(members, a):
     await do(a, a.snapshots.create, TakeSnapshot(vm="shop_web", name="open"))
     await edit_project(a, allows=[], networks=[], pools=["local"])
     await a.vms.edit(EditVm(vm="shop_web", cpus=2))
-    await do(a, a.nics.remove, OfNic(vm="shop_web", nic=added["mac"]))
+    await do(a, a.nics.remove, OfNic(vm="shop_web", nic=added["nic"]["mac"]))
     call = a.snapshots.restore(RestoreSnapshot(vm="shop_web", snapshot="open"), "test")
     assert "the user network" in await refused(a, call, NOT_ALLOWED)
 
