@@ -100,6 +100,9 @@ async def test_snapshots_clones_and_the_trash_keep_their_content(pair, ceph, tmp
     assert await mebibytes(a, "outside") == [7, 7]
     await filled(a, image="base", firmware="uefi")
     await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
+    # QEMU has opened its disks, at its start and later, so it needs the key no longer.
+    [config] = a.hypervisor.directory(a.inventory.find_vm("db").id).glob("ceph-*.conf")
+    assert config.read_text() == ""
     await snapshot(a, "first")
     await write(a, "write -P 2 2M 1M")
     await do(a, a.disks.resize, ResizeDisk(vm="db", disk="root", size_bytes=4 * MIB))

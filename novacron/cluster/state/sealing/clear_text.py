@@ -47,7 +47,7 @@ async def files_with_clear_text(places: Iterable[Path]) -> list[Path]:
         return []
     for _ in range(_ATTEMPTS):  # A file may vanish during the search.
         done = await trio.run_process(
-            ["grep", "-rlzZE", "-e", _PATTERN, "--", *existing],
+            ["grep", "-rlZE", "-e", _PATTERN, "--", *existing],
             stdin=subprocess.DEVNULL,
             capture_stdout=True,
             capture_stderr=True,

@@ -190,21 +190,24 @@ class ClearTextEraser:
         await member.defragment()
         # etcd deletes a log file only when a snapshot in a later file has made it obsolete.
         if logs := [one for one in files if one.suffix == ".wal"]:
-            last = max(logs)
-            for _ in range(MAX_FILLERS):
-                if max(await trio.Path(last.parent).glob("*.wal")).name != last.name:
-                    break
-                await self._append_to_log(FILLER_BYTES)
             try:
                 self._voter.snapshot_entries = SNAPSHOT_ENTRIES
                 await self._restart_etcd()
-                for _ in range(2 * SNAPSHOT_ENTRIES):
-                    await self._append_to_log(1)
+                await self._fill_log(max(logs))
             finally:
                 self._voter.snapshot_entries = None
                 # This start deletes the files, and drops the entries in memory, which a new member
                 # would be sent.
                 await self._restart_etcd()
+
+    async def _fill_log(self, file: Path) -> None:
+        """Write until etcd has begun the log file after *file*, and taken a snapshot in it."""
+        for _ in range(MAX_FILLERS):
+            if max(one.name for one in await trio.Path(file.parent).glob("*.wal")) != file.name:
+                break
+            await self._append_to_log(FILLER_BYTES)
+        for _ in range(2 * SNAPSHOT_ENTRIES):
+            await self._append_to_log(1)
 
     async def _append_to_log(self, size_bytes: int) -> None:
         """Commit a transaction whose only write is in the branch that does not run."""

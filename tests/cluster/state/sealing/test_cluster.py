@@ -1,0 +1,191 @@
+"""The secrets of a cluster of whole nodes, through an upgrade and what may follow it."""
+
+import base64
+import os
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from novacron.cluster.state import backup_file
+from novacron.cluster.state.errors import SecretUnavailableError
+from novacron.cluster.state.sealing import erasure, service
+from novacron.cluster.state.sealing.keys import key_id_in
+from novacron.network.errors import ConnectError
+from novacron.orchestration.backups.host_shutdown import _saved_location
+from novacron.orchestration.backups.records import TARGETS, Target
+from novacron.orchestration.ceph.pools import CEPH_POOLS, CephPool
+from novacron.security import Security
+from novacron.security.keys.keyring import Keyring
+from novacron.vm.backups.location import Location
+from novacron.vm.storage.rbd.client import CephClient, unreachable_error
+from novacron.vm.storage.rbd.settings import CephSettings
+from tests.cluster.state.sealing.site import members
+from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
+from tests.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+S3 = Location(
+    url="s3:http://127.0.0.1/bucket",
+    password='päss "word" \\ of the bucket',
+    s3_access_key_id="AKIA-OF-THE-BUCKET",
+    s3_secret_key="secret/key+of+the+bucket",
+)
+SFTP = Location(
+    url="sftp:backup@127.0.0.1:/srv", password="of a removed target", ssh_key="BEGIN\nssh key\nEND"
+)
+CEPH_KEY = base64.b64encode(os.urandom(28)).decode()
+SECRETS = [S3.password, S3.s3_access_key_id, S3.s3_secret_key, SFTP.password, SFTP.ssh_key]
+
+
+@pytest.fixture
+def older(monkeypatch):
+    """While ``is_set``, no node answers the request by which this release is recognised."""
+    monkeypatch.setattr(erasure, "SETTLE_SECONDS", 0.0)
+    monkeypatch.setattr(erasure, "POLL_SECONDS", 0.5)
+    monkeypatch.setattr(erasure, "MAX_RETRY_SECONDS", 3.0)
+    flag, ask = SimpleNamespace(is_set=True), service._request_report
+    can_seal = service.ClusterSecrets.can_seal
+
+    async def request_report(session):
+        if flag.is_set:
+            raise ConnectError("no such method")
+        return await ask(session)
+
+    async def can_seal_unless_alone(self):
+        return not (flag.is_set and not self._other_nodes()) and await can_seal(self)
+
+    monkeypatch.setattr(service, "_request_report", request_report)
+    monkeypatch.setattr(service.ClusterSecrets, "can_seal", can_seal_unless_alone)
+    return flag
+
+
+async def store_target(member, name, location):
+    """`backup target add` would contact the server."""
+    target = location and Target(name=name, location=location)
+    await (await member.state.collections()).update(TARGETS, name, lambda _: target)
+
+
+async def location_on(member, name):
+    library = (await member.real["backups"].use()).targets._library
+    return library.location(await library.find_target(name))
+
+
+async def wait_erased(*members):
+    with trio.fail_after(600):
+        for member in members:
+            secrets = await member.state.secrets()
+            await until(lambda secrets=secrets: not secrets.is_erasing, 600, every=0.5)
+            while (await member.doctor()).status != "ok":
+                await trio.sleep(2)
+
+
+async def no_ceph(client):
+    raise unreachable_error(client.pool)
+
+
+def ceph_key_on(member):
+    server = member.real["ceph"].saved.servers.get("fast")
+    return server and server.client.settings.key
+
+
+async def test_an_upgrade_leaves_no_clear_text_and_every_node_keeps_its_access(
+    older, tmp_path, monkeypatch
+):
+    isolate_restic(tmp_path, monkeypatch)
+    vault = str(quick_repository(tmp_path / "vault"))
+    everything = [*SECRETS, PASSWORD, CEPH_KEY]
+    monkeypatch.setattr(CephClient, "connect", no_ceph)
+    ceph = CephSettings(rbd_pool="vms", user="u", key=CEPH_KEY, options={}, id="1")
+    async with members(tmp_path, "abc") as (a, b, c):
+        await store_target(a, "bucket", S3)
+        await store_target(a, "gone", SFTP)
+        await b.join(a)
+        await c.join(a)
+        for member in (a, b, c):
+            await member.wait_serving(3)
+        await store_target(a, "gone", None)
+        await b.call("POST", "backup-targets", name="vault", location=vault, password=PASSWORD)
+        collections = await a.state.collections()
+        await collections.update(CEPH_POOLS, "fast", lambda _: CephPool(settings=ceph))
+
+        # The control: older nodes get clear records, and the search finds them.
+        await until(lambda: all(ceph_key_on(one) == CEPH_KEY for one in (a, b, c)))
+        await until(lambda: any("collections" in x for x in c.files_with(CEPH_KEY)), every=1)
+        for secret in everything:
+            assert any(name.endswith(".wal") for name in c.files_with(secret)), secret
+        assert {"state/state.db", "state/etcd/data/member/snap/db"} <= a.files_with(*SECRETS)
+        finding = await b.doctor()
+        assert finding.code == "secrets.unencrypted"
+        assert "backup-targets/bucket, backup-targets/vault, ceph-pools/fast" in finding.summary
+        assert finding.summary.endswith("upgraded: a, c")
+        with pytest.raises(SecretUnavailableError, match="older release: a, c"):
+            await (await b.state.secrets()).seal("seed", "a test")
+
+        older.is_set = False
+        await wait_erased(a, b, c)
+        for member in (a, b, c):
+            await member.wait_serving(3)
+            assert member.files_with(*everything) == set()
+            assert await location_on(member, "bucket") == S3
+        assert (await c.call("GET", "backup-targets/vault/backups"))["backups"] == []
+        await c.call("POST", "backup-targets", name="new", location=vault, password=PASSWORD)
+        assert (await location_on(b, "new")).password == PASSWORD
+        saved = base64.b64decode((await (await a.state.backups()).download("", 0))["data"])
+        assert not any(".secret/" in key for key in backup_file.decode(saved).records)
+
+        # Alone, without a quorum, and with other keys.
+        for member in (a, c, b):
+            await member.stop()
+        keyring = Keyring(b.directory, b.settings["security.master_key"])
+        keyring.open()
+        keyring.rotate()
+        b.settings["security.master_key"] = f"file:{tmp_path / 'next.key'}"
+        keyring.rotate_master(b.settings["security.master_key"])
+        b.master_key.unlink()
+        assert _saved_location(lambda: keyring, b.directory, "bucket") == S3
+        await b.start()
+        assert ceph_key_on(b) == CEPH_KEY
+        assert await location_on(b, "bucket") == S3
+
+        await b.state.recover(others_stay_off=True)
+        assert (await b.call("GET", "backup-targets/new/backups"))["backups"] == []
+        await b.stop()
+        for member in (a, b, c):
+            assert member.files_with(*everything) == set()
+
+
+async def test_a_learner_is_erased_too_and_a_removed_node_lacks_later_keys(older, tmp_path):
+    async with members(tmp_path, "abc") as (a, b, c):
+        await store_target(a, "bucket", S3)
+        await b.join(a)
+        await b.wait_serving(1, 1)
+        await until(lambda: any(x.endswith("snap/db") for x in b.files_with(*SECRETS)), every=1)
+        older.is_set = False
+        await wait_erased(a, b)
+        await b.wait_serving(1, 1)
+        await (await b.state.collections()).read(TARGETS, "bucket")
+        assert a.files_with(*SECRETS) == b.files_with(*SECRETS) == set()
+
+        secrets = await a.state.secrets()
+        earlier = await secrets.seal("earlier", "a test")
+        assert key_id_in(await secrets.seal("again", "a test")) == key_id_in(earlier)
+        removed = (await b.state.secrets()).keys
+        await b.stop()
+        await until(lambda: a.network.session(b.id) is None)
+        assert await a.network.remove_member(b.id)
+        await trio.to_thread.run_sync(a.real[Security].issuer().revoke, b.id, "key-compromise")
+        later = await secrets.seal("later", "a test")
+        assert removed.open(earlier, "a test") == "earlier"
+        with pytest.raises(SecretUnavailableError):
+            removed.open(later, "a test")
+
+        # It has the keys before anything asks for them, and gets no clear text from the log.
+        await c.join(a)
+        joined = (await c.state.secrets()).keys
+        await until(lambda: key_id_in(later) in joined.held)
+        assert joined.open(later, "a test") == "later"
+        assert await location_on(c, "bucket") == S3
+        await c.wait_serving(1, 1)
+        assert c.files_with(*SECRETS) == set()
