@@ -14,7 +14,7 @@ from novacron.security import Role
 from novacron.security.errors import AuditUnavailableError
 from tests.api.calling import calling, records
 from tests.api.nodes import Node
-from tests.api.routes import ACTIONS, rule_of
+from tests.api.routes import ACTIONS, PUBLIC, rule_of
 
 
 def certificate_der(node: Node) -> bytes:
@@ -26,7 +26,7 @@ def certificate_der(node: Node) -> bytes:
 
 async def test_each_route_refuses_a_caller_without_a_token(node: Node) -> None:
     async with calling(node) as client:
-        for method, path in ACTIONS:
+        for method, path in ACTIONS.keys() - PUBLIC:
             refused = await client.request(method, path)
             assert refused.status_code == 401, (method, path)
             assert refused.headers["www-authenticate"].startswith("Bearer")
@@ -41,7 +41,7 @@ async def test_each_route_holds_each_role_to_its_rule(node: Node, role: Role) ->
             rule = rule_of(method, path)
             # The gate judges before the body is parsed, and an invalid one changes nothing.
             answer = await client.request(method, path, content=b"[]")
-            if rule.role is not None and role.allows(rule.role):
+            if (method, path) in PUBLIC or (rule.role is not None and role.allows(rule.role)):
                 assert answer.status_code not in (401, 403), (method, path)
             else:
                 assert answer.status_code == 403, (method, path)

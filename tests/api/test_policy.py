@@ -9,7 +9,7 @@ from novacron.api.operations import Operation
 from novacron.api.rest.router import check_policy
 from novacron.security import Role
 from novacron.security.access.policy import RULES
-from tests.api.routes import ACTIONS, OPERATIONS, rule_of
+from tests.api.routes import ACTIONS, OPERATIONS, PUBLIC, rule_of
 
 
 def operation(action: str, method: str) -> Operation:
@@ -33,8 +33,9 @@ def test_exactly_the_changing_methods_do_what_changes_something(action: str, met
 
 
 def test_nothing_that_changes_anything_is_open_to_viewers_or_nodes() -> None:
-    for method, path in ACTIONS:
-        if method != "GET":
+    assert {path.split("/")[3] for _, path in PUBLIC} == {"login"}
+    for method, path in ACTIONS.keys() - PUBLIC:
+        if method != "GET" and ACTIONS[method, path] not in ("login.revoke", "account.change"):
             rule = rule_of(method, path)
             assert rule.role in (Role.OPERATOR, Role.ADMIN, Role.JOIN)
             assert not rule.node

@@ -3,7 +3,7 @@ from __future__ import annotations
 import runpy
 from pathlib import Path
 
-from tests.api.routes import ACTIONS, described, rule_of
+from tests.api.routes import ACTIONS, PUBLIC, described, rule_of
 
 
 def test_the_reference_of_the_interface_is_what_the_routes_say(repository: Path) -> None:
@@ -26,7 +26,7 @@ def test_every_route_is_described_with_its_role_its_parameters_and_its_errors() 
             assert operation["description"]
             assert operation["x-role"] == (rule.role.value if rule.role else "")
             assert [list(one) for one in operation["security"]] == (
-                [["token"], ["certificate"]] if rule.node else [["token"]]
+                [["token"]] * ((method.upper(), path) not in PUBLIC) + [["certificate"]] * rule.node
             )
             named = {p["name"] for p in operation["parameters"] if p["in"] == "path"}
             assert named == in_path

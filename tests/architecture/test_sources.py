@@ -73,6 +73,7 @@ ALLOWED_BLOCKING = {
     ("novacron/cluster/state/voters/eligibility.py", "subprocess.run"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "time.sleep"): IN_A_WORKER,
     ("novacron/cli/cluster/shutdown.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/people/login.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/follower.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/declarative/cluster.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/vm/access.py", "time.sleep"): "a command has no event loop",

@@ -29,6 +29,7 @@ NOT_AT_BOOT = (
     *("novacron.vm.backups", "novacron.vm.foreign", "novacron.vm.storage.rbd.client"),
     *("novacron.vm.storage.directory.driver", "novacron.vm.storage.transfer"),
     *("novacron.dwcp.amst.transfers.attempt", "novacron.dwcp.amst.transfers.reception"),
+    *("novacron.api.logins", "novacron.api.operations.login_requests"),
     *("novacron.api.grpc", "novacron.api.websocket", "novacron.cluster.state.etcd"),
     *("novacron._native.pages", "novacron.dwcp.guest_memory", "novacron.dwcp.amst.links.v1"),
 )

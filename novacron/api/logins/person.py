@@ -10,6 +10,7 @@ from novacron.orchestration.projects.records import Project
 from novacron.pacing.rates import address_key
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.record import Record
+from novacron.security.access import resources
 from novacron.security.access.policy import RULES
 from novacron.security.access.roles import Principal, Role
 
@@ -93,7 +94,13 @@ class Person:
         if not sufficient:
             return None
         lowest = min(sufficient.values(), key=_LADDER.index)
-        return Principal("user", self.name, lowest, tuple(f"project:{one}" for one in sufficient))
+        patterns, others = (
+            tuple(map(resources.project, sufficient)),
+            len(sufficient) < len(projects),
+        )
+        return Principal(
+            "user", self.name, lowest, patterns, has_other_roles=others or role is not None
+        )
 
 
 def describe_login(id: str, login: Login, current: str) -> responses.LoginView:

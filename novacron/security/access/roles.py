@@ -47,3 +47,6 @@ class Principal(Record):
     """The client's IP address, for the audit log of a node that a change is forwarded to."""
     project: str = ""
     """The project that the call names in its header ``Novacron-Project``. It grants nothing."""
+    has_other_roles: bool = False
+    """Whether a person also has a lower role elsewhere. Their one project here is then not the
+    current one, or a name would mean one VM when it is shown and another when it is deleted."""

@@ -40,10 +40,11 @@ class ProjectScope(Record):
             return EVERYTHING
         own = projects_in(principal.resources)
         usable = frozenset(own or [DEFAULT_PROJECT]) if is_restricted(principal.resources) else None
+        only = own[0] if len(own) == 1 and not principal.has_other_roles else DEFAULT_PROJECT
         return cls(
             usable,
             frozenset([principal.project]) if principal.project else usable,
-            principal.project or (own[0] if len(own) == 1 else DEFAULT_PROJECT),
+            principal.project or only,
             is_member=bool(own) and usable is not None,
         )
 

@@ -29,6 +29,7 @@ from tests.api.calling import Performed
 from tests.api.grpc.client import connected, failure
 from tests.api.grpc.test_calls import assert_same
 from tests.api.json_schema import check_response
+from tests.api.logins.people import cheap_hashes as cheap_hashes
 from tests.api.nodes import Node, Pair, running
 from tests.api.routes import OPERATIONS
 from tests.api.transfers import SLOW_BPS, request
@@ -52,6 +53,11 @@ ELSEWHERE = {
     "node.join": "test_joining.py, because it takes a join token and TLS",
     "certificate.revoke": "test_joining.py, because it takes a node that has joined",
     "cluster.recover": "test_cluster_state.py, because it takes a lost quorum",
+    **{
+        name: "logins/test_provider.py, because it takes an identity provider"
+        for name in ROWS
+        if name.startswith(("provider.", "login.redirect.", "login.device."))
+    },
 }
 NEED_A_PEER = {
     *(f"transfer.{verb}" for verb in ("start", "read", "limit", "pause", "resume", "cancel")),
@@ -84,7 +90,7 @@ class Rest:
         self.node = node
         self.tokens = {
             one: await node.token(one) for one in (Role.VIEWER, Role.OPERATOR, Role.ADMIN)
-        }
+        } | {Role.ANONYMOUS: "none"}
 
     def _bearer(self, row: Operation) -> dict[str, str]:
         return {"authorization": f"Bearer {self.tokens[RULES[row.action].role]}"}
@@ -167,7 +173,7 @@ class Grpc(Rest):
 async def lists(call: Rest, names: set[str]) -> None:
     """Call those of *names* that read and need no field."""
     for row in OPERATIONS:
-        if row.name in names and row.method == "GET" and not row.path_fields:
+        if row.name in names - ELSEWHERE.keys() and row.method == "GET" and not row.path_fields:
             await call(row.name)
 
 
@@ -225,6 +231,27 @@ async def images_and_pools(call: Rest) -> None:
     (shared := Path(lost["path"] + "-shared")).mkdir()
     assert (await call("pool.add_shared", name="nfs", path=str(shared)))["state"] == "available"
     await call("pool.remove", pool="nfs")
+
+
+async def people(call: Rest) -> None:
+    password, own = "correct horse battery", {"user": "ada", "project": "default"}
+    await call("user.add", name="ada", password=password, totp_secret="A" * 32)
+    await call("user.reset", user="ada", totp_secret="")
+    await call("user.edit", user="ada", role="viewer")
+    await call("grant.set", **own, role="operator")
+    await call("group.map", group="Night shift", role="viewer", project="default")
+    viewer = call.tokens[Role.VIEWER]
+    call.tokens[Role.VIEWER] = (await call("login.password", user="ada", password=password))[
+        "token"
+    ]
+    await call("account.change", password=password, totp_secret="B" * 32)
+    await lists(call, {"whoami", "login.list", "user.list", "group.list"})
+    await call("login.revoke", id="current")
+    call.tokens[Role.VIEWER] = viewer
+    await call("user.read", user="ada")
+    await call("group.unmap", group="Night shift")
+    await call("grant.remove", **own)
+    await call("user.remove", user="ada")
 
 
 async def projects(call: Rest) -> None:
@@ -365,6 +392,7 @@ async def test_every_operation_of_one_node_answers_as_declared(
         for part in (the_node, access, images_and_pools, vms, disks_and_trash, networks):
             await part(call)
         await projects(call)
+        await people(call)
         await the_cluster_state(call)
         await lists(call, ROWS.keys() - BACKUPS)
     call.assert_covered(ROWS.keys() - BACKUPS - NEED_A_PEER - ELSEWHERE.keys())

@@ -12,7 +12,7 @@ from novacron.security import Role
 from novacron.security.pki.join_tokens import parse
 from tests.api.calling import calling, records
 from tests.api.nodes import Node
-from tests.api.routes import ACTIONS
+from tests.api.routes import ACTIONS, PUBLIC
 from tests.cluster.cluster import request_for
 from tests.security.stand_ins import OTHER_ID
 
@@ -49,7 +49,7 @@ async def test_a_join_token_is_good_for_a_certificate_and_that_is_on_record(node
 async def test_it_may_call_nothing_else(node: Node) -> None:
     _, secret = node.security.join_tokens.create_blocking()
     async with calling(node) as client:
-        for method, path in ACTIONS:
+        for method, path in ACTIONS.keys() - PUBLIC:
             if path != JOIN:
                 answer = await client.request(method, path, headers=bearer(secret))
                 assert answer.status_code == 403, (method, path)

@@ -15,6 +15,7 @@ from novacron import responses
 from novacron.api.operations import Operation
 from novacron.api.rest.router import Router
 from novacron.security import Role
+from novacron.security.access.policy import CONFIDENTIAL_ACTIONS
 from tests.api.calling import calling
 from tests.api.nodes import Node
 from tests.api.routes import OPERATIONS, described
@@ -48,12 +49,13 @@ _OTHERS = {
     "node.remove",
     "transfer.start",
     "vm.name.release",
+    *(row.name for row in OPERATIONS if row.action in CONFIDENTIAL_ACTIONS),  # These need TLS.
 }
 ROWS = [row for row in OPERATIONS if row.name not in _OTHERS and not row.name.startswith("token.")]
 """Those whose request is right where its description is: paths, say, must also be allowed."""
 HARMLESS = {"environment.refresh", "node.cordon", "node.uncordon", "vm.stop", "pool.check"}
 """The changes that are carried out. With invented fields, others would boot or delete VMs."""
-NOT_FOUND = {"vm.not_found", "ml.not_found", "dwcp.transfer_unknown"}
+NOT_FOUND = {"vm.not_found", "ml.not_found", "dwcp.transfer_unknown", "login.not_found"}
 """The request was valid, but names something that the node does not have."""
 
 DOCUMENT = described()

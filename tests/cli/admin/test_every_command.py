@@ -81,6 +81,8 @@ LINES = {
     "trash purge": ["nothing", "--all"],
     "image import": ["./disk.raw --name {who} --sha256 ./SHA256SUMS"],
     "context add": ["{who} {rest} --token-file ./admin.token --ca-file ./ca.pem"],
+    "provider set": ["{rest} --client-id x --public --provider-ca ./ca.pem"],
+    "group map": ["nothing --role viewer"],
     "support bundle": ["--output ./{who}.tar.gz"],
     "ml train": ["bandwidth --traces ./samples"],
 }
@@ -90,7 +92,7 @@ WRITTEN = ("json", "dictionary", "token", "rotated", "jsonl", "ncb", "tar", "tar
 STOPS_THE_NODE = "stop"
 """Run by test_joining.py."""
 
-OPEN_TO_ALL = ("context", "help", "proto", "completion", "config", "hde show")
+OPEN_TO_ALL = ("context", "login", "help", "proto", "completion", "config", "hde show")
 _SHARED_OPTIONS = ("config", "data_dir", "token_file", "ca_file")
 _REFUSED = re.compile(
     r"Traceback|[Pp]ermission|not permitted|not allowed|with sudo|refusing|usage:"

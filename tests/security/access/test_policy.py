@@ -39,7 +39,7 @@ def test_a_role_may_what_its_rule_says_and_nothing_else(
     ladder = [Role.VIEWER, Role.OPERATOR, Role.ADMIN]
     if role is Role.NODE:
         expected = rule.node
-    elif Role.JOIN in (role, rule.role):
+    elif {Role.JOIN, Role.ANONYMOUS} & {role, rule.role}:
         expected = role is rule.role
     else:
         expected = rule.role is not None and ladder.index(role) >= ladder.index(rule.role)

@@ -12,7 +12,7 @@ LADDER = [Role.VIEWER, Role.OPERATOR, Role.ADMIN]
 @pytest.mark.parametrize("have", list(Role))
 @pytest.mark.parametrize("need", list(Role))
 def test_who_may_what(have: Role, need: Role) -> None:
-    if {Role.NODE, Role.JOIN} & {have, need}:
+    if {Role.NODE, Role.JOIN, Role.ANONYMOUS} & {have, need}:
         allowed = have is need
     else:
         allowed = LADDER.index(have) >= LADDER.index(need)

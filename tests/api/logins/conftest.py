@@ -1,0 +1,1 @@
+from tests.api.logins.people import cheap_hashes as cheap_hashes

@@ -1,0 +1,289 @@
+"""Local users and their logins, on real nodes. Of a pair, only node a votes."""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+from trio_websocket import ConnectionClosed, WebSocketConnection
+
+from novacron.api import Api
+from novacron.api.logins import checks, ledger, throttle
+from novacron.api.logins.records import USERS, User
+from novacron.api.logins.relay import METHOD, RelayedRequest, RelayedResponse
+from novacron.api.websocket import streams
+from novacron.cluster.state.component import StateComponent
+from novacron.cluster.state.errors import VoterRequiredError
+from novacron.log.redaction import mask
+from novacron.network import Network
+from novacron.security import Role
+from tests.api.calling import on_record, records
+from tests.api.logins.people import HOME, PASSWORD, SEED, Visitor, admin_of, totp
+from tests.api.nodes import Node, Pair, running
+from tests.api.vm_layer import SMALL_VM, Guest, create_vm, done
+from tests.api.websocket.test_streams import opened
+
+pytestmark = pytest.mark.slow
+
+WRONG = "not the password"
+ENDED = "api.unauthenticated"
+
+
+async def closing_message(stream: WebSocketConnection) -> str:
+    last: str | bytes = ""
+    with pytest.raises(ConnectionClosed):
+        while True:
+            last = await stream.get_message()
+    return json.loads(last)["error"]["detail"]
+
+
+async def test_a_person_logs_in_on_one_node_and_is_named_on_the_other(
+    pair: Pair, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "novacron")
+    a, b = pair.a, pair.b
+    await create_vm(a)
+    user = {"name": "Ada", "role": "admin", "password": PASSWORD, "totp_secret": SEED}
+    assert await admin_of(b).code("POST /users", **user) == "state.voter_required"
+    recovery = (await admin_of(a).ok("POST /users", **user))["recovery_codes"]
+    assert await admin_of(a).code("POST /users", **user) == "login.conflict"
+
+    guest = Visitor(b)
+    first = await guest.ok("POST /login/password", user="ADA", password=PASSWORD)
+    assert first == {"state": "code_required"}
+    ada = await guest.log_in("ada", code=(code := totp()))
+    for node in (a, b):
+        assert await Visitor(node).refusal("ada", code=code) == "login.refused", "a replay"
+    await guest.log_in("ada", code=recovery[0].upper().replace("-", " "))
+    assert await guest.refusal("ada", code=recovery[0]) == "login.refused"
+    assert await guest.refusal("ada", WRONG, code=recovery[1]) == "login.refused"
+    await guest.log_in("ada", code=recovery[1])
+
+    task = await done(b, await ada.send("POST /vms/web/stop"))
+    assert task["caller"] == f"user:ada@{b.id}"
+    assert {one["actor"] for one in on_record(b, "vm.stop")} == {"user:ada"}
+    assert {one["actor"] for one in on_record(a, "vm.stop")} == {f"user:ada@{b.id}"}
+    opening = on_record(a, "login.password")[0]
+    assert (opening["actor"], opening["source"]) == ("user:ada", HOME)
+
+    # An administrator's login works for changes on any node, and shows them there at once.
+    await ada.ok("POST /users", name="bob", role="viewer", password=PASSWORD)
+    assert [one["name"] for one in (await ada.ok("GET /users"))["users"]] == ["ada", "bob"]
+    bob = await guest.log_in("bob")
+    [own] = (await bob.ok("GET /logins"))["logins"]
+    everybody = (await ada.ok("GET /logins"))["logins"]
+    assert [one["user"] for one in everybody] == ["ada", "ada", "ada", "bob"]
+    assert await bob.code(f"DELETE /logins/{everybody[0]['id']}") == "login.not_found"
+    assert await bob.code("PATCH /users/bob", role="admin") == "api.forbidden"
+    await ada.ok(f"DELETE /logins/{own['id']}")
+    assert {await bob.at(node).code("GET /whoami") for node in (a, b)} == {ENDED}
+
+    # The key of node b is no proof: neither for the records nor in a relayed call.
+    collections = await b.real[StateComponent].collections()
+    eve = User(created_at=0, generation="", role=Role.ADMIN)
+    collections.is_voter = lambda: True
+    with pytest.raises(VoterRequiredError):
+        await collections.commit([], [USERS.put("eve", eve)])
+    collections.is_voter = lambda: False
+    for credential in ("", b.real.admin_token):
+        request = {"name": "eve", "role": "admin", "password": PASSWORD}
+        call = RelayedRequest(name="user.add", request=request, credential=credential, address=HOME)
+        session = b.real[Network].session(a.id)
+        body = await session.request(METHOD, call.model_dump_json().encode(), within=120)
+        assert RelayedResponse.model_validate_json(body).status == 401
+
+    assert await guest.refusal("my-password-in-the-wrong-field") == "login.refused"
+    stored = b"".join(collections.records().values()).decode()
+    written = json.dumps([records(a), records(b)]) + caplog.text + stored
+    for secret in (PASSWORD, WRONG, SEED, *recovery, ada.token, "the-wrong-field"):
+        assert secret not in written
+    assert mask("ncl_0123456789abcdef_secret") == "ncl_[redacted]"
+
+    await a.real.stop()
+    assert (await ada.ok("GET /whoami"))["name"] == "ada"
+    refused = (
+        await guest.send("POST /login/password", {"user": "bob", "password": PASSWORD})
+    ).json()
+    assert (refused["status"], refused["code"]) == (503, "login.unavailable")
+    assert "quorum" in refused["detail"]
+
+
+async def test_grants_narrow_each_call_and_their_end_closes_streams(
+    pair: Pair, guest: Guest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(streams, "TOKEN_RECHECK_SECONDS", 0.02)
+    admin, b = admin_of(pair.a), pair.b
+    await admin.ok("POST /users", name="ada", password=PASSWORD)
+    assert await Visitor(b).refusal("ada") == "login.no_access"
+    grant = "POST /users/ada/grants"
+    assert await admin.code(grant, project="shop", role="viewer") == "login.not_found"
+    for project in ("shop", "lab", "brief"):
+        await admin.ok("POST /projects", name=project)
+    assert await admin.code(grant, project="shop", role="admin") == "api.invalid"
+    await admin.ok(grant, project="shop", role="operator")
+    for name in ("web", "shop_web", "lab_web"):
+        await create_vm(pair.a, name)
+
+    ada = await Visitor(b).log_in("ada")
+    local = ada.at(pair.a)  # Node a sees each change before its call returns.
+    assert [vm["name"] for vm in (await local.ok("GET /vms"))["vms"]] == ["shop_web"]
+    assert (await local.ok("POST /vms/web/stop"))["task"]["subject"] == "shop_web"
+    await admin.ok(grant, project="lab", role="viewer")
+    caller = await local.ok("GET /whoami")
+    assert (caller["kind"], caller["name"], caller["cluster_role"]) == ("user", "ada", None)
+    assert caller["projects"] == [
+        {"project": "lab", "role": "viewer"},
+        {"project": "shop", "role": "operator"},
+    ]
+    assert {vm["name"] for vm in (await local.ok("GET /vms"))["vms"]} == {"shop_web", "lab_web"}
+    assert (await local.send("POST /vms/lab_web/stop")).is_client_error
+    assert await local.code("GET /users") == "api.forbidden"
+
+    # Reading `web` means that of default, so stopping `web` must not mean that of shop.
+    await admin.ok("PATCH /users/ada", role="viewer")
+    assert (await local.ok("GET /vms/web"))["name"] == "web"
+    assert (await local.send("POST /vms/web/stop")).is_client_error
+    assert (await local.send("POST /vms", SMALL_VM | {"name": "db"})).is_client_error
+    await local.ok("POST /vms/shop_web/stop")
+    assert (await local.send("POST /vms/web/stop", None, {"novacron-project": "shop"})).is_success
+    await admin.ok("PATCH /users/ada", role="none")
+
+    await admin.ok(grant, project="brief", role="operator")
+    await admin.ok("DELETE /projects/brief")
+    await admin.ok("POST /projects", name="brief")
+    assert (await local.ok("GET /whoami"))["projects"] == caller["projects"]
+
+    bearer = {"authorization": f"Bearer {ada.token}"}
+    async with opened(b, "/vms/shop_web/console", None, **bearer) as console:
+        await admin.ok("DELETE /users/ada/grants/shop")
+        assert "taken away" in await closing_message(console)
+    async with opened(b, "/events", None, **bearer) as events:
+        await admin.ok("DELETE /users/ada")
+        assert "revoked" in await closing_message(events)
+    added = await admin.ok("POST /users", name="ada", role="viewer", password=PASSWORD)
+    assert added["user"]["grants"] == []
+    assert await local.code("GET /whoami") == ENDED
+
+
+async def test_guesses_are_slowed_on_all_nodes_and_the_user_still_gets_in(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    never = 1e9
+    monkeypatch.setattr(throttle, "PER_USER_AND_ADDRESS", (2, never))
+    monkeypatch.setattr(throttle, "PER_ADDRESS", (5, never))
+    monkeypatch.setattr(throttle, "PER_USER", (4, never))
+    monkeypatch.setattr(throttle, "WRONG_CODES_PER_USER", (1, never))
+    a, b, admin = pair.a, pair.b, admin_of(pair.a)
+    added = await admin.ok(
+        "POST /users", name="ada", role="admin", password=PASSWORD, totp_secret=SEED
+    )
+    recovery = added["recovery_codes"]
+    await Visitor(a).log_in("ada", code=recovery.pop())
+
+    async def guess(node: Node, user: str, address: str) -> tuple[int, str, str]:
+        body = {"user": user, "password": WRONG}
+        response = await Visitor(node, address=address).send("POST /login/password", body)
+        assert ("retry-after" in response.headers) == (response.status_code == 429)
+        return response.status_code, response.json()["code"], response.json()["detail"][:27]
+
+    answers = {
+        user: [await guess(node, user, "198.51.100.1") for node in (a, b, a, b)]
+        for user in ("ada", "nobody")
+    }
+    assert answers["ada"] == answers["nobody"]
+    assert [status for status, *_ in answers["ada"]] == [403, 403, 429, 429]
+    assert [(await guess(b, user, "198.51.100.1"))[0] for user in ("x", "y")] == [403, 429]
+
+    statuses: list[int] = []
+
+    async def guess_from(number: int) -> None:
+        statuses.append((await guess((a, b)[number % 2], "ada", f"203.0.113.{number}"))[0])
+
+    async with trio.open_nursery() as nursery:
+        for number in range(8):
+            nursery.start_soon(guess_from, number)
+    assert sorted(statuses) == [403] * 2 + [429] * 6
+
+    await Visitor(b).log_in("ada", code=totp())
+    abroad = Visitor(b, address="198.51.100.1")
+    assert await abroad.refusal("ada", code=totp(steps_ahead=1)) == "login.throttled"
+    await abroad.log_in("ada", code=recovery.pop())
+
+    # Someone who knows the password has few guesses at the code.
+    assert await Visitor(a).refusal("ada", code="wrong") == "login.refused"
+    assert await Visitor(a).refusal("ada", code=totp(steps_ahead=1)) == "login.throttled"
+    await admin.ok("POST /users/ada/reset", totp_secret="")
+    await Visitor(b, address="203.0.113.99").log_in("ada")
+
+
+async def test_logins_of_a_single_node_expire_end_and_outlast_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ledger, "MAX_LOGINS_PER_USER", 3)
+    page = {"origin": "https://cluster"}
+    async with running(tmp_path, {"security.login_seconds": "2h"}) as node:
+        guest, admin = Visitor(node), admin_of(node)
+        assert await guest.ok("GET /login") == {"password": False, "provider": None}
+        assert await guest.refusal("ada") == "login.refused"
+        assert await Visitor(node, "ncl_0123_x").code("GET /whoami") == ENDED
+        assert node.real[StateComponent].is_standalone, "a stranger starts no state"
+        for weak, code in (("short", "api.invalid"), ("adaadaadaada", "login.invalid")):
+            assert await admin.code("POST /users", name="ada", password=weak) == code
+        await admin.ok("POST /users", name="ada", role="operator", password=PASSWORD)
+
+        assert await Visitor(node, scheme="http").refusal("ada") == "api.clear_text"
+        oldest = await Visitor(node, address="127.0.0.1", scheme="http").log_in("ada")
+        other, ada, _ = [await guest.log_in("ada") for _ in range(3)]
+        assert [await one.code("GET /whoami") for one in (oldest, other)] == [ENDED, ""]
+
+        new = {"new_password": "caf\u00e9 au lait, merci"}
+        assert await ada.code("POST /account", password=WRONG, **new) == "login.refused"
+        assert await admin.code("POST /account", password=PASSWORD, **new) == "login.invalid"
+        await ada.ok("POST /account", password=PASSWORD, **new)
+        assert [await one.code("GET /whoami") for one in (ada, other)] == ["", ENDED]
+        assert await guest.refusal("ada") == "login.refused"
+        await guest.log_in("ada", "cafe\u0301 au lait, merci")
+        await admin.ok("POST /users/ada/reset", password=PASSWORD)
+        assert await ada.code("GET /whoami") == ENDED
+
+        ada = await guest.log_in("ada")
+        await admin.ok("PATCH /users/ada", disabled=True)
+        assert await guest.refusal("ada") == "login.no_access"
+        await admin.ok("PATCH /users/ada", disabled=False)
+        assert await ada.code("GET /whoami") == ENDED
+
+        ada, browser = await guest.log_in("ada"), await guest.log_in("ada", **page)
+        given = (await browser.send("POST /session", None, page)).headers["set-cookie"]
+        assert given.endswith("; HttpOnly; SameSite=Strict; Secure")
+        cookie = {"cookie": given.partition(";")[0]}
+
+    async with running(tmp_path) as node:
+        guest, ada = Visitor(node), ada.at(node)
+        assert (await guest.send("GET /session", None, cookie)).json() == {"open": True}
+        stolen = Visitor(node, address="192.0.2.99")
+        assert (await stolen.send("GET /whoami", None, cookie)).status_code == 401
+        assert await Visitor(node, browser.token, "192.0.2.99").code("GET /whoami") == ENDED
+        for site, status in (({"origin": "https://cluster:8080"}, 403), (page, 200)):
+            assert (
+                await guest.send("POST /node/uncordon", None, cookie | site)
+            ).status_code == status
+        assert (
+            "Max-Age=0" in (await guest.send("DELETE /session", None, cookie)).headers["set-cookie"]
+        )
+        assert (await guest.send("GET /session", None, cookie)).json() == {"open": False}
+        assert (await guest.send("GET /whoami", None, cookie)).status_code == 401
+
+        login = (await ada.ok("GET /whoami"))["login"]
+        assert login["expires_at"] - login["created_at"] == pytest.approx(7200)
+        later = SimpleNamespace(time=lambda: time.time() + 7200)
+        for module in (checks, ledger):
+            monkeypatch.setattr(module, "time", later)
+        assert await ada.code("GET /whoami") == ENDED
+        await guest.log_in("ada")
+        accounts = node.real[Api]._services.use_logins().accounts
+        assert len(accounts.view(ledger.LOGINS)) == 1, "ended logins are purged"

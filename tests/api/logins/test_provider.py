@@ -1,0 +1,121 @@
+"""Logins through a real OpenID Connect provider, on two real nodes of which only a votes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from novacron.cluster.state.component import StateComponent
+from tests.api.calling import on_record
+from tests.api.logins.people import PASSWORD, Visitor, admin_of
+from tests.api.nodes import Pair
+from tests.api.routes import OPERATIONS
+from tests.identity_provider import CLIENT_SECRET, IdentityProvider, identity_provider
+
+PAGE = "https://cluster/novacron/"
+FINISH = "POST /login/redirect/finish"
+
+
+def as_declared(name: str, response: Any) -> Any:
+    [row] = [row for row in OPERATIONS if row.name == name]
+    row.answer_record().model_validate(response)
+    return response
+
+
+async def come_back(visitor: Visitor, provider: IdentityProvider, subject: str) -> dict[str, str]:
+    """Sign in at the provider, and return what the page then sends."""
+    begun = await visitor.ok("POST /login/redirect", redirect_uri=PAGE)
+    as_declared("login.redirect.begin", begun)
+    back = await trio.to_thread.run_sync(provider.sign_in, begun["url"], subject)
+    assert back.params["state"] == begun["state"]
+    returned = {name: back.params[name] for name in ("code", "state")}
+    return returned | {"verifier": begun["verifier"], "redirect_uri": PAGE}
+
+
+@pytest.mark.slow
+async def test_people_of_a_provider_get_the_roles_of_their_groups(
+    pair: Pair, tmp_path: Path
+) -> None:
+    admin, at_a, at_b = admin_of(pair.a), Visitor(pair.a), Visitor(pair.b)
+
+    async def log_in(subject: str) -> Visitor:
+        result = await at_b.ok(FINISH, **await come_back(at_a, provider, subject))
+        return Visitor(pair.a, as_declared("login.redirect.finish", result)["token"])
+
+    with identity_provider(tmp_path / "provider", [PAGE]) as provider:
+        provider.set_person("u1", preferred_username="Ada", groups=["platform", "Night shift"])
+        provider.set_person("u2", preferred_username="root", groups=["platform"])
+        assert await at_b.code("POST /login/device") == "login.not_found"
+        wanted = provider.request()
+        for wrong, code in (
+            ({"ca_certificate": ""}, "login.provider_response"),
+            ({"ca_certificate": "no PEM"}, "login.invalid"),
+            ({"issuer": f"{provider.issuer}/other"}, "login.provider_response"),
+            ({"issuer": "id.invalid"}, "login.invalid"),
+        ):
+            assert await admin.code("POST /provider", **wanted | wrong) == code
+        await admin.ok("POST /provider", **wanted | {"client_secret": "another"})
+        assert "invalid_client" in (await at_b.send("POST /login/device")).json()["detail"]
+        pasted = {"issuer": f"{provider.issuer}/.well-known/openid-configuration"}
+        shown = as_declared("provider.set", await admin.ok("POST /provider", **wanted | pasted))
+        assert (shown["issuer"], shown["scopes"]) == (
+            provider.issuer,
+            "openid profile email groups",
+        )
+        assert shown == await admin.ok("GET /provider")
+        stored = (await pair.a.real[StateComponent].collections()).records()
+        assert CLIENT_SECRET.encode() not in b"".join(stored.values())
+
+        refused = (await at_b.send(FINISH, await come_back(at_a, provider, "u1"))).json()
+        assert (refused["code"], "platform" in refused["detail"]) == ("login.no_access", True)
+        assert (await admin.ok("GET /users"))["users"] == []
+        await admin.ok("POST /projects", name="shop")
+        mapping = {"group": "platform", "project": "shop"}
+        assert await admin.code("POST /groups/map", **mapping, role="admin") == "login.invalid"
+        await admin.ok("POST /groups/map", **mapping, role="operator")
+
+        mine, other = [await come_back(at_a, provider, "u1") for _ in range(2)]
+        for mixed in ({"state": other["state"]}, {"code": other["code"]}):
+            assert await at_b.code(FINISH, **mine | mixed) == "login.refused"
+        ada = Visitor(pair.a, (await at_b.ok(FINISH, **mine))["token"])
+        assert await at_b.code(FINISH, **mine) == "login.refused", "a code works once"
+        caller = await ada.at(pair.b).ok("GET /whoami")
+        assert (caller["name"], caller["resources"]) == ("ada", ["project:shop"])
+        assert "user:ada" in {one["actor"] for one in on_record(pair.a, "login.provider")}
+        assert await at_a.refusal("ada") == "login.refused"
+        assert await admin.code("POST /users/ada/reset", password=PASSWORD) == "login.conflict"
+        await admin.ok("POST /groups/map", group="Night shift", role="viewer")
+        assert (await ada.ok("GET /whoami"))["cluster_role"] == "viewer"
+        await admin.ok("POST /groups/unmap", group="Night shift")
+        assert (await ada.ok("GET /whoami"))["cluster_role"] is None
+
+        # A name at the provider is no claim to the user of that name.
+        await admin.ok("POST /users", name="root", role="admin", password=PASSWORD)
+        begun = as_declared("login.device.begin", await at_b.ok("POST /login/device"))
+        device = {name: begun[name] for name in ("device_code", "verifier")}
+        assert await at_a.ok("POST /login/device/finish", **device) == {"state": "pending"}
+        await trio.to_thread.run_sync(provider.sign_in, begun["url"], "u2")
+        namesake = Visitor(pair.a, (await at_b.ok("POST /login/device/finish", **device))["token"])
+        caller = await namesake.ok("GET /whoami")
+        assert (caller["name"][:5], caller["cluster_role"]) == ("root-", None)
+
+        provider.stop()
+        down = (await at_b.send("POST /login/redirect", {"redirect_uri": PAGE})).json()
+        assert (down["status"], down["code"]) == (503, "login.provider_unavailable")
+        await ada.ok("GET /whoami")
+        await at_b.log_in("root")
+
+        # With a new signing key, and a new name for the same subject.
+        provider.start(claims_in_id_token=True)
+        provider.set_person("u1", preferred_username="lovelace", groups="platform")
+        assert (await (await log_in("u1")).ok("GET /whoami"))["name"] == "ada"
+        provider.set_person("u1", preferred_username="lovelace", groups=[])
+        assert await at_b.code(FINISH, **await come_back(at_a, provider, "u1")) == "login.no_access"
+        assert await ada.code("GET /whoami") == "api.unauthenticated"
+
+        await namesake.ok("GET /whoami")
+        await admin.ok("DELETE /provider")
+        assert await namesake.code("GET /whoami") == "api.unauthenticated"

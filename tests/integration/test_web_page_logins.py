@@ -1,0 +1,94 @@
+"""People log in on the web page, in Chromium, through an nginx that alternates between two nodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import httpx
+import pytest
+
+from bench.browser import Browser
+from tests.api.logins.people import PASSWORD, SEED, totp
+from tests.identity_provider import identity_provider
+from tests.integration.test_web_page import browser as browser
+from tests.integration.test_web_page import look
+from tests.integration.two_nodes import Pair, start_both
+from tests.nginx import PATH_PREFIX, SETTINGS, nginx
+from tests.waiting import wait_until
+
+
+@pytest.mark.slow
+def test_people_log_in_through_the_provider_and_with_a_password(
+    stopped: Pair, browser: Browser, tmp_path: Path
+) -> None:
+    one, two = stopped
+    for node in stopped:
+        node.settings |= SETTINGS | {"dwcp.ass.voters": "1", "api.rate_limit": "10000"}
+    one.settings["dwcp.ass.founder"] = "true"
+    two.settings["network.seeds"] = f'["{one.peer}"]'
+    start_both(one, two)
+    token = (one.data / "secrets/admin.token").read_text().strip()
+
+    def post(path: str, body: dict[str, str]) -> None:
+        url, bearer = f"http://127.0.0.1:{one.ports['api']}/api/v1{path}", f"Bearer {token}"
+        sent = httpx.post(
+            url, json=body, headers={"authorization": bearer}, trust_env=False, timeout=120
+        )
+        assert sent.is_success, sent.text
+
+    def sign_in(subject: str) -> None:
+        browser.click("Log in with Example")
+        browser.fill("Account", subject)
+        browser.press("Enter")
+
+    both = f"127.0.0.1:{one.ports['api']}; server 127.0.0.1:{two.ports['api']}"
+    with (
+        nginx(tmp_path / "nginx", both) as proxy,
+        identity_provider(tmp_path / "provider", [f"{proxy.url}/"]) as provider,
+    ):
+        provider.set_person("u1", preferred_username="grace", groups=["platform"])
+        post("/provider", provider.request() | {"label": "Example"})
+        post("/groups/map", {"group": "platform", "role": "operator"})
+        post("/users", {"name": "ada", "role": "admin", "password": PASSWORD, "totp_secret": SEED})
+        wait_until(lambda: two.ask("login")["password"])
+
+        browser.send_command("Security.setIgnoreCertificateErrors", ignore=True)
+        browser.open(f"{proxy.url}/#/tasks")
+        sign_in("nobody")
+        browser.wait_for_text("no such account", "[role=alert]")
+        look(browser, "login")
+        sign_in("u1")
+        browser.wait_for_text("Logged in as grace operator", "nav")
+        kept = "[location.search, document.cookie, sessionStorage.length, location.hash]"
+        assert browser.evaluate(kept) == ["", "", 0, "#/tasks"]
+        cookies = browser.send_command("Storage.getCookies")["cookies"]
+        [cookie] = [each for each in cookies if each["name"].startswith("novacron")]
+        assert (cookie["httpOnly"], cookie["secure"], cookie["sameSite"]) == (True, True, "Strict")
+        assert cookie["path"] == f"{PATH_PREFIX}/api/v1"
+
+        browser.open("about:blank")
+        two.kill()
+        two.start()
+        wait_until(lambda: two.has_session(one))
+        browser.open(f"{proxy.url}/")
+        browser.wait_for_text("Logged in as grace", "nav")
+        served_by = "fetch('api/v1/version').then((one) => one.json()).then((one) => one.node_id)"
+        seen = set()
+        wait_until(lambda: seen.add(browser.evaluate(served_by)) or seen >= {one.id, two.id})
+        assert seen == {one.id, two.id}
+
+        browser.click("Log out")
+        browser.fill("User", "Ada")
+        assert one.ask("logins")["logins"] == []
+        provider.stop()
+        browser.click("Log in with Example")
+        browser.wait_for_text("unreachable", "[role=alert]")
+        browser.fill("Password", PASSWORD)
+        browser.press("Enter")
+        browser.fill("Code", totp())
+        browser.press("Enter")
+        browser.wait_for_text("Logged in as ada admin", "nav")
+
+        one.run("user", "remove", "ada")
+        browser.click("Use a token")
+        browser.wait_for_text("secrets/admin.token")
