@@ -44,8 +44,9 @@ class Images(Group):
         """Get one image."""
         return (await self._use(VmImages)).images.view(request.image)
 
+    # The admission of the image refuses a URL unless the project allows downloads.
     @operation("image.import", "POST /images")
-    @members("name:new project:project pool:pool url:download checksum kind sha256")
+    @members("name:new project:project pool:pool url checksum kind sha256")
     async def fetch(self, caller: Caller, request: ImportImage) -> responses.TaskStarted:
         """Download an image from a URL or the catalog.
 

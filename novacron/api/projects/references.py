@@ -18,7 +18,6 @@ from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.projects.core import not_found_error
-from novacron.orchestration.projects.records import or_default
 from novacron.parsing.project_names import (
     DEFAULT_PROJECT,
     SEPARATOR,
@@ -28,7 +27,7 @@ from novacron.parsing.project_names import (
     short_name,
 )
 from novacron.tasks.references import is_within, matching_ids, may_be_id, pinned, unknown_error
-from novacron.vm.errors import ProjectRuleError, VmInvalidError, VmNotFoundError
+from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.storage.images.names import is_catalog_name, stored_name
 
@@ -212,13 +211,9 @@ class References(Group):
             return shared
         if not is_catalog_name(text):
             return await self._by_name_or_id(text, self._current, "image", self._known_images)
-        if not self._scope.allows(name := full_name(self._current, text)):
+        # It is downloaded into the VM's project, if that allows downloads.
+        if not self._scope.allows(name := full_name(self._related_project, text)):
             raise unknown_error("image", name, "novacron image list")
-        if not self._may_download(project_of(name)):
-            stored = stored_name(name)
-            if all(one.name.lower() != stored for one in await self._images([stored])):
-                raise _downloads_error(project_of(name))
-            return stored
         return name
 
     async def _shared_image(self, text: str) -> str:
@@ -257,16 +252,6 @@ class References(Group):
     async def _known_images(self) -> Iterable[tuple[str, str]]:
         return [(id, one.name) for one in await self._images() for id in (one.id, one.sha256)]
 
-    def _may_download(self, project: str) -> bool:
-        record = or_default(project, self._records.known.get(project))
-        return not self._scope.is_member or (record is not None and "downloads" in record.allows)
-
-    async def _download(self, text: str) -> str:
-        """The admission of the image refuses a URL, for whoever asks."""
-        if is_catalog_name(text) and not self._may_download(self.subject_project):
-            raise _downloads_error(self.subject_project)
-        return text
-
     def _default_pool(self, name: str) -> str:
         """A project that may not use the usual pool gets its first. Admission refuses the others."""
         record = self._records.known.get(self.subject_project)
@@ -297,7 +282,6 @@ KINDS: Final[Mapping[str, Callable[[References, str], Awaitable[str]] | None]] =
     "backup": References._backup,  # by its id, or by the name or id of its VM
     "one-backup": References._backup,  # the same, which members must not leave out
     "event": References._event,  # what the listed events are about
-    "download": References._download,  # a URL, or a name in the catalog
     "own-project": References._own_project,
     "node": References._node,
     "project": None,  # where something without a name goes
@@ -325,11 +309,3 @@ def not_a_member_error(project: str, own: Iterable[str]) -> ForbiddenError:
 
 def _closed_error(what: str, remedy: str) -> ForbiddenError:
     return ForbiddenError(f"{what} is closed to the members of projects", remedy=remedy)
-
-
-def _downloads_error(project: str) -> ProjectRuleError:
-    return ProjectRuleError(
-        "cannot download an image from the catalog",
-        why=f"project {project} does not allow downloads",
-        remedy=f"use one from `novacron image list`, upload a file, or have an administrator add downloads with `novacron project edit {project} --allow`",
-    )
