@@ -69,6 +69,13 @@ async def test_equal_content_is_a_separate_image_in_each_project(members):
     assert [kernel_of(b, one) for one in ("shop_web", "blog_web")] == ["shop_web", "blog_web"]
     await b.images.delete("web")
 
+    await imported(b, "setup", kind="iso")
+    await imported(a, "shop_setup", kind="iso")
+    await create(a, "shop_db", iso="shop_setup", replicate_seconds=3600)
+    await until(lambda: "shop_setup" in image_names(b))
+    await until(lambda: b.replica_index.users(b.inventory.image("shop_setup")))
+    await b.images.delete("setup")
+
     vm = b.inventory.find_vm("shop_web")
     assert b'"local-hostname": "web"' in seed_files(vm)["meta-data"]
     assert (await b.vms.view("shop_web"))["project"] == "shop"

@@ -159,7 +159,9 @@ def import_vm(args: argparse.Namespace) -> int:
     from novacron.cli.vm import foreign
 
     def summarize(task: responses.Task) -> str:
-        name = cell(task["subject"])
+        # The task was queued before the archive's name was known.
+        vm = (task.get("result") or {}).get("vm") or {}
+        name = cell(vm.get("name") or task["subject"])
         line = with_notes(f"imported {name}; {start_hint(name, task)}", task)
         return line + foreign.format_omissions(
             cast("responses.TaskNotes", task.get("result") or {})

@@ -224,8 +224,9 @@ def permitting(project: Project, needs: Iterable[Need]) -> Project:
 
 def not_found_error(name: str, what: str = "") -> VmNotFoundError:
     missing = f"project {name} not found"
+    hint = "; an underscore in a name follows its project" if f"{name}_" in what else ""
     return VmNotFoundError(
         what or missing,
-        why=missing if what else "",
+        why=f"{missing}{hint}" if what else "",
         remedy=f"see `novacron project list`, or create it: novacron project create {name}",
     )
