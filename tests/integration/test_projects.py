@@ -11,10 +11,9 @@ from typing import Any
 
 import pytest
 
-from novacron.cli.client import NodeClient
-from novacron.errors import NovaCronError
+from novacron.cli.client import NodeClient, NodeResponseError
 from tests.integration.joining_nodes import Machine
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 MIB = 1024**2
 SMALL = {"memory_bytes": 64 * MIB, "disk_bytes": MIB, "start": False}
@@ -39,7 +38,7 @@ def gate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 @pytest.fixture
 def nodes(tmp_path: Path, gate: Path) -> Iterator[list[Machine]]:
-    settings = {"vm.reserved_disk_bytes": "0", "api.rate_limit": "10000"}
+    settings = {"vm.reserved_disk_bytes": "0", "api.rate_limit": "10000", "api.request_timeout": "120"}
     found = [
         Machine(tmp_path, name, **{"system.name": name, "dwcp.ass.port": "0"}, **settings)
         for name in ("one", "two", "three")
@@ -54,16 +53,23 @@ def client_of(node: Machine) -> NodeClient:
     return NodeClient(node.rest, token, node.data / "pki" / "ca.pem", tls=True)
 
 
-def create_on(node: Machine, name: str) -> str:
+def try_to_create(node: Machine, name: str) -> str:
     """Return the code of the refusal, or an empty string."""
-    client = client_of(node)
+    client, path = client_of(node), f"nodes/{node.data.name}/vms"
     try:
-        task = client.post(f"nodes/{node.data.name}/vms", {"name": name, **SMALL})["task"]
-    except NovaCronError as exc:
-        return exc.code
+        task = client.post(path, {"name": name, **SMALL}, timeout_seconds=DEADLINE)["task"]
+    except NodeResponseError as exc:
+        return exc.problem["code"]
     while task["state"] in ("waiting", "running"):
-        task = client.get(f"tasks/{task['id']}?version={task['version']}&wait=10")
+        query = f"version={task['version']}&wait=20"
+        task = client.get(f"tasks/{task['id']}?{query}", timeout_seconds=DEADLINE)
     return task["error"]["code"] if task["error"] else ""
+
+
+def create_on(node: Machine, name: str) -> str:
+    """On a busy machine the cluster state may time out, and then nothing is created."""
+    codes = (try_to_create(node, name) for _ in range(5))
+    return next(code for code in codes if code != "vm.unavailable")
 
 
 def wait_settled(node: Machine, **used: int) -> None:

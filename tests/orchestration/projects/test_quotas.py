@@ -48,6 +48,7 @@ pytestmark = pytest.mark.slow
 
 async def test_every_way_of_growing_is_limited(a, b, tmp_path):
     await add_project(a, b, vms=2, cpus=3, memory_bytes=256 * MIB, disk_bytes=4 * MIB)
+    await edit_project(a, b, allows=["user-network"])
     await create(a, "outside", start=False)
     await create(a, "shop_web", start=False, cpus=2)
     await do(a, a.snapshots.create, TakeSnapshot(vm="shop_web", name="large"))
@@ -126,6 +127,7 @@ async def test_a_reservation_lasts_as_long_as_nothing_else_shows_the_use(members
     await settled(a, b, vms=1)
 
     # While a guest still has the memory that its VM has given up.
+    await edit_project(a, b, cpus=0)
     await do(a, a.commands.start, OfVm(vm="shop_web"))
     await a.vms.edit(EditVm(vm="shop_web", memory_bytes=64 * MIB))
     await until(lambda: reserved(b) == ["shop_web"])
@@ -134,7 +136,7 @@ async def test_a_reservation_lasts_as_long_as_nothing_else_shows_the_use(members
     await settled(a, b, memory_bytes=64 * MIB)
 
     # That of a lost node ends with the node's removal.
-    await edit_project(a, b, vms=2)
+    await edit_project(a, b, vms=2, cpus=-1)
     a.stop_work("end the reservations in projects")
     async with a.admission.claiming(vm, Purpose.CREATE):
         await until(lambda: used(b).vms == 2)
