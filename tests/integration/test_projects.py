@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import os
 import shutil
+import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
-from novacron.cli.client import NodeClient, NodeResponseError
 from tests.integration.joining_nodes import Machine
 from tests.waiting import DEADLINE, wait_until
 
@@ -38,7 +39,11 @@ def gate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 @pytest.fixture
 def nodes(tmp_path: Path, gate: Path) -> Iterator[list[Machine]]:
-    settings = {"vm.reserved_disk_bytes": "0", "api.rate_limit": "10000", "api.request_timeout": "120"}
+    settings = {
+        "vm.reserved_disk_bytes": "0",
+        "api.rate_limit": "10000",
+        "api.request_timeout": "120",
+    }
     found = [
         Machine(tmp_path, name, **{"system.name": name, "dwcp.ass.port": "0"}, **settings)
         for name in ("one", "two", "three")
@@ -48,21 +53,27 @@ def nodes(tmp_path: Path, gate: Path) -> Iterator[list[Machine]]:
         node.kill()
 
 
-def client_of(node: Machine) -> NodeClient:
+def client_of(node: Machine) -> httpx.Client:
     token = (node.data / "secrets" / "admin.token").read_text().strip()
-    return NodeClient(node.rest, token, node.data / "pki" / "ca.pem", tls=True)
+    return httpx.Client(
+        base_url=f"https://{node.rest}/api/v1/nodes/{node.data.name}/",
+        headers={"Authorization": f"Bearer {token}"},
+        verify=ssl.create_default_context(cafile=node.data / "pki" / "ca.pem"),
+        timeout=DEADLINE,
+        trust_env=False,
+    )
 
 
 def try_to_create(node: Machine, name: str) -> str:
     """Return the code of the refusal, or an empty string."""
-    client, path = client_of(node), f"nodes/{node.data.name}/vms"
-    try:
-        task = client.post(path, {"name": name, **SMALL}, timeout_seconds=DEADLINE)["task"]
-    except NodeResponseError as exc:
-        return exc.problem["code"]
-    while task["state"] in ("waiting", "running"):
-        query = f"version={task['version']}&wait=20"
-        task = client.get(f"tasks/{task['id']}?{query}", timeout_seconds=DEADLINE)
+    with client_of(node) as client:
+        response = client.post("vms", json={"name": name, **SMALL})
+        if response.is_error:
+            return str(response.json()["code"])
+        task = response.json()["task"]
+        while task["state"] in ("waiting", "running"):
+            query = {"version": task["version"], "wait": 20}
+            task = client.get(f"tasks/{task['id']}", params=query).json()
     return task["error"]["code"] if task["error"] else ""
 
 
@@ -134,9 +145,10 @@ def test_a_quota_holds_on_one_node_and_on_three(
     three.run("project", "edit", "shop", "--vms", "22")
     assert create_on(three, "shop_db") == ""
     gate.touch()
-    client = client_of(three)
-    client.post("nodes/three/vms", {"name": "shop_half", **SMALL})
-    client.post("vms/shop_db/disks", {"name": "data", "size_bytes": 100 * MIB})
+    with client_of(three) as client:
+        client.post("vms", json={"name": "shop_half", **SMALL}).raise_for_status()
+        disk = {"name": "data", "size_bytes": 100 * MIB}
+        client.post("vms/shop_db/disks", json=disk).raise_for_status()
     wait_until(lambda: one.ask("projects/shop")["used"]["disk_bytes"] == 122 * MIB, every=0.2)
     three.kill()
     gate.unlink()
