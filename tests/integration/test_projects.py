@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import os
 import shutil
+import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
-from novacron.cli.client import NodeClient
-from novacron.errors import NovaCronError
 from tests.integration.joining_nodes import Machine
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 MIB = 1024**2
 SMALL = {"memory_bytes": 64 * MIB, "disk_bytes": MIB, "start": False}
@@ -39,7 +39,11 @@ def gate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 @pytest.fixture
 def nodes(tmp_path: Path, gate: Path) -> Iterator[list[Machine]]:
-    settings = {"vm.reserved_disk_bytes": "0", "api.rate_limit": "10000"}
+    settings = {
+        "vm.reserved_disk_bytes": "0",
+        "api.rate_limit": "10000",
+        "api.request_timeout": "120",
+    }
     found = [
         Machine(tmp_path, name, **{"system.name": name, "dwcp.ass.port": "0"}, **settings)
         for name in ("one", "two", "three")
@@ -49,21 +53,34 @@ def nodes(tmp_path: Path, gate: Path) -> Iterator[list[Machine]]:
         node.kill()
 
 
-def client_of(node: Machine) -> NodeClient:
+def client_of(node: Machine) -> httpx.Client:
     token = (node.data / "secrets" / "admin.token").read_text().strip()
-    return NodeClient(node.rest, token, node.data / "pki" / "ca.pem", tls=True)
+    return httpx.Client(
+        base_url=f"https://{node.rest}/api/v1/nodes/{node.data.name}/",
+        headers={"Authorization": f"Bearer {token}"},
+        verify=ssl.create_default_context(cafile=node.data / "pki" / "ca.pem"),
+        timeout=DEADLINE,
+        trust_env=False,
+    )
+
+
+def try_to_create(node: Machine, name: str) -> str:
+    """Return the code of the refusal, or an empty string."""
+    with client_of(node) as client:
+        response = client.post("vms", json={"name": name, **SMALL})
+        if response.is_error:
+            return str(response.json()["code"])
+        task = response.json()["task"]
+        while task["state"] in ("waiting", "running"):
+            query = {"version": task["version"], "wait": 20}
+            task = client.get(f"tasks/{task['id']}", params=query).json()
+    return task["error"]["code"] if task["error"] else ""
 
 
 def create_on(node: Machine, name: str) -> str:
-    """Return the code of the refusal, or an empty string."""
-    client = client_of(node)
-    try:
-        task = client.post(f"nodes/{node.data.name}/vms", {"name": name, **SMALL})["task"]
-    except NovaCronError as exc:
-        return exc.code
-    while task["state"] in ("waiting", "running"):
-        task = client.get(f"tasks/{task['id']}?version={task['version']}&wait=10")
-    return task["error"]["code"] if task["error"] else ""
+    """On a busy machine the cluster state may time out, and then nothing is created."""
+    codes = (try_to_create(node, name) for _ in range(5))
+    return next(code for code in codes if code != "vm.unavailable")
 
 
 def wait_settled(node: Machine, **used: int) -> None:
@@ -91,14 +108,21 @@ def test_a_quota_holds_on_one_node_and_on_three(
     one.run("vm", "create", "shop_web", *CREATE)
     said = one.run("vm", "create", "shop_db", *CREATE, fails=1)
     assert "quota of 1 VM: 1 in use, 1 more requested" in said
-    assert "64.0 MiB of 2.0 GiB" in one.run("project", "show", "shop")
+    assert "64 MiB of 2 GiB" in one.run("project", "show", "shop")
     assert "VMs shop_web" in one.run("project", "delete", "shop", fails=1)
 
     one.run("project", "create", "lab", "--cpus", "8", "--allow", "Ports,pci")
     one.run("cluster", "backup", str(tmp_path / "backup"))
     one.run("project", "delete", "lab")
-    one.run("cluster", "restore", str(tmp_path / "backup"))
+    one.run("cluster", "restore", str(tmp_path / "backup"), "--yes")
     assert one.json("project", "show", "lab")["allows"] == ["pci", "ports"]
+
+    token = one.run("token", "create", "deploy", "--role", "operator", "--project", "shop")
+    (tmp_path / "token").write_text(token)
+    member = ("--token-file", str(tmp_path / "token"))
+    assert [row["name"] for row in one.json("project", "list", *member)["projects"]] == ["shop"]
+    assert "project lab not found" in one.run("project", "show", "lab", *member, fails=1)
+    assert "role" in one.run("project", "edit", "shop", "--vms", "9", *member, fails=1)
 
     for node in (two, three):
         node.join(one)
@@ -121,9 +145,10 @@ def test_a_quota_holds_on_one_node_and_on_three(
     three.run("project", "edit", "shop", "--vms", "22")
     assert create_on(three, "shop_db") == ""
     gate.touch()
-    client = client_of(three)
-    client.post("nodes/three/vms", {"name": "shop_half", **SMALL})
-    client.post("vms/shop_db/disks", {"name": "data", "size_bytes": 100 * MIB})
+    with client_of(three) as client:
+        client.post("vms", json={"name": "shop_half", **SMALL}).raise_for_status()
+        disk = {"name": "data", "size_bytes": 100 * MIB}
+        client.post("vms/shop_db/disks", json=disk).raise_for_status()
     wait_until(lambda: one.ask("projects/shop")["used"]["disk_bytes"] == 122 * MIB, every=0.2)
     three.kill()
     gate.unlink()
