@@ -22,11 +22,13 @@ TESTS = Path(__file__).parent
 
 _QEMU = ("qemu-system-x86_64", "qemu-img")
 PROGRAMS_OF_NODES = {
+    "api/logins/test_local.py": _QEMU,
     "api/test_forwarded.py": _QEMU,
     "architecture/test_startup_imports.py": _QEMU,
     "bench/test_boot.py": (*_QEMU, "etcd"),
     "cluster/state/": ("etcd",),
     "guest/": _QEMU,
+    "integration/test_logins.py": ("etcd",),
     "integration/test_migration": _QEMU,
     "integration/test_monitoring.py": _QEMU,
     "integration/test_placement.py": _QEMU,

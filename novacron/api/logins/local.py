@@ -88,7 +88,7 @@ class LocalUsers:
 
     async def add(self, name: str, role: Role | None, new: NewCredentials) -> list[str]:
         await self._accounts.writable()
-        fields, codes = await self._prepare(name, new)
+        fields, codes = await self._prepare(name, new, self._others)
         credentials = Credentials.model_validate(fields)
         user = User(created_at=time.time(), generation=new_generation(), role=role)
 
@@ -108,7 +108,7 @@ class LocalUsers:
         """Change a user's credentials without the old ones, and end all their logins."""
         await self._accounts.writable()
         _check_local(name, existing(name, self._accounts.view(USERS).get(name)))
-        fields, codes = await self._prepare(name, new)
+        fields, codes = await self._prepare(name, new, self._others)
 
         def replace(account: Account) -> Changes:
             user = existing(name, account.user)
@@ -131,7 +131,8 @@ class LocalUsers:
         """Change the credentials of *person*, and end their other logins."""
         name = person.name
         _check_local(name, existing(name, self._accounts.view(USERS).get(name)))
-        fields, codes = await self._prepare(name, new)
+        # Nothing is proven or throttled yet.
+        fields, codes = await self._prepare(name, new, self._strangers)
 
         def replace(user: User, credentials: Credentials) -> Changes:
             if user.generation != person.login.generation:
@@ -211,7 +212,9 @@ class LocalUsers:
                 )
         return stored.model_copy(update={"totp_step": step})
 
-    async def _prepare(self, name: str, new: NewCredentials) -> tuple[dict[str, object], list[str]]:
+    async def _prepare(
+        self, name: str, new: NewCredentials, lane: trio.CapacityLimiter
+    ) -> tuple[dict[str, object], list[str]]:
         """Return the fields of :class:`Credentials` that *new* changes, and the recovery codes."""
         fields: dict[str, object] = {}
         codes = one_time_codes.new_recovery_codes() if new.totp_secret else []
@@ -228,7 +231,7 @@ class LocalUsers:
                     remedy="use several unrelated words, or a password manager",
                 )
             hash = partial(passwords.hash_password, new.password)
-            fields["password_hash"] = await _hash_in_thread(hash, self._others)
+            fields["password_hash"] = await _hash_in_thread(hash, lane)
         if not fields:
             raise AccountInvalidError(
                 "nothing to change", remedy="give a new password or a new TOTP secret"

@@ -6,7 +6,7 @@ So the key of a node that does not vote cannot make anyone an administrator.
 
 from __future__ import annotations
 
-import math
+from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -33,8 +33,8 @@ TIMEOUT_SECONDS: Final = 25.0
 """Shorter than ``api.request_timeout``, so that the caller learns which voter timed out."""
 DIAL_TIMEOUT_SECONDS: Final = 2.0
 CATCH_UP_SECONDS: Final = 2.0
-MAX_CONCURRENT_ANONYMOUS: Final = 16
-"""Well below a session's limit of requests, which strangers must not use up."""
+MAX_CONCURRENT_CALLS: Final = 8
+"""Of each kind: together well below a session's limit of requests, which others need too."""
 
 
 class RelayedRequest(PeerMessage):
@@ -55,8 +55,10 @@ class VoterRelay:
     def __init__(self, accounts: Accounts, network: Network | None) -> None:
         self._accounts = accounts
         self._network = network
-        self._anonymous = trio.CapacityLimiter(MAX_CONCURRENT_ANONYMOUS)
-        self._authenticated = trio.CapacityLimiter(math.inf)
+        # Neither strangers nor a slow provider may delay the other kinds of calls.
+        self._lanes: defaultdict[tuple[bool, bool], trio.CapacityLimiter] = defaultdict(
+            lambda: trio.CapacityLimiter(MAX_CONCURRENT_CALLS)
+        )
 
     async def call(
         self, name: str, request: BaseModel, credential: str, address: str, *, first: bool
@@ -78,7 +80,7 @@ class VoterRelay:
             if voter == service.node_id:
                 return None
             try:
-                async with self._authenticated if credential else self._anonymous:
+                async with self._lanes[bool(credential), first]:
                     response = await _send(network, voter, message)
             except RequestFailedError as exc:
                 if exc.status not in (STATUS_STARTING, STATUS_UNKNOWN_METHOD):

@@ -82,18 +82,16 @@ def _choose_context(args: argparse.Namespace, contexts: Contexts) -> tuple[str, 
             "no cluster to log in to",
             remedy="give its address, as in `novacron login https://node-a:7400`",
         )
-    url = parse_address(address or known[name].address)
+    address = address or known[name].address
     # An earlier context for the address knows its CA and proxy; one with a login is renewed.
     same = [one for one in known if known[one].address.rstrip("/") == address.rstrip("/")]
-    same.sort(key=lambda one: not is_login_file(known[one].token_file))
+    same.sort(key=lambda one: (not is_login_file(known[one].token_file), one != name))
     model = known[same[0]] if same else Context(address, "")
-    if not address or name in same:
-        model = known[name]
-    if not args.context and not is_login_file(model.token_file):
-        host = re.sub(r"[^\w.-]+", "-", url.host).strip("-.")[:50]
-        free = (f"{host}-{number}" if number > 1 else host for number in range(1, len(known) + 3))
-        name = next(one for one in free if one not in (LOCAL, *known))
-    name = name or same[0]
+    if args.context is None:
+        host = re.sub(r"[^\w.-]+", "-", parse_address(address).host).strip("-.")[:50]
+        numbered = (f"{host}-{number}" for number in range(2, len(known) + 3))
+        free = next(one for one in (host, *numbered) if one not in (LOCAL, *known))
+        name = same[0] if is_login_file(model.token_file) else free
     if name in known and not is_login_file(known[name].token_file):
         raise ContextError(
             f"the context {name} uses a token",

@@ -22,11 +22,12 @@ from novacron.cluster.state.errors import VoterRequiredError
 from novacron.log.redaction import mask
 from novacron.network import Network
 from novacron.security import Role
-from tests.api.calling import on_record, records
+from tests.api.calling import calling, on_record, records
 from tests.api.logins.people import HOME, PASSWORD, SEED, Visitor, admin_of, totp
 from tests.api.nodes import Node, Pair, running
 from tests.api.vm_layer import SMALL_VM, Guest, create_vm, done
 from tests.api.websocket.test_streams import opened
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -287,3 +288,38 @@ async def test_logins_of_a_single_node_expire_end_and_outlast_a_restart(
         await guest.log_in("ada")
         accounts = node.real[Api]._services.use_logins().accounts
         assert len(accounts.view(ledger.LOGINS)) == 1, "ended logins are purged"
+
+
+async def test_a_proxy_must_hide_passwords_on_both_of_its_sides(node: Node) -> None:
+    async with calling(node, trusted_proxies=("127.0.0.2", "192.0.2.7")) as client:
+        for proxy, to_node, to_proxy, code in (
+            ("127.0.0.2", "http", "https", "login.refused"),
+            ("192.0.2.7", "https", "https", "login.refused"),
+            ("127.0.0.2", "https", "http", "api.clear_text"),
+            ("192.0.2.7", "http", "https", "api.clear_text"),
+        ):
+            client._transport.client = (proxy, 5000)
+            response = await client.post(
+                f"{to_node}://node/api/v1/login/password",
+                json={"user": "ada", "password": WRONG},
+                headers={"x-forwarded-for": HOME, "x-forwarded-proto": to_proxy},
+            )
+            assert response.json()["code"] == code, (proxy, to_node, to_proxy)
+
+
+async def test_a_cluster_backup_returns_users_on_request_and_without_secrets(node: Node) -> None:
+    admin = admin_of(node)
+    await admin.ok("POST /users", name="ada", role="viewer", password=PASSWORD, totp_secret=SEED)
+    await admin.ok("POST /groups/map", group="platform", role="viewer")
+    backup = (await admin.ok("POST /cluster/backup"))["data"]
+    await admin.ok("DELETE /users/ada")
+    await admin.ok("POST /groups/unmap", group="platform")
+    for with_tokens, restored in ((False, {}), (True, {"users": 1, "groups": 1})):
+        id = (await admin.ok("POST /cluster/restore/parts", data=backup))["id"]
+        result = await admin.ok("POST /cluster/restore", id=id, with_tokens=with_tokens)
+        assert result["restored"] == restored
+    await until(lambda: "ada" in node.real[Api]._services.use_logins().accounts.view(USERS))
+    assert await Visitor(node).refusal("ada") == "login.refused"
+    assert await admin.code("POST /users/ada/reset", totp_secret="") == "login.invalid"
+    await admin.ok("POST /users/ada/reset", password=PASSWORD)
+    await Visitor(node).log_in("ada")

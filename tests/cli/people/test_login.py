@@ -24,6 +24,7 @@ from tests.identity_provider import CLIENT_ID, CLIENT_SECRET, identity_provider
 async def test_people_are_added_and_log_in_and_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    monkeypatch.delenv("NOVACRON_CONTEXT")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
 
     async def run(line: str, *typed: str, fails: int = 0) -> str:
