@@ -258,7 +258,7 @@ class ApiGate:
                     remedy="create a token with `novacron token create`",
                 )
             if is_member(principal.resources):
-                from novacron.api.projects.records import ProjectRecords
+                from novacron.api.operations.project_records import ProjectRecords
 
                 return await ProjectRecords(self._services).check_token(principal)
             return principal

@@ -46,7 +46,7 @@ class Tokens(Group):
         scope = request.scope or ("node" if in_database is None else "cluster")
         resources = request.resources
         if projects_in(resources):
-            from novacron.api.projects.records import ProjectRecords
+            from novacron.api.operations.project_records import ProjectRecords
 
             resources = await ProjectRecords(self._services).stamp(check_patterns(resources))
         token_args = (request.name, request.role, request.ttl, resources)

@@ -13,8 +13,8 @@ import trio
 
 from novacron.api.errors import ForbiddenError
 from novacron.api.operations.operation import Group, wait_for_orchestration
+from novacron.api.operations.project_records import ProjectRecords
 from novacron.api.projects.fields import Request, given_fields, kinds_of, rewritten
-from novacron.api.projects.records import ProjectRecords
 from novacron.api.projects.references import References, not_a_member_error
 from novacron.api.projects.views import VIEWS, without_other_projects
 from novacron.orchestration.vms.component import Vms
@@ -44,8 +44,12 @@ class CallGuard(Group):
     async def admit(self, request: Request) -> Request:
         """Set the caller's scope, and return *request* with full names. Raises its refusal."""
         caller, fields = self._caller, self._access.fields
-        await wait_for_orchestration(self._services)
-        await self._records.load()
+        orchestration = self._services.orchestration
+        # A node that is still starting must answer for its status and health.
+        is_about_node = not fields and self._access.shows in ("all", "status")
+        if not is_about_node or orchestration is None or orchestration.is_open:
+            await wait_for_orchestration(self._services)
+            await self._records.load()
         caller.scope = self._with_records(self._scope_of_caller())
         # A client whose chosen project is gone must still be able to see the others.
         if (project := caller.principal.project) and self._action != "project.read":

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Services
-    from novacron.api.projects.records import ProjectRecords
+    from novacron.api.operations.project_records import ProjectRecords
     from novacron.vm.spec import Image
 
 _WHOLE_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
