@@ -139,7 +139,8 @@ def test_a_quota_holds_on_one_node_and_on_three(
         codes = [*pool.map(lambda n: create_on(nodes[n % 3], f"shop_vm-{n}"), range(50))]
     assert sorted(codes) == [""] * 19 + ["project.quota"] * 31
     wait_settled(three, vms=20)
-    assert sum(vm["name"].startswith("shop_") for vm in one.ask("cluster/vms")["vms"]) == 20
+    own_vms = [vm for node in nodes for vm in node.ask(f"nodes/{node.data.name}/vms")["vms"]]
+    assert sum(vm["project"] == "shop" for vm in own_vms) == 20
 
     # The node dies with one VM half made, and with a disk reserved that has no record yet.
     three.run("project", "edit", "shop", "--vms", "22")
