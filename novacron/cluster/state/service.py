@@ -180,7 +180,7 @@ class ClusterStateService:
             return self.active_file
         voter_set = self.voter_list.current
         votes = voter_set is not None and self.node_id in voter_set.nodes
-        return self._local if votes and self.voter.running and self._etcd_data_verified else None
+        return self._local if votes and self.voter.may_serve and self._etcd_data_verified else None
 
     def is_voter(self, node_id: str) -> bool:
         """Return whether a node stores the state, as an etcd voter or in its file."""

@@ -216,7 +216,10 @@ class ClearTextEraser:
 
     async def _restart_etcd(self) -> None:
         async with self._recovering:
-            await trio.lowlevel.checkpoint_if_cancelled()
-            await self._service.restart_voter(alone=False)
+            self._voter.is_withheld = True
+            try:
+                await self._service.restart_voter(alone=False)
+            finally:
+                self._voter.is_withheld = False
         while not (await self._voter.member.get_etcd_status()).leader:  # noqa: ASYNC110 - no event
             await trio.sleep(0.1)

@@ -88,6 +88,8 @@ class EtcdProcess:
         """Takes effect at the next start."""
         self.snapshot_entries: int | None = None
         """After how many log entries etcd takes a snapshot, from its next start; None: its default."""
+        self.is_withheld = False
+        """Set during a planned restart: a starting etcd accepts requests, but lets them wait."""
         self._data = data
         self._update_deny_list = update_deny_list
         self._woken = trio.Event()
@@ -118,6 +120,10 @@ class EtcdProcess:
     @property
     def running(self) -> bool:
         return self._pid is not None
+
+    @property
+    def may_serve(self) -> bool:
+        return self.running and not self.is_withheld
 
     @property
     def failure(self) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import uuid
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -23,14 +24,18 @@ from tests.security.stand_ins import prepared
 from tests.waiting import until
 
 
+def new_master_key(path):
+    path.touch(0o600)
+    path.write_bytes(base64.b64encode(os.urandom(32)))
+    return path
+
+
 class Member:
     def __init__(self, nursery, root, name):
         self._nursery, self.name, self.id = nursery, name, str(uuid.uuid4())
         self.directory = prepared(root / name)
         self.directory.root.chmod(0o700)
-        self.master_key = root / f"{name}.key"
-        self.master_key.touch(0o600)
-        self.master_key.write_bytes(base64.b64encode(uuid.uuid4().bytes * 2))
+        self.master_key = new_master_key(root / f"{name}.key")
         self.settings = {
             "system.name": name,
             "system.node_id": self.id,
@@ -128,11 +133,13 @@ def _encodings(secret):
 
 
 @asynccontextmanager
-async def members(root, names):
+async def members(root, names, settings=()):
     """The first one runs."""
     with vm_layer.host_untouched():
         async with trio.open_nursery() as nursery:
             found = [Member(nursery, root, name) for name in names]
+            for member in found:
+                member.settings.update(settings)
             await found[0].start()
             try:
                 yield found

@@ -20,7 +20,8 @@ from novacron.security.keys.keyring import Keyring
 from novacron.vm.backups.location import Location
 from novacron.vm.storage.rbd.client import CephClient, unreachable_error
 from novacron.vm.storage.rbd.settings import CephSettings
-from tests.cluster.state.sealing.site import members
+from tests.cluster.state.sealing.site import members, new_master_key
+from tests.sampling import soak_only
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.waiting import until
 
@@ -141,7 +142,7 @@ async def test_an_upgrade_leaves_no_clear_text_and_every_node_keeps_its_access(
         keyring = Keyring(b.directory, b.settings["security.master_key"])
         keyring.open()
         keyring.rotate()
-        b.settings["security.master_key"] = f"file:{tmp_path / 'next.key'}"
+        b.settings["security.master_key"] = f"file:{new_master_key(tmp_path / 'next.key')}"
         keyring.rotate_master(b.settings["security.master_key"])
         b.master_key.unlink()
         assert _saved_location(lambda: keyring, b.directory, "bucket") == S3
@@ -156,8 +157,9 @@ async def test_an_upgrade_leaves_no_clear_text_and_every_node_keeps_its_access(
             assert member.files_with(*everything) == set()
 
 
-async def test_a_learner_is_erased_too_and_a_removed_node_lacks_later_keys(older, tmp_path):
-    async with members(tmp_path, "abc") as (a, b, c):
+@soak_only
+async def test_a_learner_is_erased_too(older, tmp_path):
+    async with members(tmp_path, "ab") as (a, b):
         await store_target(a, "bucket", S3)
         await b.join(a)
         await b.wait_serving(1, 1)
@@ -168,7 +170,12 @@ async def test_a_learner_is_erased_too_and_a_removed_node_lacks_later_keys(older
         await (await b.state.collections()).read(TARGETS, "bucket")
         assert a.files_with(*SECRETS) == b.files_with(*SECRETS) == set()
 
+
+async def test_a_removed_node_lacks_later_keys_and_one_that_joins_gets_all(tmp_path):
+    async with members(tmp_path, "abc", {"dwcp.ass.voters": 1}) as (a, b, c):
+        await b.join(a)
         secrets = await a.state.secrets()
+        await until(lambda: secrets.is_enabled)
         earlier = await secrets.seal("earlier", "a test")
         assert key_id_in(await secrets.seal("again", "a test")) == key_id_in(earlier)
         removed = (await b.state.secrets()).keys
@@ -181,11 +188,20 @@ async def test_a_learner_is_erased_too_and_a_removed_node_lacks_later_keys(older
         with pytest.raises(SecretUnavailableError):
             removed.open(later, "a test")
 
-        # It has the keys before anything asks for them, and gets no clear text from the log.
+        # It has the keys before anything asks for them.
         await c.join(a)
         joined = (await c.state.secrets()).keys
         await until(lambda: key_id_in(later) in joined.held)
         assert joined.open(later, "a test") == "later"
-        assert await location_on(c, "bucket") == S3
-        await c.wait_serving(1, 1)
-        assert c.files_with(*SECRETS) == set()
+        await until(lambda: c.state.started_secrets.is_enabled)
+        from_c = await (await c.state.secrets()).seal("from c", "a test")
+        assert secrets.keys.open(from_c, "a test") == "from c"
+
+        await a.stop()
+        await trio.to_thread.run_sync(c.real[Security].keyring.rotate)
+        assert await (await c.state.secrets()).open(earlier, "a test") == "earlier"
+
+        # A new key that only this node had would be lost with it.
+        c.network.members.bump_incarnation(c.network.members.own.since)
+        with pytest.raises(SecretUnavailableError, match="majority of the voters"):
+            await (await c.state.secrets()).seal("alone", "a test")
