@@ -16,8 +16,11 @@ class MemoryFile:
 
     def __init__(self, text: str) -> None:
         descriptor = memfd_create("novacron")
-        self.close = weakref.finalize(self, os.close, descriptor)
+        self._finalizer = weakref.finalize(self, os.close, descriptor)
         os.fchmod(descriptor, 0o600)
         with open(descriptor, "w", encoding="utf-8", closefd=False) as file:
             file.write(text)
         self.path = f"/proc/{os.getpid()}/fd/{descriptor}"
+
+    def close(self) -> None:
+        self._finalizer()
