@@ -25,9 +25,10 @@ def cheap_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(passwords, "COST", (16, 8, 1))
 
 
-def totp(seed: str = SEED, steps_ahead: int = 0) -> str:
+def totp(seed: str = SEED) -> str:
+    """The next code, which is accepted already and for longest."""
     generator = TOTP(base64.b32decode(seed), 6, SHA1(), 30)
-    return generator.generate(int(time.time()) + 30 * steps_ahead).decode()
+    return generator.generate(int(time.time()) + 30).decode()
 
 
 class Visitor:

@@ -106,6 +106,7 @@ async def test_a_person_logs_in_on_one_node_and_is_named_on_the_other(
     assert mask("ncl_0123456789abcdef_secret") == "ncl_[redacted]"
 
     await a.real.stop()
+    await until(lambda: b.real[Network].session(a.id) is None)
     assert (await ada.ok("GET /whoami"))["name"] == "ada"
     refused = (
         await guest.send("POST /login/password", {"user": "bob", "password": PASSWORD})
@@ -212,12 +213,12 @@ async def test_guesses_are_slowed_on_all_nodes_and_the_user_still_gets_in(
 
     await Visitor(b).log_in("ada", code=totp())
     abroad = Visitor(b, address="198.51.100.1")
-    assert await abroad.refusal("ada", code=totp(steps_ahead=1)) == "login.throttled"
+    assert await abroad.refusal("ada", code=totp()) == "login.throttled"
     await abroad.log_in("ada", code=recovery.pop())
 
     # Someone who knows the password has few guesses at the code.
     assert await Visitor(a).refusal("ada", code="wrong") == "login.refused"
-    assert await Visitor(a).refusal("ada", code=totp(steps_ahead=1)) == "login.throttled"
+    assert await Visitor(a).refusal("ada", code=totp()) == "login.throttled"
     await admin.ok("POST /users/ada/reset", totp_secret="")
     await Visitor(b, address="203.0.113.99").log_in("ada")
 
