@@ -14,7 +14,7 @@ UserName = Annotated[str, Field(pattern=_NAME), AfterValidator(str.lower)]
 ProjectName = Annotated[str, Field(pattern=_PROJECT), AfterValidator(str.lower)]
 NewPassword = Annotated[str, Field(min_length=12, max_length=256)]
 Code = Annotated[str, Field(max_length=64)]
-Verifier = Annotated[str, Field(pattern="^[A-Za-z0-9_-]{43}$")]
+Verifier = Annotated[str, Field(pattern="^[A-Za-z0-9_-]+$", min_length=43, max_length=128)]
 
 
 class _FromClient(Request):
