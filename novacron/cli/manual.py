@@ -21,7 +21,10 @@ COMMAND_GROUPS = {
             "vm image network backup",
             "project apply inventory task events pool replica trash",
         ),
-        "Cluster": ("cluster nodes node", "rebalance context peers join identity"),
+        "Cluster": (
+            "cluster nodes node",
+            "rebalance context login logout whoami peers join identity",
+        ),
         "This node": (
             "status doctor logs config boot stop",
             "reload health alerts components environment database",
@@ -29,7 +32,7 @@ COMMAND_GROUPS = {
         "File transfers and links": ("send receive", "transfers links mode dwcp hde ml"),
         "Security": (
             "token audit",
-            "login logout whoami logins user group provider access certificate pki keys",
+            "user group provider logins access certificate pki keys",
         ),
         "Other": ("", "help version completion support proto"),
     },
