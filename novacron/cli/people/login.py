@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 _SLOW_DOWN_SECONDS = 5.0  # RFC 8628, 3.5
 _MAX_FAILED_POLLS = 3
+_OWN_LOGIN = "current"  # What the API takes for the id of the caller's login.
 
 
 def log_in(args: argparse.Namespace) -> int:
@@ -169,7 +170,7 @@ def log_out(args: argparse.Namespace) -> int:
             remedy="choose a context with --context, or revoke the token with `novacron token revoke`",
         )
     try:
-        client.delete("logins/current")
+        client.delete(f"logins/{_OWN_LOGIN}")
     except NodeDeniedError:
         text = "the login had already ended"
     else:
