@@ -209,6 +209,10 @@ security:
   # how long known tokens work while the database is unavailable.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   cluster_token_seconds: 15.0
+  # Seconds after which a person's login expires. The voter that opens the login applies its own
+  # value.
+  # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
+  login_seconds: 43200.0
   # Seconds between audit log anchors in the shared database (database.engine: postgresql). Root
   # on this host can rewrite records since the last anchor undetected, but none before it.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
