@@ -16,10 +16,12 @@ from novacron.cli.client_errors import NodeResponseError as NodeResponseError
 from novacron.cli.client_errors import NodeUnreachableError as NodeUnreachableError
 from novacron.cli.client_errors import ResourceMissingError as ResourceMissingError
 from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, selected_context
+from novacron.cli.current_project import selected_project
 from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
 from novacron.errors import ApiError
 from novacron.parsing.address import connectable_host, is_loopback, join_address
+from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.system import rights
 
 if TYPE_CHECKING:
@@ -42,6 +44,9 @@ _OUTCOME_HINTS = (
     ("transfers", "check with `novacron transfers`"),
     ("cluster/restore", "check with `novacron cluster status`"),
     ("tokens", "check with `novacron token list --cluster`"),
+    ("users", "check with `novacron user list`"),
+    ("groups", "check with `novacron group list`"),
+    ("logins", "check with `novacron logins`"),
 )
 
 
@@ -52,6 +57,8 @@ class NodeClient(ApiEndpoint):
         super().__init__(address, ca_file, tls=tls)
         self.user = ""  # The person who runs the command, for the node's audit log.
         self.node = ""  # The node that calls are forwarded to; empty for the one at the address.
+        self.project = ""  # Empty: the node chooses.
+        self._knows_projects = False
         self._token = token
 
     def get(
@@ -105,13 +112,34 @@ class NodeClient(ApiEndpoint):
         return f"{self.prefix}/api/v1/nodes/{quote(self.node, safe='')}/{path}"
 
     def headers(self) -> dict[str, str]:
-        """Return the authorization and user headers sent with every request."""
+        """Return the authorization, project and user headers sent with every request."""
         headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
+        if self.project:
+            headers["Novacron-Project"] = self.project
         if self.user:
             from urllib.parse import quote
 
             headers["NovaCron-User"] = quote(self.user, safe=" ()@", errors="replace")
         return headers
+
+    def check_knows_projects(self) -> None:
+        """Raise ApiError if the node would ignore the project, and take its ``web`` for another."""
+        if self._knows_projects or self.project in ("", DEFAULT_PROJECT):
+            return
+        from copy import copy
+
+        probe = copy(self)
+        probe.project = ""  # Otherwise an unknown project would be missing too.
+        try:
+            with suppress(NodeDeniedError):  # The call itself gets the better message.
+                probe.get("projects")
+        except ResourceMissingError:
+            raise NodeRefusedError(
+                f"cannot work in project {self.project}",
+                why="the node's release has no projects",
+                remedy="upgrade the cluster, or use --project default",
+            ) from None
+        self._knows_projects = True
 
     def _call_api(
         self,
@@ -122,7 +150,11 @@ class NodeClient(ApiEndpoint):
         timeout_seconds: float,
         length: int | None = None,
     ) -> Any:
-        changes = method != "GET" and not (method == "POST" and path.endswith(_READ_ONLY_POSTS))
+        # A login whose response was lost is of no use to anyone, so it can simply be repeated.
+        harmless = path.endswith(_READ_ONLY_POSTS) or path.startswith("login/")
+        changes = method != "GET" and not (method == "POST" and harmless)
+        if changes:
+            self.check_knows_projects()
         connection = self.connect(timeout_seconds)
         try:
             status, body = self._send_http_request(
@@ -293,18 +325,19 @@ def client_for(args: argparse.Namespace) -> NodeClient:
             name: value for name in context._asdict() if (value := getattr(args, name, None))
         }
         client = context_client(context._replace(**overrides))
+    client.project = selected_project(args, client.project)
     client.node = getattr(args, "at_node", None) or ""
     return client
 
 
-def context_client(context: Context) -> NodeClient:
+def context_client(context: Context, *, with_token: bool = True) -> NodeClient:
     """Return a client for a saved context; it never uses the local node's token or CA."""
     url = parse_address(context.address)
     tls = url.scheme == "https" if url.scheme else not is_loopback(url.host)
-    token = read_token(Path(context.token_file).expanduser(), required=True)
+    token = read_token(Path(context.token_file).expanduser(), required=True) if with_token else None
     ca_file = Path(context.ca_file).expanduser() if context.ca_file else None
     client = NodeClient(join_address(url.host, port_or_default(url)), token, ca_file, tls=tls)
-    client.prefix, client.proxy = url.path, context.proxy
+    client.prefix, client.proxy, client.project = url.path, context.proxy, context.project
     if not (url.scheme or tls) and client.has_proxy():
         # Loopback here means the proxy's host: the token would cross the network in the clear.
         client.tls = True

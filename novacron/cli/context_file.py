@@ -34,6 +34,7 @@ class Context(Record):
     token_file: str
     ca_file: str = ""  # Empty: the system's CAs.
     proxy: str = ""  # A URL, which may contain a password; `env` to use the environment; or empty.
+    project: str = ""  # Empty: the node chooses.
 
 
 class Contexts:
@@ -59,6 +60,7 @@ class Contexts:
                     str(one["token_file"]),
                     str(one.get("ca_file") or ""),
                     str(one.get("proxy") or ""),
+                    str(one.get("project") or ""),
                 )
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as exc:
             raise ContextError(
@@ -92,6 +94,15 @@ class Contexts:
                 why=exc.strerror or str(exc),
                 remedy="set XDG_CONFIG_HOME to a writable directory",
             ) from exc
+
+
+def login_directory() -> Path:
+    """Return where ``novacron login`` keeps the secret of each context."""
+    return Path(user_directory(), "novacron", "logins")
+
+
+def is_login_file(token_file: str | Path) -> bool:
+    return Path(token_file).parent == login_directory()
 
 
 def selected_context(args: argparse.Namespace) -> str:
@@ -139,6 +150,11 @@ def read_token(path: Path, *, required: bool) -> str | None:
     except (FileNotFoundError, PermissionError, IsADirectoryError) as exc:
         if not required:
             return None
+        if isinstance(exc, FileNotFoundError) and is_login_file(path):
+            raise NodeDeniedError(
+                f"not logged in to {path.stem}",
+                remedy=f"run `novacron login --context {path.stem}`",
+            ) from None
         why = exc.strerror or "the file is unreadable"
     except (OSError, UnicodeDecodeError):
         why = _NO_TOKEN

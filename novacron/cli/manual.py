@@ -19,15 +19,21 @@ COMMAND_GROUPS = {
     "novacron": {
         "VMs and storage": (
             "vm image network backup",
-            "apply inventory task events pool replica trash",
+            "project apply inventory task events pool replica trash",
         ),
-        "Cluster": ("cluster nodes node", "rebalance context peers join identity"),
+        "Cluster": (
+            "cluster nodes node",
+            "rebalance context login logout whoami peers join identity",
+        ),
         "This node": (
             "status doctor logs config boot stop",
             "reload health alerts components environment database",
         ),
         "File transfers and links": ("send receive", "transfers links mode dwcp hde ml"),
-        "Security": ("token audit", "access certificate pki keys"),
+        "Security": (
+            "token audit",
+            "user group provider logins access certificate pki keys",
+        ),
         "Other": ("", "help version completion support proto"),
     },
     "novacron vm": {
@@ -69,6 +75,7 @@ GENERAL_SECTIONS: dict[str, Any] = {
         "NOVACRON_CONFIG": "the configuration file, unless --config is given",
         "NOVACRON_CONTEXT": "the context, unless --context is given",
         "NOVACRON_DATA_DIR": "the node's data directory (system.data_dir)",
+        "NOVACRON_PROJECT": "the project, unless --project is given",
     },
 }
 

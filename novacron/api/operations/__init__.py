@@ -8,7 +8,9 @@ To add an operation:
    the response in ``novacron/responses/``. The handler's annotations name both.
 3. If its action is new, give it a role in ``novacron/security/access/policy.py``, with
    ``changes=True`` unless the method is GET.
-4. Run ``make docs``, which extends ``novacron.proto``. For a command see :mod:`novacron.cli`.
+4. Below ``@operation``, declare it ``@closed()`` to the members of projects, or open it with
+   ``@members(fields)``.
+5. Run ``make docs``, which extends ``novacron.proto``. For a command see :mod:`novacron.cli`.
 
 Every boot imports this package, so it imports no Pydantic records.
 """
@@ -26,7 +28,9 @@ from novacron.api.operations.models import Models
 from novacron.api.operations.networks import Firewalls, Networks, Nics
 from novacron.api.operations.node import Node
 from novacron.api.operations.operation import Operation, Services
+from novacron.api.operations.people import Logins, Users
 from novacron.api.operations.placement import Placement
+from novacron.api.operations.projects import ProjectOperations
 from novacron.api.operations.replicas import Replicas
 from novacron.api.operations.shared_state import SharedState
 from novacron.api.operations.status import Status
@@ -44,6 +48,8 @@ _GROUPS = (
     Alerts,
     Transfers,
     Tokens,
+    Logins,
+    Users,
     Trust,
     VmOperations,
     Nics,
@@ -55,6 +61,7 @@ _GROUPS = (
     BackupOperations,
     BackupAdministration,
     CephPoolAdministration,
+    ProjectOperations,
     Tasks,
     Node,
     Cluster,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from novacron import responses
+    from novacron.api.logins.wiring import LoginServices
     from novacron.api.operations.caller import Caller
     from novacron.cache import Cache
     from novacron.cluster.state.component import StateComponent
@@ -55,9 +57,54 @@ REQUEST_MODULES = (
     "novacron.orchestration.failover.requests",
     "novacron.orchestration.backups.requests",
     "novacron.orchestration.ceph.requests",
+    "novacron.orchestration.projects.requests",
     "novacron.orchestration.doctor.requests",
+    "novacron.api.operations.login_requests",
 )
 RESPONSE_MODULE = "novacron.api.operations.response_models"
+
+_Declared = TypeVar("_Declared", bound=Callable[..., Awaitable[object]])
+
+
+class Access(Record):
+    """What an operation means for projects; :mod:`novacron.api.projects` enforces it."""
+
+    is_open: bool
+    """Whether the members of a project may call it."""
+    fields: str
+    shows: str
+
+
+def members(fields: str = "", *, shows: str = "named") -> Callable[[_Declared], _Declared]:
+    """Open the decorated handler's operation or stream to the members of projects.
+
+    *fields* lists every field of the request, nested ones as ``nics.network``. One that names a
+    resource is followed by its kind in :data:`novacron.api.projects.references.KINDS`, as in
+    ``"vm:vm name:new snapshot start"``; the subject of the call comes first.
+
+    *shows* is the response's filter in :data:`novacron.api.projects.views.VIEWS`. ``named`` needs
+    none, as it is only about what the request names; nor does ``all``, which is about no project.
+    """
+    return partial(_declare, Access(True, fields, shows))
+
+
+def closed(fields: str = "", *, shows: str = "all") -> Callable[[_Declared], _Declared]:
+    """Deny the decorated handler's operation to members. Others get *fields* in their project."""
+    return partial(_declare, Access(False, fields, shows))
+
+
+def _declare(access: Access, handler: _Declared) -> _Declared:
+    vars(handler)["access"] = access
+    return handler
+
+
+UNDECLARED = Access(False, "", "all")
+
+
+def access_of(handler: object) -> Access:
+    """Return what :func:`members` or :func:`closed` has declared; without either, it is closed."""
+    found: Access = getattr(handler, "access", UNDECLARED)
+    return found
 
 
 class Operation(Record):
@@ -87,6 +134,12 @@ class Operation(Record):
     for read-only operations that reveal no secret."""
     dry_run: Literal["never", "always", "on request"] = "never"
     """Whether the call is a dry run. on request: if the request's field ``dry_run`` is true."""
+    at_voter: Literal["", "any", "first"] = ""
+    """Which voter serves it, having checked the caller's proof; see ``api/logins/relay.py``."""
+
+    @property
+    def access(self) -> Access:
+        return access_of(self.handler)
 
     @property
     def forwardable(self) -> bool:
@@ -172,6 +225,11 @@ class Services(Record):
     state: StateComponent | None = None
     monitoring: Monitoring | None = None
     resources: Resources | None = None
+    logins: Callable[[], LoginServices] | None = None  # Built by the first call.
+
+    def use_logins(self) -> LoginServices:
+        assert self.logins is not None
+        return self.logins()
 
 
 class Group:

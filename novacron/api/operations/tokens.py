@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.api.errors import NotSharedError
-from novacron.api.operations.operation import Group, operation
+from novacron.api.operations.operation import Group, closed, operation
 from novacron.errors import UnavailableError
+from novacron.security.access.resources import check_patterns, projects_in
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -23,6 +24,7 @@ class Tokens(Group):
     forgiving = True
 
     @operation("token.list", "GET /tokens", action="token.read")
+    @closed(shows="tokens")
     async def list_tokens(self, caller: Caller, request: requests.Nothing) -> responses.TokenList:
         """List node and cluster tokens, including recently revoked ones, without their secrets. If
         the database is unavailable, returns the node's tokens and the reason."""
@@ -35,13 +37,19 @@ class Tokens(Group):
         return response
 
     @operation("token.create", "POST /tokens", creates=True)
+    @closed()
     async def create(
         self, caller: Caller, request: requests.TokenRequest
     ) -> responses.CreatedToken:
         """Create an API token. Its secret is returned only in this response."""
         in_database = self._services.cluster_tokens
         scope = request.scope or ("node" if in_database is None else "cluster")
-        token_args = (request.name, request.role, request.ttl, request.resources)
+        resources = request.resources
+        if projects_in(resources):
+            from novacron.api.operations.project_records import ProjectRecords
+
+            resources = await ProjectRecords(self._services).stamp(check_patterns(resources))
+        token_args = (request.name, request.role, request.ttl, resources)
         if scope == "node":
             own = self._services.security.tokens
             created = await trio.to_thread.run_sync(own.create_blocking, *token_args)
@@ -64,6 +72,7 @@ class Tokens(Group):
         }
 
     @operation("token.revoke", "DELETE /tokens/{id}")
+    @closed()
     async def revoke(self, caller: Caller, request: requests.OfToken) -> responses.RevokedToken:
         """Revoke a token, immediately on this node and on the others once they are notified. With
         PostgreSQL, that takes at most security.cluster_token_seconds."""
@@ -75,6 +84,7 @@ class Tokens(Group):
         return {"id": id, "state": "revoked", "scope": "cluster" if shared else "node"}
 
     @operation("token.rotate", "POST /tokens/{id}/rotate")
+    @closed()
     async def rotate(
         self, caller: Caller, request: requests.RotationRequest
     ) -> responses.RotatedToken:

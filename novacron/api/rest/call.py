@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import re
 import secrets
+from typing import TYPE_CHECKING
+from urllib.parse import parse_qsl
 
 import trio
 
+from novacron.api.errors import InvalidRequestError
 from novacron.api.operations.caller import Caller
 from novacron.api.operations.operation import Operation
 from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, find_header
 from novacron.log import spans
+from novacron.parsing.project_names import PROJECT_PATTERN
 from novacron.security import Principal
+
+if TYPE_CHECKING:
+    from novacron.api.logins.person import Person
 
 PREFIX = "/api/v1"
 SESSION_PATH = PREFIX + "/session"
@@ -44,12 +52,15 @@ class ApiCall:
         parent = spans.parse_traceparent(find_header(scope["headers"], b"traceparent"))
         self.span = spans.begin(self.method, "server", parent)
         self.principal: Principal | None = None
+        self.person: Person | None = None  # If the caller has logged in.
+        self.credential = ""  # The secret that the caller has presented.
         self.caller: Caller | None = None  # Set once the call is authorised.
         self.status: int | None = None  # Set once the response has started.
         self.reading = False
         self.by_cookie = False
         self.operation: Operation | None = None  # Set once a REST call is routed.
         self.dry_run = False
+        self.open_to_members = False  # Set by whatever routes the call.
 
     async def send(self, message: Message) -> None:
         """Send an ASGI response message, adding security and request id headers."""
@@ -84,6 +95,19 @@ class ApiCall:
         if self.status is not None:
             span.attributes["http.response.status_code"] = self.status
             span.error = f"status {self.status}" if self.status >= 500 else ""
+
+
+def current_project(scope: Scope, *, is_stream: bool) -> str:
+    """Return the project that a call names, or "". A browser's streams can have no headers."""
+    where, header = "header.Novacron-Project", find_header(scope["headers"], b"novacron-project")
+    text = header.decode("latin-1") if header else ""
+    if is_stream and not text:
+        query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
+        where, text = "query.project", query.get("project", "")
+    if (name := text.strip().lower()) and not re.fullmatch(PROJECT_PATTERN, name):
+        fault = "must be up to 32 letters, digits and -, and start and end with a letter or digit"
+        raise InvalidRequestError([(where, fault)])
+    return name
 
 
 def replay_body(body: bytes, receive: Receive) -> Receive:

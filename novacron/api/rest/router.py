@@ -18,6 +18,7 @@ from novacron.api.operations.operation import (
     Response,
     Services,
     match_path,
+    members,
     split_vm_node,
     wait_for_orchestration,
 )
@@ -115,15 +116,35 @@ class Router:
     ) -> Response:
         """Run an authorised operation on this node or its target node, and return the result."""
         caller: Caller = state["caller"]
-        handler = operation.handler
+        handler, guard = operation.handler, None
+        if caller.needs_guard(operation.access, request):
+            # Imported lazily to keep boot fast.
+            from novacron.api.projects.guard import CallGuard
+
+            guard = CallGuard(self._services, caller, operation.action, operation.access)
+            request = await guard.admit(request)
         if operation.orchestrated or node:
             await wait_for_orchestration(self._services)
             handler = await self._select_handler(operation, caller, request, node)
+        if guard is not None and handler is operation.handler:
+            request = await guard.resolve_here(request)
+        if operation.at_voter and not caller.via:
+            relayed = await self._services.use_logins().relay.call(
+                operation.name,
+                request,
+                caller.credential,
+                caller.source,
+                first=operation.at_voter == "first",
+            )
+            if relayed is not None:
+                return relayed
         if operation.lasts:
             state["deadline"].deadline += getattr(request, operation.lasts)
         if operation.lasts == "wait" and "stopping" in state:
-            return await _poll_until_shutdown(handler, caller, request, state["stopping"])
-        return await handler(caller, request)
+            response = await _poll_until_shutdown(handler, caller, request, state["stopping"])
+        else:
+            response = await handler(caller, request)
+        return response if guard is None else guard.filter(response)
 
     async def _select_handler(
         self, operation: Operation, caller: Caller, request: Any, node: str
@@ -184,6 +205,7 @@ class Router:
 
         return forward_or_read_from_catalog if operation.name == "vm.read" else forward_to_owner
 
+    @members(shows="all")
     async def _get_openapi(self, caller: Caller, request: requests.Nothing) -> responses.Interface:
         """Get the OpenAPI 3.1 document of this API."""
         path_prefix = self._services.configuration.loaded.settings.api.path_prefix

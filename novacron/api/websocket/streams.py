@@ -19,14 +19,18 @@ import trio
 from novacron.api.errors import GuestUnreachableError, StreamInvalidError, UnauthenticatedError
 from novacron.api.operations.forwarding import forwarder_for
 from novacron.api.operations.operation import (
+    Access,
     Group,
     Services,
+    access_of,
     match_path,
+    members,
     request_record,
     split_vm_node,
     wait_for_orchestration,
 )
 from novacron.api.operations.task_events import TaskEvents
+from novacron.api.operations.vms import IMPORT_FIELDS
 from novacron.api.rest.problems import http_status_of, problem_of
 from novacron.api.websocket.consoles import SerialConsolesByVm
 from novacron.api.websocket.download import HttpDownload
@@ -46,12 +50,15 @@ from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.scheduler.component import Scheduling
 from novacron.orchestration.storage.component import Storage
 from novacron.orchestration.vms.component import Vms
+from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.record import Record
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from novacron.api.operations.caller import Caller
+    from novacron.api.operations.operation import Operation
+    from novacron.api.projects.guard import CallGuard
     from novacron.orchestration.images.requests import SendImage
     from novacron.orchestration.imports import requests as import_requests
     from novacron.orchestration.requests import FollowEvents, OfVm, OpenConsole, OpenPort, ReadLog
@@ -76,6 +83,10 @@ class StreamOperation(Record):
     resumable: bool = False  # Whether clients can resume, so a slow reader may be disconnected.
     downloads: bool = False  # Whether a plain GET returns the data as its body.
 
+    @property
+    def access(self) -> Access:
+        return access_of(self.handler)
+
     def request_record(self) -> type[BaseModel]:
         """Return the Pydantic class of this stream's request."""
         return request_record(self.request)
@@ -93,14 +104,16 @@ class Streams(Group):
         """The broadcaster of this node's events to WebSocket clients."""
         return EventFeed(self._services.configuration.loaded.settings.api.max_connections)
 
+    @members("name:event kind after", shows="events")
     async def events(self, caller: Caller, request: FollowEvents, stream: WebSocket) -> None:
         """Stream events, one text message each; `{"lost": true}` means that some were discarded.
         With `kind=task` and a task id as `name`, follow that task on whichever node it runs."""
         if task := await TaskEvents.find(self._orchestration, caller, request):
             await self._event_feed.serve_task(task, request.after, stream)
         else:
-            await self._event_feed.serve(self._host.events, request, stream)
+            await self._event_feed.serve(self._host.events, request, stream, caller.scope.events)
 
+    @members("vm:vm replay")
     async def console(self, caller: Caller, request: OpenConsole, stream: WebSocket) -> None:
         """Attach to the serial console, shared by all clients. Recent output is replayed first."""
         vms = await self._use(Vms)
@@ -117,6 +130,7 @@ class Streams(Group):
                 await stream.send(shown["text"].encode())
             await _relay(stream, guest)
 
+    @members("vm:vm")
     async def screen(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:
         """Connect to the VM's display using the VNC protocol."""
         guest = await (await self._use(Vms)).access.screen(request.vm)
@@ -124,6 +138,7 @@ class Streams(Group):
             await stream.accept()
             await _relay(stream, guest)
 
+    @members("vm:vm port")
     async def port(self, caller: Caller, request: OpenPort, stream: WebSocket) -> None:
         """Open a TCP connection to a port of the guest."""
         guest = await (await self._use(Vms)).access.port(request.vm, request.port)
@@ -136,6 +151,7 @@ class Streams(Group):
                     remedy="check the program that listens on that port",
                 )
 
+    @members("name:new project:project pool:pool checksum kind file sha256 size data_bytes")
     async def upload_image(
         self, caller: Caller, request: SendImage, stream: WebSocket | HttpUpload
     ) -> None:
@@ -152,9 +168,11 @@ class Streams(Group):
             str(caller),
             _uploaded_file(stream, request.data_bytes),
             request.file,
+            request.project or DEFAULT_PROJECT,
         )
         await stream.send_json(self._task_response(task))
 
+    @members(f"{IMPORT_FIELDS} size data_bytes foreign")
     async def import_vm(
         self, caller: Caller, request: import_requests.SendVm, stream: WebSocket | HttpUpload
     ) -> None:
@@ -168,9 +186,17 @@ class Streams(Group):
             )
         else:
             pool = request.pool if "pool" in request.model_fields_set else None
-            task = await imports.receive(request.name or "", request.size, str(caller), file, pool)
+            task = await imports.receive(
+                request.name or "",
+                request.size,
+                str(caller),
+                file,
+                pool,
+                request.project or DEFAULT_PROJECT,
+            )
         await stream.send_json(self._task_response(task))
 
+    @members("vm:vm")
     async def export_vm(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:
         """Export a VM as an archive, followed by `{"end": true, "sha256": …}`. A plain GET returns
         the archive as its body."""
@@ -235,6 +261,13 @@ class Streams(Group):
             raise StreamInvalidError("cannot open the WebSocket stream", why=fault)
         query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
         in_path, node = split_vm_node(in_path, scope["state"].get("node", ""))
+        # The gate has read `project`, which is also a field of the uploads.
+        is_field = "project" in row.request_record().model_fields
+        query = [
+            (name, text.strip().lower() if name == "project" else text)
+            for name, text in query
+            if name != "project" or (is_field and text)
+        ]
         request = parse_query(row.request_record(), in_path, query)
         work = await self.select_handler(row, scope["state"]["caller"], request, node)
         if uploaded:
@@ -276,6 +309,8 @@ class Streams(Group):
     ) -> Callable[[Any], Awaitable[None]]:
         """Return a handler that runs the stream locally or relays it to its target node."""
         await wait_for_orchestration(self._services)
+        if guard := self.guard(row, caller, request):
+            request = await guard.admit(request)
         forwarder = await forwarder_for(self._orchestration, request, node)
         owner = await forwarder.find_owner(request, caller.principal, node) if forwarder else None
         caller.here = bool(node)
@@ -292,10 +327,22 @@ class Streams(Group):
 
         return run_or_relay_stream
 
+    def guard(
+        self, row: Operation | StreamOperation, caller: Caller, request: BaseModel
+    ) -> CallGuard | None:
+        """Return what confines a call to its caller's projects, unless those play no part."""
+        if not caller.needs_guard(row.access, request):
+            return None
+        from novacron.api.projects.guard import CallGuard
+
+        return CallGuard(self._services, caller, row.action, row.access)
+
     async def run(self, row: StreamOperation, caller: Caller, request: Any, stream: Any) -> None:
         """Run the stream operation *row* on this node."""
+        guard = self.guard(row, caller, request)
         try:
-            await row.handler(caller, request, stream)
+            with guard.while_vm_stays(request) if guard else contextlib.nullcontext():
+                await row.handler(caller, request, stream)
         except OSError as exc:
             raise GuestUnreachableError(
                 "cannot connect to the VM",

@@ -23,7 +23,13 @@ from novacron.cli.storage.upload import upload
 from novacron.cli.stored import ArgumentError
 from novacron.cli.streams import StreamBrokenError, open_stream, run
 from novacron.cli.task_progress import TaskRunner, start_hint, with_notes
-from novacron.cli.vm.arguments import VM, fetch_vm, parse_integer, parse_name, parse_network_name
+from novacron.cli.vm.arguments import (
+    VM,
+    fetch_vm,
+    parse_full_name,
+    parse_integer,
+    parse_network_name,
+)
 from novacron.system import rights
 from novacron.system.standard_streams import discard_stdout
 
@@ -153,7 +159,9 @@ def import_vm(args: argparse.Namespace) -> int:
     from novacron.cli.vm import foreign
 
     def summarize(task: responses.Task) -> str:
-        name = cell(task["subject"])
+        # The task was queued before the archive's name was known.
+        vm = (task.get("result") or {}).get("vm") or {}
+        name = cell(vm.get("name") or task["subject"])
         line = with_notes(f"imported {name}; {start_hint(name, task)}", task)
         return line + foreign.format_omissions(
             cast("responses.TaskNotes", task.get("result") or {})
@@ -198,7 +206,7 @@ COMMANDS = [
         },
         import_vm,
         argument("FILE", "local file"),
-        option("--name NAME", "VM name (default: the original name)", type=parse_name),
+        option("--name NAME", "VM name (default: the original name)", type=parse_full_name),
         option(
             "--pool POOL",
             "storage pool for its disks (default: for an export their former pools, else local)",

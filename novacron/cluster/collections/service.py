@@ -55,10 +55,14 @@ class Collections:
         """Set after the first full listing; until then the replica dates from the last run."""
         self.stopped = trio.Event()
         """Set when :meth:`run` ends; a state component that restarts has new collections."""
+        self.last_commit: Revision | None = None
+        """Of this node's latest change to a record."""
+        self._advanced = trio.Event()
         self._store = store
         self._copy = ReplicaFile(path)
         self._values: dict[str, bytes] = {}
         self._position: Revision | None = None
+        self._advanced = trio.Event()
         self._ahead: dict[str, Revision] = {}
         """Keys for which this node's own reads and commits are ahead of the watch."""
         self._views: dict[str, tuple[Collection[Any], dict[str, Any]]] = {}
@@ -66,6 +70,7 @@ class Collections:
         self._reload_subscribers: list[Callable[[], None]] = []
         self._unsaved: set[str] = set()
         self._save_all = False
+        self._erase_requested = False
         self._save_failure = ""
         self._save_requested = trio.Event()
         self._publications: dict[str, Callable[[], Any]] = {}
@@ -117,6 +122,12 @@ class Collections:
         self._update_replica_if_newer(entry.key, entry.value, entry.revision)
         return _decode(collection, key, entry.value), entry.revision
 
+    async def catch_up(self, *revisions: Revision | None) -> None:
+        """Wait until the views have every change up to *revisions*; the caller sets a deadline."""
+        for revision in filter(None, revisions):
+            while self._position is None or self._position < revision:
+                await self._advanced.wait()
+
     async def read_all(
         self, collection: Collection[T], *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> dict[str, T]:
@@ -145,7 +156,13 @@ class Collections:
                 if change.key.startswith(PREFIX):
                     value = change.value if isinstance(change, Put) else None
                     self._update_replica_if_newer(change.key, value, revision)
+                    self.last_commit = revision
         return revision
+
+    async def wait_for(self, revision: Revision) -> None:
+        """Wait until the views show the change that another node has made at *revision*."""
+        while self._position is None or self._position < revision:
+            await self._advanced.wait()
 
     async def update(
         self,
@@ -204,6 +221,11 @@ class Collections:
                 await self._save_replica()
                 await trio.to_thread.run_sync(self._copy.close)
 
+    def erase_history_soon(self) -> None:
+        """Have the former values of records erased from the replica's file with the next save."""
+        self._erase_requested = True
+        self._save_requested.set()
+
     def reload(self) -> None:
         """List all records again after the store switched to a state with other revisions."""
         self._position = None
@@ -246,6 +268,10 @@ class Collections:
     def _advance_watch_revision(self, position: Revision) -> None:
         """Record that the replica has every change up to *position*."""
         self._position = position
+        self._advanced.set()
+        self._advanced = trio.Event()
+        self._advanced.set()
+        self._advanced = trio.Event()
         self._ahead = {key: ahead for key, ahead in self._ahead.items() if ahead > position}
 
     def _update_replica_if_newer(self, key: str, value: bytes | None, revision: Revision) -> None:
@@ -292,12 +318,15 @@ class Collections:
     async def _save_replica(self) -> None:
         keys, self._unsaved = self._unsaved, set()
         everything, self._save_all = self._save_all, False
+        erase, self._erase_requested = self._erase_requested, False
         try:
             if everything:
                 await trio.to_thread.run_sync(self._copy.replace, dict(self._values))
             elif keys:
                 changes = {key: self._values.get(key) for key in keys}
                 await trio.to_thread.run_sync(self._copy.save, changes)
+            if erase:
+                await trio.to_thread.run_sync(self._copy.erase_history)
         except OSError as exc:
             # Retry with the next change: a full disk must not stop the watch.
             self._save_all = True

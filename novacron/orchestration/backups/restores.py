@@ -14,9 +14,11 @@ from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.parsing.project_names import in_project, project_of
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.references import as_name
 from novacron.vm.archive import UnpackedVm
 from novacron.vm.backups.index import Index
 from novacron.vm.backups.reader import BackupReader
@@ -67,7 +69,7 @@ class BackupRestores:
     async def restore(self, request: RestoreBackup, caller: str) -> Task:
         await self._library.find_target(request.target)
         self._pools.get(request.pool or LOCAL)
-        name = request.name or request.source
+        name = _new_name(request, as_name(request.source))
         await self._check_name_free(name)
         arguments = RestoreTask(id=new_id(), request=request)
         task = await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
@@ -93,7 +95,7 @@ class BackupRestores:
             index, request.target, request.source, request.at, or_namesake=True
         )
         reader = await BackupReader.open(repository, index, backup, byte_progress(task))
-        await self._check_name_free(request.name or (changes or reader.manifest.vm).name)
+        await self._check_name_free(_new_name(request, (changes or reader.manifest.vm).name))
         pool = self._imports.pool_choice(task, arguments.id, request.pool)
         if request.live:
             await self._live.defer_disks(task, arguments.id, request, reader)
@@ -108,25 +110,35 @@ class BackupRestores:
         origin: responses.VmOrigin = {"backup": backup_view(request.target, reader.backup)}
         if notes:
             origin["warning"] = "; ".join(notes)
-        await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, origin)
+        await self._imports.create_vm(
+            task, arguments.id, request.name or "", pool, unpack, origin, project=request.project
+        )
 
     def _notes(self, request: RestoreBackup, index: Index, reader: BackupReader) -> list[str]:
         notes = reader.doubts + [
             f"network {one['name']} was created like this: `{create_command(one)}`"
             for one in reader.manifest.networks
             if one["name"] not in self._networks.networks
+            and project_of(_new_name(request, reader.manifest.vm.name))
+            == project_of(reader.manifest.vm.name)
         ]
         vm, cluster = reader.manifest.vm, reader.backup.cluster
         if cluster not in ("", self._library.cluster_id()):
             notes.append(f"the backup was made by another cluster, {cluster[:8]}")
         restored = lineage_of(vm.id, vm.name, vm.model_dump(include=LINEAGE_FIELDS))
         candidates = self._library.match(index, request.source).backups
-        is_gone = all(one.name.lower() != request.source.lower() for one in self._library.vms())
+        is_gone = all(
+            one.name.lower() != as_name(request.source).lower() for one in self._library.vms()
+        )
         if is_gone and not all(is_own(one, restored) for one in candidates):
             notes.append(
                 f"several VMs had the name {vm.name}, and this is the one with the id {vm.id[:8]}; `novacron backup list {vm.name}` shows the backups of all"
             )
         return notes
+
+
+def _new_name(request: RestoreBackup, former: str) -> str:
+    return request.name or (in_project(request.project, former) if request.project else former)
 
 
 async def run_subtask(

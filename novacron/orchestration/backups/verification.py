@@ -19,6 +19,7 @@ from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.references import as_name
 from novacron.units import GIB
 from novacron.vm import archive
 from novacron.vm.backups.reader import BackupReader
@@ -70,7 +71,9 @@ class BackupVerification:
         if request.source is None and (request.boot or request.at is not None):
             raise VmInvalidError("--boot and --at apply to one backup", remedy="name its VM")
         arguments, subject = VerifyTask(id=new_id(), request=request), request.source or target.name
-        return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
+        return await self._tasks.enqueue(
+            arguments, as_name(subject), caller=caller, holds=[arguments.id]
+        )
 
     async def _run(self, task: TaskContext, arguments: VerifyTask) -> None:
         request = arguments.request
@@ -124,7 +127,7 @@ class BackupVerification:
         await task.record_undo(undo)
         vm, images = await reader.unpack(self._pools, pool, arguments.id, self._isolate)
         task.progress("waiting for the guest agent")
-        await self._admission.admit(vm, Purpose.IMPORT, runs=True)
+        await self._admission.admit(vm, Purpose.IMPORT, runs=True, trial=True)
         with self._admission.reserving(vm):
             began = trio.current_time()
             guest = await self._hypervisor.start(vm, {image.id: image for image in images})
@@ -142,7 +145,7 @@ class BackupVerification:
     async def _isolate(self, vm: Vm) -> Vm:
         changes = {"name": _trial_name(vm.id), "nics": (), "pci_devices": (), "firewall": None}
         vm = Vm.model_validate(vm.model_dump(exclude=set(PolicySettings.__annotations__)) | changes)
-        await self._admission.admit(vm, Purpose.IMPORT, runs=True)
+        await self._admission.admit(vm, Purpose.IMPORT, runs=True, trial=True)
         return await self._power.make_bootable(vm)
 
     async def _wait_for_agent(self, vm: Vm, guest: Guest, timeout_seconds: float) -> str:

@@ -13,13 +13,16 @@ from novacron.orchestration.doctor.backup_targets import target_checks
 from novacron.orchestration.doctor.disk import check_disk
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
 from novacron.orchestration.doctor.pools import check_lost_pool
+from novacron.orchestration.doctor.projects import project_checks
 from novacron.orchestration.doctor.runner import Check
+from novacron.orchestration.doctor.secrets import check_secrets
 from novacron.orchestration.doctor.secure_boot import check_secure_boot
 from novacron.orchestration.doctor.service import Doctor
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.networks.component import GuestNetworks
+from novacron.orchestration.projects.component import Projects
 from novacron.orchestration.storage.pool_losses import find_losses
 
 if TYPE_CHECKING:
@@ -34,12 +37,16 @@ class DoctorServices(FeatureServices):
         networks: GuestNetworks | None,
         backups: Backups | None,
         reserve: DiskReserve,
+        projects: Projects | None,
     ) -> None:
+        self._projects = projects
+        self._cluster = context.cluster
         self._reserve = reserve
         self._backups = backups
         self._networks = networks
         self._doctor = Doctor(context, host.hypervisor, host.pools, self._more_checks)
         self._host = host
+        self._context = context
 
     async def open(self) -> None:
         with contained("remove leftovers of the doctor's tests"):
@@ -51,12 +58,15 @@ class DoctorServices(FeatureServices):
             await self._networks.use_if_up()
         backups = None if self._backups is None else await self._backups.use_if_up()
         targets = {} if backups is None else await target_checks(backups.probes)
+        if self._projects is not None and (projects := await self._projects.use_if_up()):
+            targets = {**targets, **project_checks(projects, self._cluster)}
         return await self._doctor.run_host_checks(timeout_seconds, targets)
 
     def _more_checks(self) -> Mapping[str, Check]:
         disk = partial(check_disk, self._reserve)
         secure_boot = partial(check_secure_boot, self._host.inventory, self._host.pools)
         own: dict[str, Check] = {"disk": disk, "secure-boot": secure_boot}
+        own["secrets"] = partial(check_secrets, self._context)
         return {**own, **self._lost_pool_checks(), **self._network_checks()}
 
     def _lost_pool_checks(self) -> Mapping[str, Check]:

@@ -5,16 +5,19 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import AsyncIterable, Callable, Sequence
+from contextlib import nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 import trio
 
 from novacron.component import JsonObject
-from novacron.files.stored import Stored, new_id
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.images.requests import ImportImage, ListImages
+from novacron.orchestration.images.users import is_user_in
+from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -26,6 +29,7 @@ from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.formats import Kind
 from novacron.vm.storage.images.incoming import Received, receive
 from novacron.vm.storage.images.names import (
+    content_reference,
     file_name_of,
     is_catalog_name,
     name_from_source,
@@ -47,6 +51,10 @@ class _NewImage(TaskArguments):
     kind: Kind | None = None
     sha256: str = ""
     """The SHA-256 or SHA-512 that the received file must have."""
+    project: Annotated[str | None, OMITTED_IF_EMPTY] = None
+    """That of a name which is derived from the file."""
+    is_copy: Annotated[bool, OMITTED_IF_EMPTY] = False
+    """Whether it comes from another node, so that its project has already been charged for it."""
 
 
 class _Upload(Stored):
@@ -88,9 +96,11 @@ class ImageInUseError(VmConflictError):
 
     @classmethod
     def from_users(cls, name: str, users: Sequence[str]) -> ImageInUseError:
-        more = f" and {len(users) - 5} more" if len(users) > 5 else ""
+        named = [one for one in users if is_user_in(one, project_of(name).__eq__)]
+        more = f" and {len(named) - 5} more" if len(named) > 5 else ""
+        others = ["VMs of other projects"] if len(named) < len(users) else []
         error = cls(
-            f"image {name} is in use by {', '.join(users[:5])}{more}",
+            f"image {name} is in use by {', '.join(others + named[:5])}{more}",
             remedy="delete those first, or wait until they no longer need the image",
         )
         error.users = users
@@ -114,6 +124,7 @@ class Images:
         self._other_users = other_users
         self._hypervisor = host.hypervisor
         self._power = host.power
+        self._projects = host.admission.projects
         self._names = names
         self._secret_urls_by_task: dict[str, str] = {}
         host.tasks.register(ImportTask, self._import_uploaded_image)
@@ -189,7 +200,7 @@ class Images:
         """Return the VMs, replicas, trash entries and unfinished tasks that use *image*."""
         # A VM that is still being placed refers to its images by name or checksum.
         named = re.compile(
-            rf'{image.id}|("(image|iso|kernel|initrd)": |"extra_isos": [^]]*)"({re.escape(image.name)}|{image.sha256})"',
+            rf'{image.id}|("(image|iso|kernel|initrd)": |"extra_isos": [^]]*)"({re.escape(image.name)}|{content_reference(image)})"',
             re.IGNORECASE,
         )
         tasks = [
@@ -219,8 +230,18 @@ class Images:
         caller: str,
         content: AsyncIterable[bytes] | FileSource,
         file_name: str = "",
+        project: str = DEFAULT_PROJECT,
+        *,
+        is_copy: bool = False,
     ) -> Task:
-        """Receive an uploaded image and queue the task that imports it. Raises VmError."""
+        """Receive an uploaded image and queue the task that imports it. Raises VmError.
+
+        Without a *name*, it gets one from *file_name*, in *project*.
+        """
+        if not is_copy:
+            known_as = name or full_name(project, name_from_source(file_name))
+            downloads = is_checksum_url(checksum)
+            await self._projects.check_image(known_as, pool or "local", downloads=downloads)
         checksum = await self._read_checksum(checksum, file_name, pool or "local")
         if name:
             self._names.check(name, pool or "local")
@@ -234,10 +255,12 @@ class Images:
                 "name": name,
                 "kind": kind or None,
                 "sha256": checksum,
+                "is_copy": is_copy,
                 "received": received._asdict(),
+                "project": None if name or project == DEFAULT_PROJECT else project,
             }
         )
-        subject = name or name_from_source(received.source)
+        subject = name or full_name(project, name_from_source(received.source))
         return await self._tasks.enqueue(arguments, subject, caller=caller)
 
     async def fetch(self, request: ImportImage, caller: str) -> Task:
@@ -246,8 +269,10 @@ class Images:
         address = parse((await self.find_published(published)).url if published else request.url)
         checksum = request.checksum or request.sha256
         await self._pools.require_present([self._pools.get(request.pool).name])
-        name = request.name or stored_name(published) or name_from_source(request.url)
+        derived = stored_name(published) or name_from_source(request.url)
+        name = request.name or full_name(request.project or DEFAULT_PROJECT, derived)
         self._names.check(name, request.pool)
+        await self._projects.check_image(name, request.pool, downloads=True)
         arguments = FetchTask(
             id=new_id(),
             name=name,
@@ -338,12 +363,17 @@ class Images:
                 id=task.id,
                 progress=lambda step, done, total: context.progress(step, done, total, "bytes"),
             )
+        if task.project:
+            image = image.model_copy(update={"name": full_name(task.project, image.name)})
         known = await self._names.find_duplicate(image)
         if known and await self._is_spare_copy(image, known):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))
             await context.commit(result=_image_task_result(known))
             return
-        async with self._names.claimed(image, exact=bool(task.name)) as image:
+        async with (
+            self._names.claimed(image, exact=bool(task.name)) as image,
+            nullcontext() if task.is_copy else self._projects.reserving_image(image),
+        ):
             await context.commit(
                 self._inventory.image_to_record(image), result=_image_task_result(image)
             )
@@ -371,6 +401,7 @@ def image_view(image: Image) -> responses.ImageFile:
     return {
         "id": image.id,
         "name": image.name,
+        "project": project_of(image.name),
         "kind": image.kind,
         "pool": image.pool,
         "format": image.format,

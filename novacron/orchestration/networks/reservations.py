@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -45,6 +45,7 @@ from novacron.orchestration.networks.records import NETWORKS, NICS, GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.orchestration.vms.blueprint import new_mac, with_published_ports
+from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.pci import NIC_SLOTS
@@ -91,12 +92,15 @@ class NicReservations:
         """Return *request* with a NIC in the default network, if it asks for no other."""
         with trio.move_on_after(LOAD_SECONDS):
             await self._topology.cluster.load()
-        defaults = [one for one in self._topology.networks.values() if one.default]
-        if request.nics or request.bridge or not defaults:
+        default = self._topology.default_for(request.name)
+        if request.nics or request.bridge or default is None:
             return request
-        # Restoring a backup may bring an earlier default back.
-        newest = max(defaults, key=lambda one: one.created_at)
-        return request.model_copy(update={"nics": (NewNic(network=newest.name),)})
+        return request.model_copy(update={"nics": (NewNic(network=default.name),)})
+
+    async def shared_with(self, project: str) -> Collection[str]:
+        with trio.move_on_after(LOAD_SECONDS):
+            await self._topology.cluster.load()
+        return self._topology.shared_with(project)
 
     async def check_request(self, request: CreateVm) -> None:
         """Raise VmError if no node could give a new VM its NICs, before images are fetched."""
@@ -276,7 +280,7 @@ class NicReservations:
             )
         mac = parse_mac(request.mac, what) if request.mac else new_mac()
         if any(nic.mac.lower() == mac for nic in vm.nics):
-            raise taken_error(vm.name, mac, "MAC address", "another of its NICs")
+            raise taken_error(vm.name, mac, "MAC address", None)
         default: NicModel = "e1000e" if vm.os == "windows" else "virtio"
         model = request.model or (vm.nics[0].model if vm.nics else default)
         if name == USER_NETWORK:
@@ -299,7 +303,7 @@ class NicReservations:
         network = await self.find_network(name, latest=bool(request.trunk))
         addresses = {one.version: str(one) for one in parse_one_per_version(request.ips, what)}
         for address in addresses.values():
-            if why := self._why_unusable(address, network):
+            if why := self._why_unusable(vm, address, network):
                 remedy = f"choose a free address in {' or '.join(network.subnets)}, or omit --ip"
                 if not network.subnets:
                     remedy = "omit --ip to use the LAN's DHCP, or create the network with --subnet"
@@ -332,10 +336,12 @@ class NicReservations:
             if holder is not None and holder.vm_id != vm.id and address in holder.addresses:
                 raise taken_error(vm.name, address, "address", holder.vm_name)
 
-    def _why_unusable(self, address: str, network: GuestNetwork) -> str:
+    def _why_unusable(self, vm: Vm, address: str, network: GuestNetwork) -> str:
         for other in self._topology.networks.values():
             if address in other.outside_addresses:
-                return f"{address} is the outside address of network {other.name}"
+                is_own = other is network or project_of(other.name) == project_of(vm.name)
+                owner = f"network {other.name}" if is_own else "a network of another project"
+                return f"{address} is the outside address of {owner}"
         for node in self._topology.nodes.values():
             if address == node.address:
                 return f"{address} is the address of node {node.name}"
@@ -467,7 +473,7 @@ class NicReservations:
         addresses = {
             ip_address(one).version: str(ip_address(one))
             for one in addresses_of(nic)
-            if draft.fixed_addresses or not (one in lost or self._why_unusable(one, network))
+            if draft.fixed_addresses or not (one in lost or self._why_unusable(vm, one, network))
         }
         for subnet in map(ip_network, network.subnets if network.kind == "private" else ()):
             if subnet.version in addresses:

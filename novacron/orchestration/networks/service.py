@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import trio
@@ -13,6 +13,7 @@ from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.projects import ProjectGuard
 from novacron.orchestration.networks import definition, host_fit
 from novacron.orchestration.networks.addresses import blocked_vlans
 from novacron.orchestration.networks.ledger import address_key
@@ -26,8 +27,9 @@ from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.views import port_view
 from novacron.parsing.address import host_of
+from novacron.parsing.project_names import project_of
 from novacron.vm.errors import VmConflictError, VmNotFoundError
-from novacron.vm.networks.description import DNS_SUFFIX
+from novacron.vm.networks.description import domain_of
 from novacron.vm.networks.trunks import format_trunk
 
 if TYPE_CHECKING:
@@ -68,6 +70,7 @@ class NetworkAdministration:
         self._vm_filters = VmFilters(topology, inventory)
         self._reservations = reservations
         self._peers = context.peers
+        self._projects = ProjectGuard(context.hooks)
         self._hosts = hosts
         self._gateways = gateways
 
@@ -80,7 +83,8 @@ class NetworkAdministration:
             definition.check_new(network, networks.values(), what)
             return network.model_copy(update={"id": definition.new_id(networks.values())})
 
-        await change_network(self._topology, network.name, add)
+        async with self._projects.reserving_network(network.name):
+            await change_network(self._topology, network.name, add)
         await self._hosts.wait_applied(network.name)
         return await self.view(network.name)
 
@@ -181,9 +185,11 @@ class NetworkAdministration:
         ]
         return self._describe(network, len(nics)) | {"nics": nics}
 
-    async def list(self) -> responses.NetworkList:
+    async def list(self, counts_vm: Callable[[str], bool] = bool) -> responses.NetworkList:
+        """List the networks, counting the NICs of the VMs whose names *counts_vm* accepts."""
         await self._topology.cluster.load()
-        counts = Counter(nic.network for nic in self._topology.nics.values())
+        nics = self._topology.nics.values()
+        counts = Counter(nic.network for nic in nics if counts_vm(nic.vm_name))
         networks = sorted(self._topology.networks.items())
         return {"networks": [self._describe(one, counts[name]) for name, one in networks]}
 
@@ -204,7 +210,8 @@ class NetworkAdministration:
         # The record's fields are public as they are, and in their order, which depends on the values.
         stored = network.model_dump(mode="json", include=set(GuestNetwork.model_fields))
         return cast("responses.GuestNetwork", stored) | {
-            "domain": f"{network.name}.{DNS_SUFFIX}" if private else None,
+            "project": project_of(network.name),
+            "domain": domain_of(network.name) if private else None,
             "gateway_node": gateway.node_name if gateway else None,
             "encryption_why": network.encryption_why
             if private

@@ -11,6 +11,9 @@ A token may be restricted to *resources* (:mod:`novacron.security.access.resourc
 tenants or directories. An action that involves none of the kinds the token names is denied, except
 for viewer-level reads of the node. A resource kind added later is therefore closed to existing
 restricted tokens.
+
+The member of a project is denied every operation that does not declare itself open to members.
+``api/projects`` then confines the call to the member's projects.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from novacron.record import Record
-from novacron.security.access.resources import is_restricted, matches
+from novacron.security.access.resources import is_member, is_restricted, matches, projects_in
 from novacron.security.access.roles import Principal, Role
 
 
@@ -111,6 +114,10 @@ RULES: dict[str, Rule] = {
     "network.create": Rule(Role.ADMIN, changes=True),
     "network.edit": Rule(Role.ADMIN, changes=True),
     "network.delete": Rule(Role.ADMIN, changes=True),
+    "project.read": Rule(Role.VIEWER),
+    "project.create": Rule(Role.ADMIN, changes=True),
+    "project.edit": Rule(Role.ADMIN, changes=True),
+    "project.delete": Rule(Role.ADMIN, changes=True),
     "backup.read": Rule(Role.VIEWER),
     **{
         f"backup.{verb}": Rule(Role.OPERATOR, changes=True)
@@ -155,6 +162,23 @@ RULES: dict[str, Rule] = {
     "token.create": Rule(Role.ADMIN, changes=True),
     "token.revoke": Rule(Role.ADMIN, changes=True),
     "token.rotate": Rule(Role.ADMIN, changes=True),
+    "login.options": Rule(Role.ANONYMOUS),
+    "login.password": Rule(Role.ANONYMOUS, changes=True),
+    "login.provider": Rule(Role.ANONYMOUS, changes=True),
+    # One's own logins and password. The handlers require an administrator for those of others.
+    "login.read": Rule(Role.VIEWER),
+    "login.revoke": Rule(Role.VIEWER, changes=True),
+    "account.change": Rule(Role.VIEWER, changes=True),
+    "user.read": Rule(Role.ADMIN),
+    **{
+        action: Rule(Role.ADMIN, changes=True)
+        for action in (
+            *("user.add", "user.edit", "user.reset", "user.remove", "grant.set", "grant.remove"),
+            *("group.map", "group.unmap", "provider.set", "provider.remove"),
+        )
+    },
+    # The voter's gate authenticates, authorizes and audits the call inside.
+    "login.relay": Rule(None, node=True),
     # Only sequence numbers, times and hashes, so an auditor needs no further privileges.
     "anchors.read": Rule(Role.VIEWER),
     # The only action that a join token permits.
@@ -185,6 +209,10 @@ RULES: dict[str, Rule] = {
     "state.gossip": Rule(None, node=True),
     "state.rest": Rule(None, node=True),
     "state.seat": Rule(None, node=True, changes=True),
+    # The keys of the secrets in cluster records. Each handing over of a key is audited.
+    "state.keys": Rule(None, node=True),
+    "state.key_fetch": Rule(None, node=True, changes=True),
+    "state.key_store": Rule(None, node=True, changes=True),
     # Cache invalidation: the worst a peer can cause is a reload.
     "cache.changed": Rule(None, node=True),
     # The signed CA bundle, and each node's signed report that it trusts the bundle.
@@ -253,6 +281,8 @@ RULES: dict[str, Rule] = {
     # Whether a node can use a backup target, and whether a restic of its own holds a lock there.
     "backup.probe": Rule(None, node=True),
     "backup.lock_holders": Rule(None, node=True),
+    # What a node has of a project that is about to be deleted.
+    "project.contents": Rule(None, node=True),
     # Send an image for a VM that the requesting node creates.
     "image.send": Rule(None, node=True),
     # Two-phase image deletion; the node that received the request writes the audit record.
@@ -285,6 +315,11 @@ FREES_SPACE = frozenset(
 )
 """The actions that free space, stop a writer or move VMs away. They may use up the disk reserve."""
 
+CONFIDENTIAL_ACTIONS = frozenset(
+    {"login.password", "login.provider", "account.change", "user.add", "user.reset", "provider.set"}
+)
+"""The actions that carry a password or its like, and so need TLS except on loopback."""
+
 
 class Decision(Record):
     allowed: bool
@@ -298,6 +333,8 @@ def decide(
     action: str,
     resources: Collection[str] | None = None,
     rules: Mapping[str, Rule] | None = None,
+    *,
+    open_to_members: bool = False,
 ) -> Decision:
     """Decide whether *principal* is authorized to perform *action*.
 
@@ -315,7 +352,24 @@ def decide(
     by_role = _authorize_by_role(principal.role, action, rule)
     if not by_role.allowed or not is_restricted(principal.resources):
         return by_role
+    if is_member(principal.resources):
+        return _authorize_member(principal, action, resources, open_to_members=open_to_members)
     return _authorize_by_resource_scope(principal.resources, action, rule, resources, by_role)
+
+
+def _authorize_member(
+    principal: Principal, action: str, resources: Collection[str] | None, *, open_to_members: bool
+) -> Decision:
+    own = projects_in(principal.resources)
+    restriction = f"the caller is restricted to the project{'s' * (len(own) > 1)} {', '.join(own)}"
+    remedy = "ask an administrator of the cluster, or use an unrestricted token"
+    if not open_to_members:
+        why = f"{restriction}, but this operation is closed to the members of projects"
+        return Decision(False, action, why, remedy)
+    for name in projects_in(resources or ()):
+        if name not in own:
+            return Decision(False, action, f"{restriction}, and not {name[:200]}", remedy)
+    return Decision(True, action, f"{action} is allowed, but {restriction}")
 
 
 def _authorize_by_role(role: Role, action: str, rule: Rule) -> Decision:

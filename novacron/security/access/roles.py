@@ -21,6 +21,8 @@ class Role(enum.StrEnum):
     NODE = "node"
     JOIN = "join"
     """The role of a join token, which may only request one node certificate."""
+    ANONYMOUS = "anonymous"
+    """The role of every caller of an operation that logs people in, and of no other."""
 
     def allows(self, required: Role) -> bool:
         """Return whether this role includes the permissions of *required*."""
@@ -36,10 +38,15 @@ class Principal(Record):
     """An authenticated caller."""
 
     kind: str
-    """``token``, ``certificate`` or ``join``."""
+    """``token``, ``user``, ``certificate``, ``join`` or ``anonymous``."""
     name: str
-    """The id of the token or of the node, as the audit log names it."""
+    """The name of the user, or the id of the token or node, as the audit log has it."""
     role: Role
     resources: tuple[str, ...] = ("*",)  # restrict the role; see ``access.resources``
     address: str = ""
     """The client's IP address, for the audit log of a node that a change is forwarded to."""
+    project: str = ""
+    """The project that the call names in its header ``Novacron-Project``. It grants nothing."""
+    has_other_roles: bool = False
+    """Whether a person also has a lower role elsewhere. Their one project here is then not the
+    current one, or a name would mean one VM when it is shown and another when it is deleted."""

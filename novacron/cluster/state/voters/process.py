@@ -86,6 +86,10 @@ class EtcdProcess:
         self.deny_list = EtcdDenyList(directory, data, security)
         self.proxy: Proxy | None = None
         """Takes effect at the next start."""
+        self.snapshot_entries: int | None = None
+        """After how many log entries etcd takes a snapshot, from its next start; None: its default."""
+        self.is_withheld = False
+        """Set during a planned restart: a starting etcd accepts requests, but lets them wait."""
         self._data = data
         self._update_deny_list = update_deny_list
         self._woken = trio.Event()
@@ -116,6 +120,10 @@ class EtcdProcess:
     @property
     def running(self) -> bool:
         return self._pid is not None
+
+    @property
+    def may_serve(self) -> bool:
+        return self.running and not self.is_withheld
 
     @property
     def failure(self) -> str:
@@ -351,10 +359,14 @@ class EtcdProcess:
             "pre-vote": "true",
             "auto-compaction-mode": "periodic",
             "auto-compaction-retention": "1h",
+            # Log files that a snapshot has made obsolete may hold the clear text of secrets.
+            "max-wals": "1",
             "quota-backend-bytes": str(QUOTA_BYTES),
             "logger": "zap",
             "log-level": "warn",
         }
+        if self.snapshot_entries is not None:
+            found["snapshot-count"] = str(self.snapshot_entries)
         return [f"--{name}={value}" for name, value in found.items()]
 
     def _current_tls_files(self) -> TlsFiles:
