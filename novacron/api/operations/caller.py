@@ -6,11 +6,8 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError
-from novacron.parsing.project_names import SEPARATOR
-from novacron.security.access.resources import is_restricted
 
 if TYPE_CHECKING:
-    from novacron.api.operations.operation import Access
     from novacron.security import Principal
     from novacron.security.access.scope import ProjectScope
 
@@ -43,16 +40,6 @@ class Caller:
     @scope.setter
     def scope(self, scope: ProjectScope) -> None:
         self._scope = scope
-
-    def needs_guard(self, access: Access, request: object) -> bool:
-        """Return whether projects play a part in this call; most calls skip that code."""
-        principal = self.principal
-        if is_restricted(principal.resources):
-            return not access.is_open or bool(access.fields) or access.shows != "all"
-        if principal.project:
-            return bool(access.fields) or access.shows != "all"
-        # `Shop_web` and `default_web` are not how those names are stored.
-        return bool(access.fields) and SEPARATOR in str([*vars(request).values()])
 
     def __str__(self) -> str:
         """Format the caller as recorded in tasks and the audit log."""

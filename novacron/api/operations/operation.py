@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from novacron.api.errors import InvalidRequestError, NotHereError
 from novacron.component import Component, NodeView
+from novacron.parsing.project_names import SEPARATOR
 from novacron.record import Record
+from novacron.security.access.resources import is_restricted
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.component import Orchestration
     from novacron.orchestration.feature import Feature, FeatureServices
     from novacron.orchestration.host import Host
-    from novacron.security import Security
+    from novacron.security import Principal, Security
     from novacron.tasks.queue import Task
 
 Response = Mapping[str, object]
@@ -71,6 +73,15 @@ class Access(Record):
     """Whether the members of a project may call it."""
     fields: str
     shows: str
+
+    def needs_guard(self, principal: Principal, request: object) -> bool:
+        """Return whether projects play a part in a call; most calls skip that code."""
+        if is_restricted(principal.resources):
+            return not self.is_open or bool(self.fields) or self.shows != "all"
+        if principal.project:
+            return bool(self.fields) or self.shows != "all"
+        # `Shop_web` and `default_web` are not how those names are stored.
+        return bool(self.fields) and SEPARATOR in str([*vars(request).values()])
 
 
 def members(fields: str = "", *, shows: str = "named") -> Callable[[_Declared], _Declared]:

@@ -117,7 +117,7 @@ class Router:
         """Run an authorised operation on this node or its target node, and return the result."""
         caller: Caller = state["caller"]
         handler, guard = operation.handler, None
-        if caller.needs_guard(operation.access, request):
+        if operation.access.needs_guard(caller.principal, request):
             # Imported lazily to keep boot fast.
             from novacron.api.projects.guard import CallGuard
 

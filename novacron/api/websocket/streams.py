@@ -331,7 +331,7 @@ class Streams(Group):
         self, row: Operation | StreamOperation, caller: Caller, request: BaseModel
     ) -> CallGuard | None:
         """Return what confines a call to its caller's projects, unless those play no part."""
-        if not caller.needs_guard(row.access, request):
+        if not row.access.needs_guard(caller.principal, request):
             return None
         from novacron.api.projects.guard import CallGuard
 
