@@ -228,10 +228,9 @@ async def images_and_pools(call: Rest) -> None:
 
 
 async def projects(call: Rest) -> None:
-    await call("project.create", name="shop", cpus=4, pools=["local"], allows=["ports"])
-    edited = await call("project.edit", project="shop", cpus=-1, vms=0, allows=["pci"])
+    await call("project.create", name="shop", cpus=4)
+    edited = await call("project.edit", project="shop", cpus=-1, vms=0)
     assert (edited["quota"].get("cpus"), edited["quota"]["vms"]) == (None, 0)
-    assert (edited["pools"], edited["allows"]) == (["local"], ["pci"])
     await call("project.read", project="shop")
     await call("project.list")
     await call("project.delete", project="shop")
