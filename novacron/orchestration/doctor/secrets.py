@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -11,14 +9,11 @@ from typing import Final
 import trio
 
 from novacron.cluster.state.sealing.clear_text import clear_records, files_with_clear_text
-from novacron.data_directory import DataDirectory
+from novacron.orchestration.ceph.key_files import find_key_files
 from novacron.orchestration.doctor.findings import Finding, ok, warning
 from novacron.orchestration.host.context import NodeContext
-from novacron.vm.storage.rbd.saved_pools import FORMER_CONFIG_FILE, SETTINGS_FILE
 
 MAX_LISTED: Final = 5
-OPENING_SECONDS: Final = 60.0
-"""A younger file with a key belongs to a QEMU that is opening a disk."""
 
 
 async def check_secrets(context: NodeContext) -> Finding:
@@ -34,7 +29,7 @@ async def check_secrets(context: NodeContext) -> Finding:
             "novacron nodes",
         )
     try:
-        saved, configs = await trio.to_thread.run_sync(_ceph_files, data)
+        saved, configs = await trio.to_thread.run_sync(find_key_files, data)
         files = configs + await files_with_clear_text([data.state, data.quarantine_area, *saved])
     except OSError as exc:
         return warning(
@@ -54,18 +49,6 @@ async def check_secrets(context: NodeContext) -> Finding:
         "no backup or Ceph secret is stored unencrypted on this node"
         + ("; the external etcd was not searched" if external else "")
     )
-
-
-def _ceph_files(data: DataDirectory) -> tuple[list[Path], list[Path]]:
-    """Return the saved pools, and the configuration files that hold a key."""
-    vm = data.root / "vm"
-    configs = sorted(vm.glob(f"rbd/*/{FORMER_CONFIG_FILE}"))
-    for path in sorted(vm.glob("run/*/ceph-*.conf")):
-        with contextlib.suppress(FileNotFoundError):
-            status = path.lstat()
-            if status.st_size and status.st_mtime < time.time() - OPENING_SECONDS:
-                configs.append(path)
-    return sorted(vm.glob(f"rbd/*/{SETTINGS_FILE}")), configs
 
 
 def _remedy(context: NodeContext, files: Sequence[Path]) -> str:
