@@ -205,7 +205,10 @@ class ClearTextEraser:
         for _ in range(MAX_FILLERS):
             if max(one.name for one in await trio.Path(file.parent).glob("*.wal")) != file.name:
                 break
+            began = trio.current_time()
             await self._append_to_log(FILLER_BYTES)
+            # On slow hosts, the renewals of leases must get their turn.
+            await trio.sleep(trio.current_time() - began)
         for _ in range(2 * SNAPSHOT_ENTRIES):
             await self._append_to_log(1)
 
