@@ -137,11 +137,11 @@ static noreturn void exec_child(const struct launch *launch, pid_t parent, int m
 
     group_enter(launch->id);
     reset_process_state();
+    if ((launch->directory_fd >= 0 ? fchdir(launch->directory_fd) : chdir(launch->directory)) != 0)
+        report_and_exit(report, "enter", launch->directory);
     setup_child_fds(launch, memory, &report);
     (void)snprintf(preload, sizeof preload, "LD_PRELOAD=/proc/self/fd/%zu",
                    launch->passed_count + 2);
-    if (chdir(launch->directory) != 0)
-        report_and_exit(report, "enter", launch->directory);
     ruleset = confine_prepare(launch, &failed_path);
     if (failed_path != NULL)
         report_and_exit(report, "allow access to", failed_path);
@@ -149,7 +149,7 @@ static noreturn void exec_child(const struct launch *launch, pid_t parent, int m
                              setresgid(identity->gid, identity->gid, identity->gid) != 0 ||
                              setresuid(identity->uid, identity->uid, identity->uid) != 0))
         report_and_exit(report, "switch to", "the user given by --user");
-    if (!confine(ruleset))
+    if (!confine(ruleset) || !filter_vm_calls())
         report_and_exit(report, "sandbox", launch->argv[0]);
     if (launch->bound)
         die_with_parent(parent);

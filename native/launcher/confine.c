@@ -27,16 +27,19 @@ enum {
     WRITE_FILE = 1 << 1,
     READ_FILE = 1 << 2,
     READ_DIRECTORY = 1 << 3,
-    MAKE_DEVICES = 1 << 6 | 1 << 11,
+    REMOVE_FILE = 1 << 5,
+    MAKE_FILE = 1 << 8,
+    MAKE_SOCKET = 1 << 9,
     REFER = 1 << 13,
     TRUNCATE = 1 << 14,
     DEVICE_CONTROL = 1 << 15,
-    ALL_RIGHTS = (1 << 16) - 1,
-    FILE_RIGHTS = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE | DEVICE_CONTROL,
+    CONNECT = 1 << 16,
+    FILE_RIGHTS = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE | DEVICE_CONTROL | CONNECT,
     READ = READ_FILE | READ_DIRECTORY,
     RUN = READ | EXECUTE,
     DEVICE = READ_FILE | WRITE_FILE | DEVICE_CONTROL,
-    USE = ALL_RIGHTS & ~(EXECUTE | MAKE_DEVICES),
+    /* No links, pipes or directories: the node opens these files with its own rights. */
+    USE = READ | DEVICE | TRUNCATE | CONNECT | REMOVE_FILE | MAKE_FILE | MAKE_SOCKET,
 };
 
 struct ruleset {
@@ -51,7 +54,8 @@ struct rule {
 } __attribute__((packed));
 
 /* System paths that QEMU needs: binaries, the loader, name resolution and devices. Never all of
- * /etc. Missing paths are skipped. */
+ * /etc, nor of /proc, which shows the command lines and connections of other VMs. Taps arrive as
+ * descriptors. Missing paths are skipped. */
 static const struct {
     const char *path;
     unsigned allowed;
@@ -71,7 +75,15 @@ static const struct {
     {"/etc/nsswitch.conf", READ},
     {"/etc/resolv.conf", READ},
     {"/run/systemd/resolve", READ},
-    {"/proc", READ},
+    {"/proc/cpuinfo", READ},
+    {"/proc/meminfo", READ},
+    {"/proc/self/auxv", READ},
+    {"/proc/self/fd", READ},
+    {"/proc/self/maps", READ},
+    {"/proc/self/status", READ},
+    {"/proc/sys/crypto", READ},
+    {"/proc/sys/kernel", READ},
+    {"/proc/sys/vm", READ},
     {"/sys/devices/system", READ},
     {"/sys/kernel/mm", READ},
     {"/sys/module", READ},
@@ -80,17 +92,17 @@ static const struct {
     {"/dev/random", DEVICE},
     {"/dev/urandom", DEVICE},
     {"/dev/kvm", DEVICE},
-    {"/dev/net/tun", DEVICE},
-    {"/dev/vhost-net", DEVICE},
 };
 
 static uint64_t supported_rights(long version)
 {
-    if (version >= 5)
-        return ALL_RIGHTS;
-    if (version >= 3)
-        return ALL_RIGHTS & ~DEVICE_CONTROL;
-    return version == 2 ? REFER | (REFER - 1) : REFER - 1;
+    uint64_t newest = version >= 9   ? CONNECT
+                      : version >= 5 ? DEVICE_CONTROL
+                      : version >= 3 ? TRUNCATE
+                      : version == 2 ? REFER
+                                     : REFER >> 1;
+
+    return newest | (newest - 1);
 }
 
 static bool allow_path(int ruleset, const char *path, uint64_t allowed)
@@ -150,8 +162,7 @@ int confine_prepare(const struct launch *launch, const char **ret_failed_path)
         (void)allow_path(ruleset, system_files[i].path, system_files[i].allowed & supported);
     if (strchr(launch->argv[0], '/') != NULL)
         allow_installation(ruleset, launch->argv[0], supported);
-    if (strcmp(launch->directory, "/") != 0 &&
-        !allow_path(ruleset, launch->directory, USE & supported))
+    if (strcmp(launch->directory, "/") != 0 && !allow_path(ruleset, ".", USE & supported))
         *ret_failed_path = launch->directory;
     for (size_t i = 0; i < launch->options_count; i++) {
         const char *option = launch->options[i];

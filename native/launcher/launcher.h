@@ -16,7 +16,7 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 6
+#define LAUNCHER_VERSION 7
 
 enum {
     MAX_CHILDREN = 4096,
@@ -49,6 +49,7 @@ struct child {
 struct launch {
     const char *id;
     const char *directory;
+    int directory_fd; /* The same, opened by a client because its path is closed to VMs; or -1. */
     const char *memory_max;
     const char *cpu_max;
     uint64_t ram;
@@ -108,11 +109,16 @@ size_t children_count_bound(void);
 bool orphan_signal(pid_t pid, uint64_t started, int number);
 
 /* confine.c */
-/* Build the Landlock ruleset for confine(), or return -1 if unsupported. ret_failed_path is set to
- * a path that could not be allowed (with errno), or to NULL. */
+/* Build the Landlock ruleset for confine(), or return -1 if unsupported. The caller has entered the
+ * launch's directory. ret_failed_path is set to a path that could not be allowed (with errno), or
+ * to NULL. */
 int confine_prepare(const struct launch *launch, const char **ret_failed_path);
 /* Irreversibly sandbox this process and its descendants. */
 bool confine(int ruleset);
+
+/* filter.c */
+/* Refuse the system calls that reach other VMs in spite of Landlock. Call after confine(). */
+bool filter_vm_calls(void);
 
 /* groups.c */
 void groups_prepare(void);
@@ -155,11 +161,16 @@ void watchdog_check(void);
 bool watchdog_set(struct child *child, uint64_t deadline);
 
 /* sandbox.c */
-/* Execute [ro=PATH | rw=PATH]... /PROGRAM [ARGUMENT]...; returns an exit status on failure. */
+/* Execute [landlock=optional] [ro=PATH | rw=PATH]... /PROGRAM [ARGUMENT]...; returns an exit status
+ * on failure. */
 int sandbox_run(char **arguments);
 
+/* attempts.c */
+/* Print a line for each NAME[=TARGET]: "allowed", "refused" or an error. */
+int attempts_run(char **arguments);
+
 /* aio.c */
-int aio_probe(const char *mode);
+int aio_probe(void);
 
 /* kvm.c */
 int kvm_probe(void);

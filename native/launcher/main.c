@@ -22,7 +22,8 @@ static const char usage[] = "usage: novacron-launcher serve [--user NAME] [--all
                             "       novacron-launcher version\n"
                             "       novacron-launcher kvm\n"
                             "       novacron-launcher sandbox [ro=PATH|rw=PATH]... /PROGRAM...\n"
-                            "       novacron-launcher aio io_uring|native\n";
+                            "       novacron-launcher attempt NAME[=TARGET]...\n"
+                            "       novacron-launcher aio native\n";
 
 enum { EXIT_USAGE = 2, EXIT_ALREADY_RUNNING = 3 };
 
@@ -184,8 +185,10 @@ int main(int count, char **arguments)
         return kvm_probe();
     if (count > 2 && strcmp(command, "sandbox") == 0)
         return sandbox_run(arguments + 2);
-    if (count == 3 && strcmp(command, "aio") == 0)
-        return aio_probe(arguments[2]);
+    if (count > 2 && strcmp(command, "attempt") == 0)
+        return attempts_run(arguments + 2);
+    if (count == 3 && strcmp(command, "aio") == 0 && strcmp(arguments[2], "native") == 0)
+        return aio_probe();
     if (strcmp(command, "serve") != 0 && !supervise && !insert) {
         (void)fputs(usage, stderr);
         return EXIT_USAGE;

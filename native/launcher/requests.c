@@ -119,6 +119,21 @@ static void serve_memory(const struct request *request)
         request_respond(request->client, "ok", 2, child->memory);
 }
 
+/* Pass the root directory, from which a client opens a directory_fd. Opened in the client's own
+ * mount namespace, a working directory would have no path here, which AppArmor and shells dislike.
+ */
+static void serve_root(const struct request *request)
+{
+    int root = open("/", O_PATH | O_CLOEXEC);
+
+    if (root < 0) {
+        send_error(request->client, "failed", "cannot open /: %s", strerror(errno));
+        return;
+    }
+    request_respond(request->client, "ok", 2, root);
+    (void)close(root);
+}
+
 /* Open a child's mem, pagemap or smaps. Fields: name, pid, start time and the file's name. */
 static void serve_proc(const struct request *request)
 {
@@ -224,6 +239,7 @@ static const char *option_value(const char *option, const char *key)
 /* Parse a `start` request into `launch`; returns NULL or the unmet requirement. */
 static const char *parse_launch(struct request *request, struct launch *launch)
 {
+    bool has_directory_fd = false;
     size_t i;
 
     if (request->count < 2 || !id_is_valid(request->fields[1]))
@@ -231,6 +247,7 @@ static const char *parse_launch(struct request *request, struct launch *launch)
     *launch = (struct launch){
         .id = request->fields[1],
         .directory = "/",
+        .directory_fd = -1,
         .options = &request->fields[2],
         .passed = request->passed,
         .passed_count = request->passed_count,
@@ -245,7 +262,9 @@ static const char *parse_launch(struct request *request, struct launch *launch)
         else if ((value = option_value(request->fields[i], "bound")) != NULL)
             launch->bound = value[0] == '1';
         else if ((value = option_value(request->fields[i], "preload")) != NULL)
-            launch->preload = value[0] == '1' && request->passed_count > 1;
+            launch->preload = value[0] == '1';
+        else if ((value = option_value(request->fields[i], "directory_fd")) != NULL)
+            has_directory_fd = value[0] == '1';
         else if ((value = option_value(request->fields[i], "directory")) != NULL)
             launch->directory = value;
         else if ((value = option_value(request->fields[i], "memory_max")) != NULL)
@@ -256,6 +275,11 @@ static const char *parse_launch(struct request *request, struct launch *launch)
                  option_value(request->fields[i], "ro") == NULL)
             return "known options";
     }
+    if (has_directory_fd && launch->passed_count == 0)
+        return "a descriptor for directory_fd";
+    if (has_directory_fd)
+        launch->directory_fd = launch->passed[--launch->passed_count];
+    launch->preload = launch->preload && launch->passed_count > 1;
     launch->options_count = i - 2;
     launch->argv = &request->fields[i + 1];
     return i + 1 < request->count ? NULL : "a program after --";
@@ -342,6 +366,8 @@ static void dispatch_request(struct request *request)
         serve_list(request);
     else if (strcmp(name, "memory") == 0)
         serve_memory(request);
+    else if (strcmp(name, "root") == 0)
+        serve_root(request);
     else if (strcmp(name, "proc") == 0)
         serve_proc(request);
     else if (strcmp(name, "kill") == 0)

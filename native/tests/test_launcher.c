@@ -87,6 +87,9 @@ static void test_nonsense_is_refused(void)
     CHECK(says("error invalid", FIELDS("start\0")));
     CHECK(says("error invalid", FIELDS("start\0../up\0--\0/bin/true")));
     CHECK(says("error invalid", FIELDS("start\0one")));
+    CHECK(says("a descriptor for", FIELDS("start\0one\0directory_fd=1\0--\0/bin/true")));
+    CHECK(strstr(ask(FIELDS("start\0one\0directory_fd=1\0--\0/bin/true"), 1), "cannot enter") !=
+          NULL);
     CHECK(says("error invalid", FIELDS("start\0one\0--")));
     CHECK(says("error invalid", FIELDS("start\0one\0colour=red\0--\0/bin/true")));
     CHECK(says("error failed", FIELDS("start\0one\0--\0")));

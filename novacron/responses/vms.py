@@ -183,6 +183,8 @@ class Vm(OtherSettings, VmSummary):
     sockets: Sockets
     host_loopback_why: NotRequired[str]
     """Why the guest reaches the host's loopback although it should not."""
+    confinement_warning: NotRequired[str]
+    """Why the running QEMU is less confined than a new one, and what to do; or empty."""
 
 
 class CloudInit(TypedDict):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import shutil
 import signal
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
@@ -47,6 +48,7 @@ from novacron.vm.qemu import (
     passed_files,
     processes,
     ram,
+    run_records,
 )
 from novacron.vm.qemu.accelerator import Accelerator, choose
 from novacron.vm.qemu.aio_probe import AioProbe
@@ -94,11 +96,11 @@ class Hypervisor:
         ports: PortOpener | None = None,
     ) -> None:
         self._settings = settings
-        self._run_root = data.root / "vm" / "run"
         self._pools = pools
         self._on_change = on_change
         self._qemu_locator = QemuLocator(settings.qemu)
         self._launcher = Launcher(settings, data)
+        self._run_root = self._launcher.run_root
         self._bridges = Bridges(settings)
         self.ports = ports
         self.accelerator: Accelerator | None = None  # set by capabilities()
@@ -152,6 +154,11 @@ class Hypervisor:
     def directory(self, id: str) -> Path:
         """Return the VM's run directory, which holds its sockets and console log."""
         return self._run_root / id
+
+    async def remove_directory(self, id: str) -> None:
+        """Delete the run directory of a VM that has left this host, and the records of its QEMU."""
+        await trio.to_thread.run_sync(run_records.remove, self.directory(id))
+        await trio.to_thread.run_sync(shutil.rmtree, self.directory(id), True)
 
     async def start(
         self,
@@ -223,6 +230,7 @@ class Hypervisor:
                 why=f"its QEMU is process {running.pid}",
                 remedy=f"stop it first: novacron vm stop {vm.name}",
             )
+        confining = await self._launcher.ensure_confining()
         await self.pool_access.prepare_start(vm, context.images, fence=not context.disks_only)
         if not await trio.Path(self._pools.get(vm.pool).vms / vm.id).is_dir():
             # A clone or an import whose disks are all in other pools has no file in its own.
@@ -249,6 +257,7 @@ class Hypervisor:
             with contextlib.suppress(VmError):
                 await self._launcher.ensure()
         io = await self._aio.choose(qemu, registry.writable_disks(vm), direct=bound)
+        images = await self._readable_images(vm, sandbox.read_only)
         descriptors: list[int] = []
         try:
             vhost_slots = await self._open_taps(vm, descriptors)
@@ -260,8 +269,8 @@ class Hypervisor:
                 argv=tuple(command_line.command_line(vm, invocation, devices)),
                 directory=str(directory),
                 log=str(directory / error_log.FILE_NAME),
-                read_write=(str(directory), *map(str, sandbox.read_write)),
-                read_only=tuple(map(str, sandbox.read_only)),
+                read_write=tuple(map(str, sandbox.read_write)),
+                read_only=images,
                 descriptors=tuple(descriptors),
                 memory_max=allowances.memory_limit_bytes(size, vm.cpus),
                 cpu_max=allowances.cpu_limit(vm.cpus),
@@ -279,7 +288,19 @@ class Hypervisor:
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)
+        if confining:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(run_records.mark_confined, directory, process)
         return self.adopt(vm, process)
+
+    async def _readable_images(self, vm: Vm, named: Sequence[Path]) -> tuple[str, ...]:
+        """Return the *named* files and the base images of the VM's disks: no other project's."""
+        paths = set(map(str, named))
+        for disk in registry.writable_disks(vm):
+            if disk.restoring is None:
+                paths |= {file.path for file in await self.backing_files(disk) if file.is_image}
+        # Of a missing file, QEMU says what it is needed for.
+        return tuple([path for path in sorted(paths) if await trio.Path(path).exists()])
 
     @property
     def tap_sources(self) -> TapSources:
@@ -348,7 +369,8 @@ class Hypervisor:
     async def _save_hardware(self, id: str, hardware: Hardware) -> None:
         """Record the hardware of the running QEMU; the spec may be edited while it runs."""
         content = hardware.model_dump_json().encode()
-        await trio.to_thread.run_sync(write_atomically, self.directory(id) / HARDWARE_FILE, content)
+        path = run_records.path_of(self.directory(id), HARDWARE_FILE)
+        await trio.to_thread.run_sync(write_atomically, path, content)
 
     async def record_drive(self, vm: Vm, id: str, disk: Disk | None) -> None:
         """Record *disk* as drive *id* of the running VM, or the drive's removal if None."""
@@ -374,7 +396,7 @@ class Hypervisor:
 
     async def hardware(self, vm: Vm) -> Hardware:
         """Return the hardware that the VM is running with, including its current disks."""
-        path = self.directory(vm.id) / HARDWARE_FILE
+        path = run_records.path_of(self.directory(vm.id), HARDWARE_FILE)
         try:
             found = Hardware.model_validate_json(await trio.to_thread.run_sync(path.read_bytes))
         except (OSError, ValueError):
@@ -461,9 +483,8 @@ class Hypervisor:
             children = await self._launcher.children()
         except VmError:
             return False
-        return any(
-            (child.pid, child.started) == (process.pid, process.started) for child in children
-        )
+        # Also by id: a compromised QEMU can put another VM's UUID on its command line.
+        return any(Process(child.id, child.pid, child.started) == process for child in children)
 
     async def exit_status(self, id: str) -> str:
         """Return how the VM's last QEMU exited (``exit 0``, ``signal 9``); empty if unknown."""
@@ -498,16 +519,20 @@ class Hypervisor:
 def _prepare_run_directory(directory: Path) -> None:
     """Create a VM's run directory and clear stale sockets. Console and QEMU logs are retained."""
     make_directory(directory, 0o770)
+    run_records.prepare(directory)
+    run_records.path_of(directory, passed_files.LIST_FILE).unlink(missing_ok=True)
     for name in (
         freeze.MARKER,
         loopback_guard.MARKER,
         MIGRATED_HISTORY_FILE,
         START_MARKER,
+        HARDWARE_FILE,  # Earlier releases kept these two here.
         passed_files.LIST_FILE,
     ):
         (directory / name).unlink(missing_ok=True)
     for entry in directory.iterdir():
-        if entry.is_socket() and entry.name != RESTORE_SOCKET:
+        # The QEMU of an earlier release could create links, which the node would follow.
+        if entry.is_symlink() or (entry.is_socket() and entry.name != RESTORE_SOCKET):
             entry.unlink()
     with contextlib.suppress(OSError):  # a full disk does not keep a VM from starting
         error_log.mark_run(directory)

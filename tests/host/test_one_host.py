@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +18,8 @@ from tests.host.guests import boot_id, in_guest
 from tests.host.hosts import Host, Site, wait_for
 from tests.orchestration import tpm_guest
 from tests.vm.backups.damage import flip_a_bit, middle_of_disk
+from tests.vm.qemu import neighbours
+from tests.vm.qemu.neighbours import Neighbour, not_ending_in
 
 UNITS = sorted(
     unit.name for unit in manual.CHECKOUT.glob("configs/systemd/*") if "@" not in unit.name
@@ -58,6 +61,23 @@ def host(site: Site) -> Host:
 def db(host: Host) -> str:
     guests.create_linux(host, "db", "--disk 16M --pool nvme")
     return "db"
+
+
+@pytest.fixture
+def landlock_of_debian_12(host: Host) -> Iterator[None]:
+    """The launcher uses no more of this machine's Landlock than Linux 6.1 has."""
+
+    def reload_launcher(*, limited: bool) -> None:
+        host.run("sudo systemctl reload novacron-launcher")
+        is_limited = "sudo grep -q landlock.so /proc/$(pgrep -f 'launcher [s]erve')/maps"
+        wait_for(lambda: host.succeeds(is_limited) == limited, "the launcher's reload")
+
+    neighbours.build_landlock_of_debian_12(host.path("/usr/local/lib/landlock.so"))
+    host.path("/etc/ld.so.preload").write_text("/usr/local/lib/landlock.so\n")
+    reload_launcher(limited=True)
+    yield
+    host.path("/etc/ld.so.preload").unlink()
+    reload_launcher(limited=False)
 
 
 @pytest.fixture
@@ -208,6 +228,53 @@ def test_a_tpm_outlives_the_node_and_ends_with_its_vm(host: Host) -> None:
     assert host.succeeds(has_swtpm)
     host.novacron("vm delete vault --force")
     assert not host.succeeds(has_swtpm)
+
+
+@pytest.mark.usefixtures("landlock_of_debian_12")
+def test_a_vms_qemu_and_swtpm_reach_nothing_of_its_neighbour(host: Host) -> None:
+    guests.put_counter_image(host, "private.qcow2")
+    host.novacron("image import private.qcow2 --pool nvme")
+    host.novacron("vm create other --image private --memory 64M --pool nvme")
+    other = host.json("vm show other")
+    run, files = Path(other["console_log"]).parent, f"/srv/vms/machines/{other['id']}"
+    disk = host.run(f"ls {files}/root_*.qcow2", "root")
+    image = host.run(f"ls /srv/vms/images/{other['disks'][0]['image']}.qcow2", "root")
+    # The container has no VFIO. This node has the owner that udev gives a group.
+    scratch, group, attempt = f"{files}/scratch", "/dev/vfio-group", "/usr/local/bin/attempt"
+    host.run(
+        f"echo data >{scratch}; mknod -m 600 {group} c 1 3; chown novacron-vm {scratch} {group}; "
+        f"cp /opt/novacron/lib/python3*/site-packages/novacron/vm/novacron-launcher {attempt}",
+        "root",
+    )
+    services = [f"/run/novacron-{name}/socket" for name in ("launcher", "network")]
+    attempts = Neighbour(other["pid"], str(run), disk, scratch, image, group, services).attempts()
+    programs = {
+        name: host.path(f"/usr/local/bin/{name}") for name in ("qemu-system-x86_64", "swtpm")
+    }
+    for name, path in programs.items():
+        path.write_text(neighbours.wrapper(f"/usr/bin/{name}", attempt, attempts, f"{name}.report"))
+        path.chmod(0o755)
+    try:
+        host.novacron("vm create intruder --disk 16M --memory 64M --pool nvme --tpm")
+    finally:
+        for path in programs.values():
+            path.unlink()
+    own = run.with_name(host.json("vm show intruder")["id"])
+    for name in programs:
+        report = host.path(f"{own}/{name}.report").read_text()
+        assert not_ending_in("refused", attempts, report) == {}, name
+    guests.wait_for_counting(host, "other")
+    assert {"confinement", "running-vms"} <= host.passed_checks()
+
+    # The control: the same user, and the run directories as open as earlier releases had them.
+    as_qemu = "setpriv --reuid novacron-vm --regid novacron --clear-groups"
+    report = host.run(
+        f"chmod g+x {run.parent}; cd {own}; {as_qemu} {attempt} attempt {shlex.join(attempts)}",
+        "root",
+    )
+    assert not_ending_in("allowed", attempts, report) == neighbours.refused_by_this_kernel(attempts)
+    for name in ("intruder", "other"):
+        host.novacron(f"vm delete {name} --force")
 
 
 def test_a_guest_reaches_the_hosts_loopback_only_if_its_vm_allows_it(host: Host, db: str) -> None:

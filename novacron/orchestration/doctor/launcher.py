@@ -140,7 +140,7 @@ async def check_landlock_enforced(launcher: Launcher) -> Finding:
         return NEEDS_LAUNCHER
     # Any user may list the root directory, unless Landlock forbids it.
     if "Permission denied" in (await probe(launcher, "ls", "/")).output:
-        return ok("confines each VM to its own files")
+        return ok("is in effect: a trial could not list the root directory")
     return warning(
         "landlock.off",
         "Landlock is not in effect, so a compromised QEMU could open other VMs' disks",

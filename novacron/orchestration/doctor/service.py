@@ -18,6 +18,7 @@ from novacron import __version__
 from novacron.environment.host_files import HostFiles as Host
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor import bridges, etcd, host, kvm, launcher, pci, pools, versions
+from novacron.orchestration.doctor.confinement import ConfinementTrial
 from novacron.orchestration.doctor.findings import (
     NODE_UNIT,
     Finding,
@@ -66,6 +67,7 @@ class Doctor:
         self._state = context.state
         self._launcher = Launcher(context.vm_settings, context.data)
         self._trial_vm = TrialVm(context.own.id, hypervisor, self._launcher, storage)
+        self._confinement = ConfinementTrial(self._launcher)
         self._code_at_start = versions.code_fingerprint(versions.PACKAGE_DIRECTORY)
         versions.HOST_VERSIONS.serve(context.peers, self._send_versions_to_peer)
 
@@ -102,6 +104,7 @@ class Doctor:
             "vm": self._trial_vm.check_vm_can_boot,
             "cgroups": partial(launcher.check_cgroup_limits, self._launcher),
             "landlock": partial(launcher.check_landlock_enforced, self._launcher),
+            "confinement": self._confinement.check_vms_are_apart,
             "loopback": partial(launcher.check_loopback_guard, self._launcher, self._hypervisor),
             "huge-pages": partial(host.check_huge_pages, this_host),
             "clock": partial(host.check_clock_synchronised, this_host),

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-import shutil
 import signal
 import uuid
 from typing import Final
@@ -98,7 +97,7 @@ class TrialVm:
         driver = driver_for(self._pools, LOCAL)
         if await driver.has_vm_directory(self.id):
             await driver.delete_vm(self.id)
-        await trio.to_thread.run_sync(shutil.rmtree, self._run_directory, True)
+        await self._hypervisor.remove_directory(self.id)
 
     async def _kill_qemu(self) -> str:
         """Kill the test VM's QEMU, remove it from the launcher, and return its exit status."""

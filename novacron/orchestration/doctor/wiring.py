@@ -10,6 +10,7 @@ from novacron.files.disk_reserve import DiskReserve
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.containment import contained
 from novacron.orchestration.doctor.backup_targets import target_checks
+from novacron.orchestration.doctor.confinement import check_running_vms
 from novacron.orchestration.doctor.disk import check_disk
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
 from novacron.orchestration.doctor.pools import check_lost_pool
@@ -57,6 +58,7 @@ class DoctorServices(FeatureServices):
         disk = partial(check_disk, self._reserve)
         secure_boot = partial(check_secure_boot, self._host.inventory, self._host.pools)
         own: dict[str, Check] = {"disk": disk, "secure-boot": secure_boot}
+        own["running-vms"] = partial(check_running_vms, self._host.power.guests.values())
         return {**own, **self._lost_pool_checks(), **self._network_checks()}
 
     def _lost_pool_checks(self) -> Mapping[str, Check]:

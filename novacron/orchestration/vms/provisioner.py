@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 from collections.abc import Collection
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
@@ -197,6 +196,4 @@ class VmProvisioner:
             if other and self._pools.status(pool).state == "available":
                 with contextlib.suppress(VmError):
                     await driver_for(self._pools, pool.name).delete_empty_vm_directory(vm.id)
-        await trio.to_thread.run_sync(
-            lambda: shutil.rmtree(self._hypervisor.directory(vm.id), ignore_errors=True)
-        )
+        await self._hypervisor.remove_directory(vm.id)

@@ -10,7 +10,7 @@ from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
 from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.networks.trunks import format_trunk
-from novacron.vm.qemu import loopback_guard
+from novacron.vm.qemu import loopback_guard, run_records
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import SETTINGS
@@ -122,6 +122,7 @@ def details(
         "kernel": vm.kernel,
         "initrd": vm.initrd,
         "host_loopback_why": loopback_guard.why_open(vm, Path(directory)) if guest else "",
+        "confinement_warning": _confinement_warning(guest),
         "console_log": f"{directory}/{CONSOLE_LOG}",
         "sockets": {
             "monitor": f"{directory}/{OPERATORS_MONITOR}" if guest else None,
@@ -187,3 +188,12 @@ def _vm_settings_as_json(vm: Vm, *, listed: bool) -> dict[str, object]:
     """The keys are known only at run time; a test holds the response types to them."""
     values = {name: getattr(vm, name) for name in _SETTING_NAMES[listed]}
     return {name: list(one) if isinstance(one, tuple) else one for name, one in values.items()}
+
+
+def _confinement_warning(guest: Guest | None) -> str:
+    if guest is None or not run_records.has_outdated_confinement(guest.directory, guest.process):
+        return ""
+    return (
+        "QEMU has the confinement of an earlier release, and could harm other VMs if it is "
+        "compromised; restart or migrate the VM"
+    )

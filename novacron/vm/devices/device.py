@@ -51,7 +51,7 @@ class StateFile(Record):
 
 
 class Sandbox(Record):
-    """The directories that QEMU may use for a device."""
+    """The files and directories that QEMU may use for a device."""
 
     read_only: tuple[Path, ...] = ()
     read_write: tuple[Path, ...] = ()
@@ -87,7 +87,7 @@ class Device(ABC):
         """
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
-        """Return the host directories that the sandboxed QEMU needs for this device."""
+        """Return the host paths that the sandboxed QEMU needs for this device."""
         return Sandbox()
 
     def required_image_ids(self) -> Collection[str]:

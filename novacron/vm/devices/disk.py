@@ -55,13 +55,10 @@ class WritableDisk(Drive):
         return with_failover_options(vm, node | {"discard": "unmap", "detect-zeroes": "unmap"})
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
-        """Return the directories that sandboxed QEMU may read or write for this disk."""
-        pool = context.pools.get(self.disk.pool)
-        files = driver_for(context.pools, pool.name).volume_file_paths(self.disk.file)
+        """Return the directories of this disk. Its base image is known only from its files."""
+        files = driver_for(context.pools, self.disk.pool).volume_file_paths(self.disk.file)
         # Whole directories: a snapshot adds files while QEMU runs.
-        return Sandbox(
-            read_only=(pool.images,), read_write=tuple(Path(file).parent for file in files)
-        )
+        return Sandbox(read_write=tuple(Path(file).parent for file in files))
 
 
 class VirtioDisk(WritableDisk, VirtioDrive):

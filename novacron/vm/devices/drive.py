@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any, ClassVar
 
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pattern
@@ -67,8 +68,10 @@ class Drive(Device):
         return [*(("blockdev", encode_compact_json(one)) for one in nodes), *frontend]
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
-        """Return the pool's image directory, which sandboxed QEMU may read for this drive."""
-        return Sandbox(read_only=(context.pools.get(self.disk.pool).images,))
+        """Return the drive's file, if it has one. A later ISO is passed as a descriptor."""
+        driver = driver_for(context.pools, self.disk.pool)
+        files = driver.volume_file_paths(self.disk.file) if self.disk.file else []
+        return Sandbox(read_only=tuple(map(Path, files)))
 
 
 class VirtioDrive(Drive):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from pathlib import Path
 
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox
 from novacron.vm.qemu.command_line import Option
@@ -16,10 +17,9 @@ class DirectKernel(Device):
         self._append = append
 
     def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
-        options: list[Option] = []
-        for option, id in self._images.items():
-            image = context.images[id]
-            options.append((option, str(context.pools.get(image.pool).path_of(image_file(image)))))
+        options: list[Option] = [
+            (option, str(_path_of(id, context))) for option, id in self._images.items()
+        ]
         append = self._append
         if context.accelerator == "tcg":
             # Linux's timer check (skipped under KVM) panics if a busy host delays timer interrupts.
@@ -27,9 +27,12 @@ class DirectKernel(Device):
         return [*options, ("append", append)] if append else options
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
-        """Return the directories of the boot images, which sandboxed QEMU may read."""
-        pools = (context.pools.get(context.images[id].pool) for id in self._images.values())
-        return Sandbox(read_only=tuple(pool.images for pool in pools))
+        return Sandbox(read_only=tuple(_path_of(id, context) for id in self._images.values()))
 
     def required_image_ids(self) -> Collection[str]:
         return self._images.values()
+
+
+def _path_of(image_id: str, context: LaunchContext) -> Path:
+    image = context.images[image_id]
+    return context.pools.get(image.pool).path_of(image_file(image))

@@ -86,8 +86,11 @@ async def open_disk(
     if name:
         node["node-name"] = name
         node["file"].pop("locking", None)  # No former QEMU has this new volume open.
-    elif (path := node["file"].get("filename")) and await guest.passed_files.passes(path):
-        await _pass_backing_files(guest, node, await hypervisor.backing_files(disk))
+    elif path := node["file"].get("filename"):
+        files = await hypervisor.backing_files(disk)
+        # QEMU's sandbox has only the images that it was started with.
+        if any(file.is_image for file in files) or await guest.passed_files.passes(path):
+            await _pass_backing_files(guest, node, files)
     await add_node(hypervisor, guest, vm, disk.pool, node)
 
 
@@ -96,7 +99,8 @@ async def _pass_backing_files(guest: Guest, node: dict[str, Any], files: list[Ba
     for file in files:
         passed = guest.passed_files
         options = await (passed.read_only_options if file.is_image else passed.options)(file.path)
-        node["backing"] = {"driver": file.format, "file": {"driver": "file", **options}}
+        protocol = {"driver": "file", "filename": file.path} | options
+        node["backing"] = {"driver": file.format, "file": protocol}
         node = node["backing"]
 
 

@@ -126,9 +126,10 @@ class Copier:
             argv=((await self._hypervisor.qemu()).path, *self._options(vm, disks)),
             directory=str(self._directory),
             log=str(self._directory / error_log.FILE_NAME),
-            read_write=(str(self._directory), *folders),
+            read_write=tuple(folders),
             bound=True,  # A later launcher could not stop it.
         )
+        await self._hypervisor.launcher.ensure_confining()
         await self._hypervisor.launcher.start(launch)
 
     def _options(self, vm: Vm, disks: Sequence[Disk]) -> list[str]:

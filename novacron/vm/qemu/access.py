@@ -2,6 +2,9 @@
 
 Where possible that user differs from the node's. Files that QEMU writes become group-writable; the
 node's data directory becomes traversable, but never listable.
+
+All VMs share that user, and Landlock on Debian does not govern connections to Unix sockets. So the
+parent of the run directories is closed to it: a QEMU starts inside its own, and has no path to any.
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ class QemuGroup(Record):
     id: int
     data: Path
     """The node's data directory. Permissions above it are never changed."""
+    closed: Path | None = None
+    """The directory through which the group must not pass."""
 
     def grant_access(self, path: str, *, write: bool) -> None:
         """Let QEMU's group reach *path*, and with *write* modify everything below it. Blocks.
@@ -31,7 +36,10 @@ class QemuGroup(Record):
         Raises VmUnavailableError: a parent outside the data directory denies access.
         """
         for parent in reversed(Path(path).parents):
-            self._grant_directory_traversal(parent)
+            if parent != self.closed:
+                self._grant_directory_traversal(parent)
+            elif parent.stat().st_mode & 0o077:
+                parent.chmod(0o700)
         if not write:
             return
         # Setgid gives later files, such as overlays, to the group. The node's own group gets them

@@ -17,10 +17,9 @@ FIRST_IOTHREAD_VERSION = (9, 0)
 """An older QEMU can abort when an NBD client of a disk in an iothread disconnects, as after each
 round of replication or when the node dies (``nbd_blockdev_client_closed``)."""
 FIRST_AIO_VERSION = (7, 2)
-"""An older QEMU mishandles io_uring's short reads."""
+"""The oldest QEMU with which anything but ``aio=threads`` has been tried."""
 
 # Elsewhere, as on NFS, submitting a request can block the iothread, and with it the monitor.
-IO_URING_FILE_SYSTEMS = frozenset({"ext4", "xfs", "btrfs"})
 NATIVE_FILE_SYSTEMS = frozenset({"ext4", "xfs", "gfs2", "ocfs2"})
 
 
@@ -43,9 +42,11 @@ def aio_options(mode: str) -> dict[str, Any]:
 
 
 def fitting_aio_modes(file_system: str, *, direct: bool) -> list[str]:
-    """Return the modes that beat a thread pool on *file_system*, best first."""
-    modes = ["io_uring"] if file_system in IO_URING_FILE_SYSTEMS else []
-    return [*modes, "native"] if direct and file_system in NATIVE_FILE_SYSTEMS else modes
+    """Return the modes that beat a thread pool on *file_system*, best first.
+
+    Never io_uring, which the launcher refuses: its requests would bypass the system call filter.
+    """
+    return ["native"] if direct and file_system in NATIVE_FILE_SYSTEMS else []
 
 
 def of_process(pid: int) -> DiskIo:

@@ -39,6 +39,8 @@ from novacron.vm.qemu.processes import Process, is_visible, wait_for_exit
 PROGRAM = Path(__file__).parents[1] / "novacron-launcher"
 UNIT = "novacron-launcher.service"
 
+FIRST_CONFINING_VERSION = 7
+"""From this version on, the launcher filters system calls and takes a directory as a descriptor."""
 REQUEST_TIMEOUT_SECONDS = 30.0
 KILL_TIMEOUT_SECONDS = 1.0
 """How long a cancelled caller waits for the launcher to kill its program."""
@@ -103,6 +105,8 @@ class Launcher:
         self._data = data
         self._self_managed = settings.launcher is None
         self.socket = Path(settings.launcher or data.root / "vm" / "launcher.sock")
+        self.run_root = data.root / "vm" / "run"
+        """Has each VM's run directory, and is closed to QEMU's user."""
         self._start_lock = trio.Lock()
 
     async def ensure(self) -> None:
@@ -111,6 +115,14 @@ class Launcher:
         if version < await self.installed_version():
             # A launcher under a service manager knows its own binary, and may reject another.
             await self._request("upgrade", *([str(PROGRAM)] if self._self_managed else []))
+
+    async def ensure_confining(self) -> bool:
+        """Replace a launcher that lets VMs reach each other; return whether the running one does not."""
+        if (await self.hello())[0] >= FIRST_CONFINING_VERSION:
+            return True
+        with contextlib.suppress(VmError):
+            await self.ensure()
+        return (await self.hello())[0] >= FIRST_CONFINING_VERSION
 
     async def hello(self) -> tuple[int, int]:
         """Return the running launcher's version and the uid that it runs QEMU as."""
@@ -149,7 +161,8 @@ class Launcher:
     async def grant_access(self, *paths: str, write: bool = True) -> None:
         """Give QEMU's user access to *paths*. Raises VmUnavailableError if a parent denies it."""
         response, _ = await self._request("hello")
-        user, group = int(response[2]), QemuGroup(int(response[3]), self._data.root)
+        closed = self.run_root if int(response[0]) >= FIRST_CONFINING_VERSION else None
+        user, group = int(response[2]), QemuGroup(int(response[3]), self._data.root, closed)
         if user != os.geteuid():
             for path in paths:
                 await trio.to_thread.run_sync(partial(group.grant_access, path, write=write))
@@ -198,10 +211,31 @@ class Launcher:
             descriptors.append(launch.preload)
         fields += [f"rw={path}" for path in launch.read_write]
         fields += [f"ro={path}" for path in launch.read_only]
-        response, _ = await self._request(
-            "start", *fields, "--", *launch.argv, descriptors=descriptors
-        )
+        with contextlib.ExitStack() as opened:
+            if (directory := await self._open_run_directory(Path(launch.directory))) is not None:
+                opened.callback(os.close, directory)
+                fields.append("directory_fd=1")
+                descriptors.append(directory)
+            response, _ = await self._request(
+                "start", *fields, "--", *launch.argv, descriptors=descriptors
+            )
         return _parse_child_processes(response)[0]
+
+    async def _open_run_directory(self, directory: Path) -> int | None:
+        """Open *directory* for the launcher, unless that is to find it by its path."""
+        if directory.parent != self.run_root or (await self.hello())[0] < FIRST_CONFINING_VERSION:
+            return None
+        _, (root,) = await self._request("root")
+        try:
+            return await trio.to_thread.run_sync(_open_below, root, directory)
+        except OSError as exc:
+            raise VmUnavailableError(
+                f"the VM launcher cannot enter {directory}",
+                why=str(exc.strerror),
+                remedy=f"check that {UNIT} does not hide the data directory",
+            ) from exc
+        finally:
+            os.close(root)
 
     async def children(self) -> list[Child]:
         """Return the launcher's processes, including exited ones not yet forgotten, oldest first."""
@@ -394,6 +428,11 @@ def _parse_child_processes(fields: Sequence[str]) -> list[Child]:
 def _deadline_ms(deadline: float | None) -> int:
     """Convert a deadline to milliseconds, rounding down; 0 means none."""
     return 0 if deadline is None else max(1, int(deadline * 1000))
+
+
+def _open_below(root: int, directory: Path) -> int:
+    # Resolved first: an absolute link would lead back into the node's own mount namespace.
+    return os.open(directory.resolve().relative_to("/"), os.O_PATH | os.O_DIRECTORY, dir_fd=root)
 
 
 def _open_log(path: str) -> int:

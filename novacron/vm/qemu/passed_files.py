@@ -13,13 +13,14 @@ import trio
 
 from novacron.durable import write_atomically
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.qemu import run_records
 
 LIST_FILE: Final = "passed-directories.json"
 
 
 class PassedFiles:
     def __init__(self, run_directory: Path, execute: Callable[..., Awaitable[Any]]) -> None:
-        self._list = run_directory / LIST_FILE
+        self._list = run_records.path_of(run_directory, LIST_FILE)
         self._execute = execute
 
     async def _directories(self) -> list[str]:
@@ -44,7 +45,9 @@ class PassedFiles:
             raise _open_error(path, exc) from exc
         async with file:
             added = await self._execute("add-fd", {"opaque": path}, descriptor=file.fileno())
-        return {"filename": f"/dev/fdset/{added['fdset-id']}", "locking": "off"}
+        # The cache mode of the descriptor, and not the one inherited from an overlay.
+        cached = {"locking": "off", "cache": {"direct": False}}
+        return {"filename": f"/dev/fdset/{added['fdset-id']}", **cached}
 
     async def options(self, path: str) -> dict[str, Any]:
         """Pass *path* if necessary, and return the options with which one file node opens it."""

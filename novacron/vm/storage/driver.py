@@ -406,10 +406,19 @@ class PoolDriver(PoolStorage, ABC):
         source, needed = await self._copy_source(name)
         path, format = self.pool.new_temp_path(), self.blockdev(name)["driver"]
         await self._pools.require_space(self.pool, needed, "a compressed copy of a disk")
+        sandbox = None
         try:
+            if self.capabilities.qcow2_files:
+                await trio.Path(path).touch(0o600)
+                sandbox = qemu_img.Sandbox.of_volume(self.pool, name, path)
             with self.copying():
                 await qemu_img.convert(
-                    source, path, format=format, compressed=True, what="copy a disk"
+                    source,
+                    path,
+                    format=format,
+                    compressed=True,
+                    what="copy a disk",
+                    sandbox=sandbox,
                 )
             yield path
         finally:

@@ -31,6 +31,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
+from novacron.vm.storage.pool import Pool
 
 PROGRAM = "qemu-img"
 NBD_SERVER = "qemu-nbd"
@@ -61,9 +62,20 @@ class Sandbox(Record):
 
     readable: Sequence[Path]
     writable: Sequence[Path]
+    needs_landlock: bool = True
+
+    @classmethod
+    def of_volume(cls, pool: Pool, name: str, written: Path) -> Sandbox:
+        """Return the sandbox for reading a volume whose VM may run, and writing to *written*.
+
+        A compromised QEMU can change a header after the node has checked it, and name any file or
+        socket as the backing file. Without Landlock that QEMU can open the files itself.
+        """
+        return cls((pool.images, pool.path_of(name).parent), (written,), needs_landlock=False)
 
     def wrap(self, command: list[str]) -> list[str]:
-        rules = [f"ro={path}" for path in self.readable] + [f"rw={path}" for path in self.writable]
+        rules = [] if self.needs_landlock else ["landlock=optional"]
+        rules += [f"ro={path}" for path in self.readable] + [f"rw={path}" for path in self.writable]
         return [str(LAUNCHER), "sandbox", *rules, os.path.abspath(command[0]), *command[1:]]
 
 
@@ -359,13 +371,14 @@ async def convert(
     compressed: bool = False,
     what: str,
     progress: Progress | None = None,
+    sandbox: Sandbox | None = None,
 ) -> None:
     """Flatten *source* and its backing chain into one qcow2 file, *compressed* with zstd."""
 
     async def convert_with(*options: str) -> None:
         await run(
             "convert", *options, "-f", format, "-O", "qcow2", source, target,
-            what=what, stall_seconds=COPY_STALL_SECONDS, progress=progress,
+            what=what, stall_seconds=COPY_STALL_SECONDS, progress=progress, sandbox=sandbox,
         )  # fmt: skip
 
     if not compressed:
@@ -401,6 +414,7 @@ async def rebase(
     progress: Progress | None = None,
     checked: bool = True,
     in_use: bool = False,
+    sandbox: Sandbox | None = None,
 ) -> None:
     """Rebase a qcow2 file onto *backing*, or onto nothing, preserving its content.
 
@@ -414,11 +428,13 @@ async def rebase(
         options += ["-t", "writethrough"]
     await run(
         "rebase", "-f", "qcow2", "-b", backing, *options, path,
-        what=what, stall_seconds=COPY_STALL_SECONDS, progress=progress,
+        what=what, stall_seconds=COPY_STALL_SECONDS, progress=progress, sandbox=sandbox,
     )  # fmt: skip
 
 
-async def commit(path: Path, *, what: str, progress: Progress | None = None) -> None:
+async def commit(
+    path: Path, *, what: str, progress: Progress | None = None, sandbox: Sandbox | None = None
+) -> None:
     """Commit a qcow2 overlay into its backing file, leaving the overlay unchanged."""
     await run(
         "commit",
@@ -429,4 +445,5 @@ async def commit(path: Path, *, what: str, progress: Progress | None = None) -> 
         what=what,
         stall_seconds=COPY_STALL_SECONDS,
         progress=progress,
+        sandbox=sandbox,
     )

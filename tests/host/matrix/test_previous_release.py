@@ -71,8 +71,11 @@ def test_a_cluster_upgrades_one_host_at_a_time(site: Site) -> None:
     guests.wait_for_agent(first, "web")
     assert guests.in_guest(first, "web", "cat /tmp/word") == "old"
     assert first.json("vm show db")["pid"] == db["pid"]
+    assert "restart or migrate" in first.json("vm show db")["confinement_warning"]
+    assert first.finding("running-vms")["code"] == "confinement.outdated"
     first.novacron(f"vm migrate db --to {third.name}")
     guests.wait_for_counting(third, "db")
+    assert third.json("vm show db")["confinement_warning"] == ""
 
     first.reboot()
     wait_for(lambda: first.state("web") == "running", "web to return")

@@ -18,8 +18,8 @@ from tests.orchestration.qemu_host import MIB, Host, create, ended, layers, take
 @pytest.mark.parametrize(
     ("file_system", "direct", "modes"),
     [
-        ("ext4", False, ["io_uring"]),
-        ("xfs", True, ["io_uring", "native"]),
+        ("ext4", False, []),
+        ("xfs", True, ["native"]),
         ("gfs2", True, ["native"]),
         ("gfs2", False, []),
         ("nfs4", True, []),
@@ -53,7 +53,7 @@ async def iothread_of(guest, disk):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("started_with", ["io_uring", "native", "a failed probe", "no iothread"])
+@pytest.mark.parametrize("started_with", ["native", "a failed probe", "no iothread"])
 async def test_overlays_and_new_disks_follow_the_running_qemu(host, monkeypatch, started_with):
     async def as_earlier_releases(*_, **__):
         return DiskIo()
@@ -61,12 +61,10 @@ async def test_overlays_and_new_disks_follow_the_running_qemu(host, monkeypatch,
     async def fail(*_, **__):
         raise VmUnavailableError("the probe failed")
 
-    monkeypatch.setattr(disk_io, "fitting_aio_modes", lambda *_, **__: ["io_uring"])
+    monkeypatch.setattr(disk_io, "fitting_aio_modes", lambda *_, **__: ["native"])
     async with host.running(accelerator="tcg") as parts:
         with monkeypatch.context() as patched:
-            if started_with == "native":
-                patched.setattr(disk_io, "fitting_aio_modes", lambda *_, **__: ["native"])
-            elif started_with == "no iothread":
+            if started_with == "no iothread":
                 patched.setattr(AioProbe, "choose", as_earlier_releases)
             elif started_with == "a failed probe":
                 patched.setattr(Launcher, "run_and_capture", fail)
@@ -87,11 +85,8 @@ async def test_overlays_and_new_disks_follow_the_running_qemu(host, monkeypatch,
         threaded = started_with != "no iothread" and qemu.version >= disk_io.FIRST_IOTHREAD_VERSION
         for disk in ("root", "data"):
             assert await iothread_of(guest, disk) == (f"/objects/{IOTHREAD}" if threaded else "")
-        # A host may lack either mode; then the VM must start all the same.
-        usable = qemu.version >= disk_io.FIRST_AIO_VERSION and started_with in (
-            "io_uring",
-            "native",
-        )
+        # A host may lack the mode; then the VM must start all the same.
+        usable = qemu.version >= disk_io.FIRST_AIO_VERSION and started_with == "native"
         usable = usable and await parts.hypervisor._aio._is_usable(qemu, started_with)
         assert list(io.aio.values()) == [started_with] * usable
         assert [text.count("aio") for text in sent] == [usable, 2 * usable]

@@ -35,7 +35,7 @@ from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import publish, sync
-from novacron.vm.storage.qemu_img import Progress
+from novacron.vm.storage.qemu_img import Progress, Sandbox
 from novacron.vm.storage.volumes import (
     EMPTY_VOLUME_BYTES,
     Volume,
@@ -147,13 +147,23 @@ class DirectoryDriver(PoolDriver):
                 size, backing = links[0].header.size_bytes, f"../../{source.name}"
                 await qemu_img.create(path, size, backing=backing, format="qcow2", what=what)
                 await qemu_img.rebase(
-                    path, f"../../{base}", format=image.format, what=what, progress=progress
+                    path,
+                    f"../../{base}",
+                    format=image.format,
+                    what=what,
+                    progress=progress,
+                    sandbox=Sandbox.of_volume(origin, source.name, path.parent),
                 )
             return
         size = await files.used_bytes(origin, [*names, base] if base else names)
         async with self._creating_volume_file(name, size, "a copy of a disk") as path:
             await qemu_img.convert(
-                origin.path_of(source.name), path, format="qcow2", what=what, progress=progress
+                origin.path_of(source.name),
+                path,
+                format="qcow2",
+                what=what,
+                progress=progress,
+                sandbox=Sandbox.of_volume(origin, source.name, path.parent),
             )
 
     async def _copy_source(self, name: str) -> tuple[str, int]:

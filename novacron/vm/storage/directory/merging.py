@@ -197,6 +197,10 @@ class OverlayMerger:
             )
         return by_commit <= by_stream
 
+    def _sandbox(self, merge: Merge) -> qemu_img.Sandbox:
+        directory = self._pool.path_of(self._directory)
+        return qemu_img.Sandbox.of_volume(self._pool, merge.upper, directory)
+
     async def _backing_of(self, name: str) -> tuple[str, str]:
         """Return the pool-relative path and the format of the backing file of *name*."""
         header = await trio.to_thread.run_sync(qcow2.read_header, self._pool.path_of(name))
@@ -207,7 +211,9 @@ class OverlayMerger:
         lower, upper = (self._pool.path_of(name) for name in merge)
         await prepare_chain(self._pool, merge.upper)
         await stored_bitmaps.remove_all(lower)
-        await qemu_img.commit(upper, what=ACTION, progress=self._progress)
+        await qemu_img.commit(
+            upper, what=ACTION, progress=self._progress, sandbox=self._sandbox(merge)
+        )
         await stored_bitmaps.copy(upper, lower)
 
         def rename_merged_over_overlay() -> None:
@@ -226,7 +232,13 @@ class OverlayMerger:
         upper = self._pool.path_of(merge.upper)
         reference = backing and chains.backing_reference(merge.upper, backing)
         await qemu_img.rebase(
-            upper, reference, format=format, in_use=True, what=ACTION, progress=self._progress
+            upper,
+            reference,
+            format=format,
+            in_use=True,
+            what=ACTION,
+            progress=self._progress,
+            sandbox=self._sandbox(merge),
         )
         await trio.to_thread.run_sync(sync, upper)
         await files.remove_pool_file(self._pool, merge.lower)

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from novacron.units import MIB
-from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.storage.directory import chains
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.volumes import Volume, new_name
@@ -85,6 +85,22 @@ async def test_a_chain_that_leaves_the_pool_is_not_read(driver, tmp_path):
     )
     with pytest.raises(VmInvalidError, match="secret"):
         await driver.copy_disk_from(new_name("0b", "root"), Volume("local", owner.disk))
+
+
+async def test_a_header_that_changes_after_its_check_leads_nowhere(driver, tmp_path, monkeypatch):
+    owner = await Owner(driver).create()
+    secret = tmp_path / "secret"
+    secret.write_bytes(CONTENT)
+    checked = chains.read_chain(driver.pool, owner.disk)
+    monkeypatch.setattr(chains, "read_chain", lambda *_: checked)
+    qemu_img(
+        "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", secret, driver.pool.path_of(owner.disk)
+    )
+    with pytest.raises(VmError, match=r"secret.*Permission denied"):
+        await driver.copy_disk_from(new_name("0b", "root"), Volume("local", owner.disk))
+    with pytest.raises(VmError, match=r"secret.*Permission denied"):
+        async with driver.as_qcow2(owner.disk):
+            pass
 
 
 async def test_a_pool_can_be_moved_and_needs_no_other(data_directory, tmp_path):

@@ -179,6 +179,7 @@ export default (id, requestedTab) => {
         vm.exposed && !vm.stranded && `The VM cannot fail over now: ${vm.exposed}`,
         vm.pending_rollback,
         vm.secure_boot_warning,
+        vm.confinement_warning,
         vm.live_restore && `A live restore is copying the disks. ${vm.live_restore.problem}`,
         vm.restart_needed && "Some changes take effect at the next start.",
       ].map(
