@@ -20,7 +20,7 @@ from novacron.orchestration.doctor.confinement import ConfinementTrial, check_ru
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.hypervisor import HARDWARE_FILE
 from novacron.vm.live import hot_plug
-from novacron.vm.qemu import installation, run_records
+from novacron.vm.qemu import installation
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
 from novacron.vm.qemu.passed_files import LIST_FILE
 from tests.orchestration.qemu_host import MIB, Host, bring, create
@@ -72,7 +72,9 @@ def stand_in(place: Path, name: str, real: str, attempts: list[str]) -> None:
 
 
 @pytest.mark.slow
-async def test_a_vm_reaches_nothing_of_its_neighbour(place: Path, host: Host) -> None:
+async def test_a_vm_reaches_nothing_of_its_neighbour(
+    place: Path, host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
     qemu = shutil.which(installation.PROGRAM)
     stand_in(place, "qemu", qemu, ["fifo"])
     (place / "base.raw").write_bytes(b"\7" * MIB)
@@ -125,13 +127,13 @@ async def test_a_vm_reaches_nothing_of_its_neighbour(place: Path, host: Host) ->
 
         assert (await check_running_vms(parts.power.guests.values())).status == "ok"
         assert (await parts.vms.view("other"))["confinement_warning"] == ""
-        run_records.remove(guest.directory)  # as if an earlier release had started it
+        # An outdated launcher that cannot be replaced still starts VMs, and they are named.
+        monkeypatch.setattr("novacron.vm.qemu.launcher.FIRST_CONFINING_VERSION", 1000)
+        await create(parts, "old")
         finding = await check_running_vms(parts.power.guests.values())
-        assert (finding.code, finding.summary.rpartition(": ")[2]) == (
-            "confinement.outdated",
-            "other",
-        )
-        assert "restart or migrate" in (await parts.vms.view("other"))["confinement_warning"]
+        assert finding.code == "confinement.outdated"
+        assert finding.summary.endswith(": old")
+        assert "restart or migrate" in (await parts.vms.view("old"))["confinement_warning"]
 
 
 async def test_the_doctor_finds_what_is_open_when_vms_have_the_nodes_user(place: Path) -> None:
