@@ -16,9 +16,9 @@ from novacron.cli.client_errors import NodeResponseError as NodeResponseError
 from novacron.cli.client_errors import NodeUnreachableError as NodeUnreachableError
 from novacron.cli.client_errors import ResourceMissingError as ResourceMissingError
 from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, selected_context
-from novacron.cli.current_project import selected_project
 from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
+from novacron.cli.project_selection import selected_project
 from novacron.errors import ApiError
 from novacron.parsing.address import connectable_host, is_loopback, join_address
 from novacron.parsing.project_names import DEFAULT_PROJECT

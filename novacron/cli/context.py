@@ -18,10 +18,10 @@ from novacron.cli.context_file import (
     Contexts,
     default_context,
 )
-from novacron.cli.current_project import parse_project
 from novacron.cli.options import argument, flag, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
+from novacron.cli.project_selection import parse_project
 from novacron.egress import proxies
 
 if TYPE_CHECKING:

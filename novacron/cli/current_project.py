@@ -1,4 +1,4 @@
-"""The project that a command works in, and names as they are typed and shown there.
+"""Names as they are typed and shown in the project that a command works in.
 
 Tables show short names. Sentences and remedies keep full ones, which work without ``--project``.
 """
@@ -6,17 +6,14 @@ Tables show short names. Sentences and remedies keep full ones, which work witho
 from __future__ import annotations
 
 import argparse
-import os
 import re
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from novacron.cli.client_errors import NodeDeniedError, ResourceMissingError
-from novacron.errors import ApiError, InvalidError
 from novacron.parsing.project_names import (
     DEFAULT_PROJECT,
-    PROJECT_PATTERN,
     SEPARATOR,
     full_name,
     relative_name,
@@ -26,38 +23,7 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.cli.client import NodeClient
 
-VARIABLE = "NOVACRON_PROJECT"
-_FORM = "use up to 32 letters, digits and -, and start and end with a letter or digit"
-
 Shorten = Callable[[str], str]
-
-
-class ProjectError(ApiError, InvalidError):
-    code = "cli.project"
-
-
-def parse_project(text: str) -> str:
-    """Validate a project's name, and return it in lower case."""
-    if re.fullmatch(PROJECT_PATTERN, name := text.strip().lower()):
-        return name
-    raise argparse.ArgumentTypeError(f"invalid project name {text!r}: {_FORM}")
-
-
-def selected_project(args: argparse.Namespace, of_context: str) -> str:
-    """Return the project from the option, else the variable, else the context; empty for none."""
-    for source, text in (
-        ("--project", getattr(args, "project", None) or ""),
-        (VARIABLE, os.environ.get(VARIABLE, "")),
-        (f"the context {args.context}", of_context),
-    ):
-        if text.strip():
-            try:
-                return parse_project(text)
-            except argparse.ArgumentTypeError:
-                raise ProjectError(
-                    f"invalid project name {text!r} in {source}", remedy=_FORM
-                ) from None
-    return ""
 
 
 def current_project(client: NodeClient, listed: Iterable[str]) -> str:

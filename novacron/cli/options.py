@@ -6,8 +6,8 @@ import argparse
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeAlias
 
-from novacron.cli.current_project import parse_project
 from novacron.cli.manual import yield_abbreviations
+from novacron.cli.project_selection import parse_project
 
 if TYPE_CHECKING:
     from typing import TypedDict, Unpack

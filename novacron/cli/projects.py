@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 from novacron.cli.calls import Call
 from novacron.cli.command import POLLED, Command, Group
-from novacron.cli.current_project import parse_project
 from novacron.cli.options import argument, option, section, together
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.people.users import GRANT, REVOKE
+from novacron.cli.project_selection import parse_project
 from novacron.cli.sizes import parse_disk_size, parse_memory
 from novacron.cli.stored import ArgumentError
 from novacron.parsing.text import format_size

@@ -14,11 +14,11 @@ from novacron.cli.calls import Call, Columns, quote_segment
 from novacron.cli.client import NodeClient, client_for, split_address
 from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.command import CONNECTED_NODE, Command, Group
-from novacron.cli.current_project import parse_project
 from novacron.cli.options import argument, flag, one_of, option
 from novacron.cli.output.result import can_ask, print_result
 from novacron.cli.output.tables import cell, pairs
 from novacron.cli.people.prompts import ask, ask_new_password, require_confidential
+from novacron.cli.project_selection import parse_project
 from novacron.cli.stored import ArgumentError
 from novacron.cli.times import format_time
 
