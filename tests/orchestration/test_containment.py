@@ -85,7 +85,7 @@ async def test_no_kind_of_unreadable_record_ends_the_node_or_lifts_a_restriction
             parts.fence.deadline(vm.id, vm.name)
         with pytest.raises(VmConflictError):
             await create(parts, "db", start=False)
-        await parts.admission.uncordon()
+        await parts.admission.cordon.lift()
         await create(parts, "db", start=False)
         receipts = MigrationReceipts(parts.records)
         await receipts.delete_oldest()

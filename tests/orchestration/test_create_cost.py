@@ -96,7 +96,7 @@ async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monke
             host.without_work |= WORK_BY_THE_CLOCK
             both.append(await stack.enter_async_context(host.running()))
         here, other = both
-        await other.admission.cordon("")
+        await other.admission.cordon.set("")
         await until(lambda: here.fence.engine and here.fence.engine.has_lease(), "a lease")
         await made(here, "first", start=False)
         empty = await lines_of_a_create(here, other, "in-empty")

@@ -126,9 +126,9 @@ class NodeDrainer:
                     remedy=f"wait for the task, or cancel it: novacron task cancel {task['id'][:8]}",
                 )
         if not request.for_shutdown:
-            await self._admission.cordon(request.reason or "drained")
+            await self._admission.cordon.set(request.reason or "drained")
         elif self._vms_to_drain(for_shutdown=True) and not self._admission.view([])["cordoned"]:
-            await self._admission.cordon(SHUTDOWN_REASON)
+            await self._admission.cordon.set(SHUTDOWN_REASON)
         return await self._tasks.enqueue(
             Drain(**request.model_dump()), "", caller=caller, resumes=not request.for_shutdown
         )
@@ -169,7 +169,7 @@ class NodeDrainer:
             if task["kind"] == Drain.KIND:
                 with contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task["id"])
-        await self._admission.uncordon()
+        await self._admission.cordon.lift()
         self._gateways.shuts_down = False
         if self._departures.shuts_down:
             await self._departures.announce(shuts_down=False)

@@ -6,16 +6,13 @@ import contextlib
 import enum
 import logging
 import os
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Literal
 
-import trio
-
 from novacron.config.schema import VmSettings
-from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
-from novacron.files.stored import Stored
+from novacron.orchestration.host.cordon import NodeCordon
 from novacron.orchestration.host.failover_checks import (
     check_can_fail_over,
     check_replicable,
@@ -31,7 +28,6 @@ from novacron.orchestration.host.projects import ProjectGuard
 from novacron.orchestration.host.record_size import check_record_growth
 from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.tasks.stored_records import load_records
 from novacron.vm.cloud_init.seed import seed_files
 from novacron.vm.devices.registry import check_host, devices_of, validate_devices
 from novacron.vm.errors import (
@@ -103,12 +99,6 @@ class _AdmissionRequest(Record):
         return self.before is None or aspect(self.before) != aspect(self.vm)
 
 
-class _Cordon(Stored):
-    reason: str = ""
-    until: float | None = None
-    """Expiry time, in seconds since the epoch."""
-
-
 class VmAdmission:
     """Checks every operation that adds, changes or starts a VM, at submission and when it runs."""
 
@@ -124,15 +114,13 @@ class VmAdmission:
         self.networks = Availability(hooks)
         self.releases = MixedReleases(hooks)
         self.projects = ProjectGuard(hooks)
+        self.cordon = NodeCordon(records)
         self._settings = settings
-        self._records = records
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
         self._hooks = hooks
         self.names = VmNameGuard(inventory, hooks)
-        self._stored_cordon: _Cordon | None = None
-        self._cordoning = trio.Lock()
         self._migration_bytes = 0
         self._starting: dict[str, Vm] = {}
         host = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -141,14 +129,6 @@ class VmAdmission:
         self.memory_limit_bytes = max(0, int(for_guests * settings.memory_overcommit))
         self.cpus = len(os.sched_getaffinity(0))
         self.cpu_limit = int(self.cpus * settings.cpu_overcommit)
-
-    async def open(self) -> None:
-        """Load the node's cordon from the database."""
-        cordons, unreadable = await load_records(self._records, "cordon", _Cordon, "cordon")
-        if unreadable:
-            # Only a cordoned node has this record.
-            cordons = [_Cordon(reason="the stored cordon record is unreadable")]
-        self._stored_cordon = cordons[0] if cordons else None
 
     async def admit(
         self,
@@ -264,7 +244,7 @@ class VmAdmission:
 
     def check_new(self, name: str) -> None:
         """Raise VmConflictError if the node is cordoned or the VM name is taken."""
-        self.check_cordon(name)
+        self.cordon.check(name)
         self._inventory.check_name(name)
 
     def _ordered_checks(
@@ -298,7 +278,7 @@ class VmAdmission:
         # Only the node that holds the replica can take the VM over.
         last_resort = request.purpose is Purpose.FAIL_OVER and vm.replicate_seconds
         if request.adds_vm and not last_resort:
-            self.check_cordon(vm.name)
+            self.cordon.check(vm.name)
         if request.purpose in _NAMING:
             await self.names.check(vm.name, vm.id)
         # Anti-affinity binds only new VMs: a drain or a backup restore may have no other node.
@@ -461,46 +441,6 @@ class VmAdmission:
             holders = self._starting | {vm.id: vm for vm in self._hooks.running_vms()}
             self.check_free_capacity(request.vm, holders.values())
 
-    @property
-    def _active_cordon(self) -> _Cordon | None:
-        """The node's cordon, or None if there is none or it has expired."""
-        stored = self._stored_cordon
-        expired = stored is not None and stored.until is not None and stored.until <= time.time()
-        return None if expired else stored
-
-    async def cordon(self, reason: str, until: float | None = None) -> None:
-        """Cordon the node. Raises VmConflictError if two maintenance runs claim it."""
-        # Imported lazily to keep boot fast.
-        from novacron.cluster.maintenance import CLAIM_PREFIX, is_foreign_claim
-
-        async with self._cordoning:
-            old = self._active_cordon
-            if old and reason.startswith(CLAIM_PREFIX) and is_foreign_claim(old.reason, reason):
-                raise VmConflictError(
-                    "this node is already being maintained",
-                    why=f"it is cordoned for {old.reason}",
-                    remedy="let that run finish, or abandon it with `novacron node undrain`",
-                )
-            cordon = _Cordon(reason=reason, until=until)
-            await self._records.apply(Put("cordon", "node", None, cordon.model_dump_json()))
-            self._stored_cordon = cordon
-
-    async def uncordon(self) -> None:
-        await self._records.apply(Remove("cordon", "node"))
-        self._stored_cordon = None
-
-    def check_cordon(self, name: str) -> None:
-        """Raise VmConflictError if this node is cordoned and so accepts no new VMs."""
-        if (cordon := self._active_cordon) is not None:
-            why = "the node is cordoned"
-            if cordon.until is not None:
-                why += time.strftime(" until %Y-%m-%d %H:%M %Z", time.localtime(cordon.until))
-            raise VmConflictError(
-                f"cannot place {name} on this node",
-                why=f"{why}: {cordon.reason}" if cordon.reason else why,
-                remedy="choose another node, or run `novacron node uncordon`",
-            )
-
     def check_size(self, vm: Vm) -> None:
         """Raise VmCapacityError if *vm* alone exceeds this host's memory or vCPU limit."""
         self._check_memory_size(vm, Purpose.CREATE)
@@ -565,7 +505,7 @@ class VmAdmission:
             )
 
     def view(self, running: Sequence[Vm]) -> responses.Commitment:
-        cordon = self._active_cordon
+        cordon = self.cordon.active
         return {
             "cordoned": cordon is not None,
             "reason": cordon.reason if cordon else "",

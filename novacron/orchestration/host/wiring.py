@@ -71,7 +71,7 @@ async def open_host(host: Host, node_id: str) -> list[str]:
             host.pools.add(Pool(saved.name, Path(saved.path), shared=True, node=node_id))
     await host.inventory.open()
     await host.tasks.open()
-    await host.admission.open()
+    await host.admission.cordon.load()
     if _names_of_pools(host) != {LOCAL}:
         await load_given_up_pools(host)
     unreadable = (*host.inventory.unreadable, *host.tasks.unreadable)

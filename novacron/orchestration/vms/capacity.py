@@ -35,11 +35,11 @@ class HostCapacity:
 
     async def cordon(self, reason: str, until: float | None = None) -> responses.Capacity:
         """Stop accepting new VMs, optionally *until* a time in seconds since the epoch."""
-        await self._host.admission.cordon(reason, until)
+        await self._host.admission.cordon.set(reason, until)
         self._host.events.publish("node", "", "", cordoned=True, reason=reason)
         return await self.view()
 
     async def uncordon(self) -> responses.Capacity:
-        await self._host.admission.uncordon()
+        await self._host.admission.cordon.lift()
         self._host.events.publish("node", "", "", cordoned=False, reason="")
         return await self.view()

@@ -248,7 +248,7 @@ async def test_the_forecast_counts_capacity_rules_pools_and_the_quorum(cluster):
         assert re.search(r"c: disk root [^;]*pool team[^;]*not shared", why)
         [(_, why), _] = await without_a({"a": True, "b": True, "c": False})
         assert "no quorum" in why
-        await b.parts.admission.cordon("repair")
+        await b.parts.admission.cordon.set("repair")
         assert all("b: node is cordoned" in why for _, why in await without_a({}))
 
 

@@ -30,7 +30,7 @@ async def test_marked_machines_leave_and_come_back_unless_an_operator_has_cordon
             assert a.admission.view([])["cordoned"]
         async with hosts[0].running() as a:
             await until(lambda: not b.inventory.vms, "its way back")
-            await a.admission.cordon("new disks")
+            await a.admission.cordon.set("new disks")
             assert await shut_down(a) == ["web"]
         async with hosts[0].running() as a:
             await a.drains.after_start()
@@ -55,7 +55,7 @@ async def test_the_drain_retries_until_a_silent_node_answers(hosts):
 
 async def test_the_drain_gives_up_on_a_refusal_at_once_and_on_silence_in_the_end(hosts):
     async with hosts[1].running() as b:
-        await b.admission.cordon("new disks")
+        await b.admission.cordon.set("new disks")
         hosts[0].orchestration["drain_retry_timeout"] = 3600
         async with hosts[0].running() as a:
             await create(a, "web", on_host_shutdown="migrate")

@@ -29,23 +29,23 @@ async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_direc
             hypervisor,
             Hooks(),
         )
-        await admission.open()
+        await admission.cordon.load()
         return records, admission
 
     records, admission = await started()
     until = time.time() + 3600
-    await admission.cordon("new disks", until)
+    await admission.cordon.set("new disks", until)
     await records.close()
     records, admission = await started()
     with pytest.raises(VmConflictError) as caught:
-        admission.check_cordon("web")
+        admission.cordon.check("web")
     assert "cordoned until 2" in caught.value.why
     assert caught.value.why.endswith(": new disks")
     assert admission.view([])["until"] == until
     monkeypatch.setattr(time, "time", lambda: until)
-    admission.check_cordon("web")
+    admission.cordon.check("web")
     assert admission.view([])["cordoned"] is False
-    await admission.cordon("for good")
+    await admission.cordon.set("for good")
     with pytest.raises(VmConflictError, match=r"web .*cordoned"):
-        admission.check_cordon("web")
+        admission.cordon.check("web")
     await records.close()

@@ -90,10 +90,10 @@ async def test_what_cannot_go_is_refused_at_once_and_says_why(hosts):
         wanted = MigrateVm(vm="web", to="b")
         with pytest.raises(NetworkError):
             await a.migration.migrate(MigrateVm(vm="web", to="c"), "test")
-        await b.admission.cordon("new disks")
+        await b.admission.cordon.set("new disks")
         with pytest.raises(VmConflictError, match="new disks"):
             await a.migration.migrate(wanted, "test")
-        await b.admission.uncordon()
+        await b.admission.cordon.lift()
         b.hypervisor.accelerator = b.hypervisor.accelerator._replace(name="kvm")
         with pytest.raises(VmUnavailableError, match="--offline"):
             await a.migration.migrate(wanted, "test")
@@ -112,7 +112,7 @@ async def test_what_lies_in_a_pool_that_both_mount_stays_there(hosts, tmp_path):
         files = sorted(path.name for path in tmp_path.glob("machines/*/*"))
         await move(a, "b")
         assert await shell(b, "echo 3 >/proc/sys/vm/drop_caches; cat /mnt/file") == "kept"
-        await b.admission.cordon("")
+        await b.admission.cordon.set("")
         task = await b.migration.migrate(MigrateVm(vm="web", to="a"), "test")
         await until(lambda: a.inventory.vms, "its arrival")
         await b.tasks.cancel(task.id)

@@ -59,7 +59,7 @@ async def test_everything_that_does_not_fit_is_named_at_once(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
         b.admission.memory_limit_bytes = 32 * MIB
-        await b.admission.cordon("new disks")
+        await b.admission.cordon.set("new disks")
         plan = await a.migration.dry_run(MigrateVm(vm="web", to="b"))
         assert not plan["fits"]
         assert wrong(plan).keys() == {"node", "memory"}

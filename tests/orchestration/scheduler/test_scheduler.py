@@ -84,7 +84,7 @@ def disk(tmp_path):
 async def test_a_machine_and_its_image_go_where_there_is_room(pair, disk):
     a, b = pair
     await bring(a, "debian-12", disk, "disk")
-    await a.admission.cordon("new disks")
+    await a.admission.cordon.set("new disks")
     result = await made(a, "db", image="debian-12", disk_bytes=None)
     assert result["vm"]["name"] == "db"
     assert (names(a), names(b)) == ([], ["db"])
@@ -130,7 +130,7 @@ async def test_what_no_host_can_take_is_refused_with_the_reason_of_each(pair):
         await made(a, "db", near=("wep",))
     with pytest.raises(VmNotFoundError, match="image plan9"):
         await made(a, "db", image="plan9")
-    await b.admission.cordon("new disks")
+    await b.admission.cordon.set("new disks")
     with pytest.raises(VmCapacityError) as caught:
         await made(a, "db", where={"rack": "2"})
     assert re.fullmatch(r"a: label rack .*2; b: .*cordoned: new disks", caught.value.why)
@@ -138,7 +138,7 @@ async def test_what_no_host_can_take_is_refused_with_the_reason_of_each(pair):
 
 async def test_what_is_bound_to_a_host_stays_there(pair):
     a, _ = pair
-    await a.admission.cordon("")
+    await a.admission.cordon.set("")
     port = {"host_port": 8080, "guest_port": 80}
     plan = await a.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB, publish=(port,)))
     assert "tied to another node" in plan["excluded"][1]["why"]

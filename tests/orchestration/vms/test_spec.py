@@ -123,7 +123,7 @@ def pool(host):
 
 async def test_a_creation_is_checked_again_when_its_task_runs(host):
     async with host.running() as parts:
-        await parts.admission.cordon("")
+        await parts.admission.cordon.set("")
         task = await parts.provisioner.create(record("web"), start=False, caller="t")
         assert (await failure(parts, task))["code"] == "vm.conflict"
         assert not parts.vms.has("web")
