@@ -241,8 +241,6 @@ class Hypervisor:
         for device in () if incoming or paused else registry.devices_of(vm):
             await device.prepare_boot(vm, self._pools)
         await trio.to_thread.run_sync(_prepare_run_directory, directory)
-        opened_pools = {vm.pool, *(disk.pool for disk in vm.disks)}
-        await self.pool_access.before_open(vm, directory, opened_pools)
         if held:
             await trio.Path(directory / START_MARKER).touch()
         await self._save_hardware(vm.id, vm.hardware())
@@ -260,6 +258,8 @@ class Hypervisor:
         images = await self._readable_images(vm, sandbox.read_only)
         descriptors: list[int] = []
         try:
+            opened_pools = {vm.pool, *(disk.pool for disk in vm.disks)}
+            await self.pool_access.before_open(vm, directory, opened_pools)
             vhost_slots = await self._open_taps(vm, descriptors)
             devices = registry.device_options(
                 vm, context._replace(vhost_slots=vhost_slots, disk_io=io)
@@ -285,6 +285,9 @@ class Hypervisor:
                 argv = command_line.command_line(vm, invocation._replace(shared_ram=True), devices)
                 launch = launch._replace(argv=tuple(argv), memory_bytes=size)
                 process = await self._launch_qemu(launch, vm, context)
+        except BaseException:
+            self.pool_access.erase_keys(directory)  # No exit of QEMU will remove them.
+            raise
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)

@@ -131,6 +131,20 @@ async def test_snapshots_clones_and_the_trash_keep_their_content(pair, ceph, tmp
     await until(lambda: not b.rbd_pools.servers, "the removal on the other node")
 
 
+async def test_a_start_that_the_launcher_refuses_leaves_no_key(pair, monkeypatch):
+    a, _ = pair
+    vm = await create(a, "db", pool="fast", start=False)
+
+    async def refuse(launch):
+        raise VmError("the launcher refuses")
+
+    monkeypatch.setattr(a.hypervisor.launcher, "start", refuse)
+    with pytest.raises(VmError, match="the launcher refuses"):
+        await a.hypervisor.start(vm, {})
+    [config] = a.hypervisor.directory(vm.id).glob("ceph-*.conf")
+    assert config.read_text() == ""
+
+
 async def test_a_trash_entry_from_before_a_move_to_ceph_outlives_its_vm(pair):
     a, _ = pair
     await filled(a, pool="local")
