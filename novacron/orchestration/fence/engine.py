@@ -392,7 +392,11 @@ class Failover:
             ):
                 # The process has no watchdog, so fail-over applies from the VM's next start.
                 return
-            await self._hosted.mark_for_failover(id)
+            try:
+                await self._hosted.mark_for_failover(id)
+            finally:
+                if id not in self._hosted.marked_ids():  # Nothing would renew its deadline.
+                    await self._disarm_watchdog(id)
             description = Put(SPEC_PREFIX + id, described)
             # The node that has recovered it may not have claimed it yet.
             not_recovered = [TAKEOVERS.expect(takeover_key(self._node, id), None)]

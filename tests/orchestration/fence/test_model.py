@@ -144,3 +144,18 @@ def test_each_case_has_its_step(seen, next_step):
 def test_the_best_node_is_the_first_to_try_and_waits_longer_after_each_failure():
     assert [may_take_over(rank, 3.0) for rank in range(3)] == [True, True, False]
     assert [backoff_seconds(failures) for failures in (0, 1, 2, 50)] == [0, 10, 20, 600]
+
+
+def test_a_vm_runs_on_if_a_full_disk_keeps_it_from_getting_failover():
+    world = World(0, nodes=3, machines=1)
+    world.waits.add("vm-0")
+
+    async def story(nursery):
+        world.nodes[0].full = True
+        world.waits.clear()
+        await trio.sleep(10)
+        world.waits.add("vm-0")
+        await trio.sleep(60)
+        assert world.where("vm-0") == [world.nodes[0].id]
+
+    world.play(story)
