@@ -29,7 +29,7 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import disk_setup
 from novacron.vm.qemu.guest import HEARTBEAT_SECONDS, HEARTBEAT_TIMEOUT_SECONDS, Guest
 from novacron.vm.qemu.machine_types import bootable_machine_type
-from novacron.vm.qemu.processes import Process
+from novacron.vm.qemu.processes import Process, is_frozen
 from novacron.vm.spec import Vm
 from novacron.vm.storage.backup_chains import restoring_disks
 from novacron.vm.storage.pools import Pools, PoolUnavailableError, pools_of
@@ -508,6 +508,12 @@ class VmPower:
         await trio.lowlevel.checkpoint_if_cancelled()
         # A rollback would take a QEMU that is still exiting for a running VM, and not start it.
         with trio.CancelScope(shield=True):
+            if is_frozen(guest.process.pid):
+                try:
+                    self._fence.deadline(vm.id, vm.name)
+                except VmUnavailableError:
+                    # Fenced, even if that is not reported yet: it must not flush its disks.
+                    await guest.kill()
             if not guest.ended.is_set():
                 await guest.terminate()
             with trio.move_on_after(SETTLE_SECONDS):

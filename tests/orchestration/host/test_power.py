@@ -11,7 +11,13 @@ import trio
 from bench.processes import free_port
 from novacron.database.host_records import Put
 from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, PublishedPort, RestartVm, StopVm
-from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.errors import (
+    VmCapacityError,
+    VmConflictError,
+    VmInvalidError,
+    VmNotFoundError,
+    VmUnavailableError,
+)
 from novacron.vm.qemu.launcher import Launch
 from novacron.vm.qemu.processes import is_frozen
 from tests.orchestration.qemu_host import MIB, create, ended, failure, state, until
@@ -73,6 +79,22 @@ async def test_one_stopped_process_holds_up_no_list_and_is_named(host):
         assert state(parts, "web")["state"] == "running"
         os.kill(state(parts, "db")["pid"], signal.SIGCONT)
         await until(lambda: state(parts, "db")["state"] == "running")
+
+
+@pytest.mark.parametrize(("has_lease", "end"), [(True, "powered off"), (False, "signal 9")])
+async def test_a_forced_stop_thaws_a_frozen_qemu_only_with_a_lease(host, has_lease, end):
+    def refuse(id, name):
+        raise VmUnavailableError(f"{name} may be running on another node")
+
+    async with host.running() as parts:
+        vm = await create(parts, "db")
+        pid = state(parts, "db")["pid"]
+        os.kill(pid, signal.SIGSTOP)
+        await until(lambda: is_frozen(pid))
+        if not has_lease:
+            parts.fence.deadline = refuse
+        await ended(parts, await parts.commands.stop(StopVm(vm="db", force=True), "test"))
+        assert end in parts.power.last_exit[vm.id]
 
 
 async def test_a_killed_machine_is_started_again_by_its_policy(host):
