@@ -29,6 +29,7 @@ WORK_BY_THE_CLOCK = {
     "index images",
     "retry postponed merges",
     "delete leftover temporary snapshots",
+    "purge expired trash entries",
 }
 """Each of these looks at every VM, once after the start or at intervals."""
 
