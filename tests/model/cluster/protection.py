@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import socket
+import re
 import time
 from itertools import pairwise
 from typing import Any
@@ -110,9 +110,9 @@ class Protection:
         """By the runbook: a restored data directory lacks the record of the restic that last ran."""
         unlock = ("backup", "target", "unlock", TARGET)
         # All hosts have this machine's name, but a lock whose restic is known to run stays.
-        if "--host" in self._site.hosts[0].run(*unlock):
+        for name in set(re.findall(r"--host ([^`]+)`", self._site.hosts[0].run(*unlock))):
             print("    the operator removes the restored host's lock", flush=True)
-            self._site.hosts[0].run(*unlock, "--host", socket.gethostname())
+            self._site.hosts[0].run(*unlock, "--host", name)
 
     def _backups(self) -> set[tuple[str, str]]:
         listed = self._site.hosts[0].ask(f"backup-targets/{TARGET}/backups")["backups"]
