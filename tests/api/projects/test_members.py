@@ -21,6 +21,7 @@ from novacron.orchestration.networks.records import NICS
 from novacron.orchestration.nodes.calls import CALL
 from novacron.orchestration.replication.component import VmReplication
 from novacron.security.access.policy import RULES
+from novacron.security.access.roles import Role
 from tests.api.calling import on_record
 from tests.api.grpc.client import connected, failure
 from tests.api.nodes import Node, Pair
@@ -356,7 +357,8 @@ async def test_each_kind_of_caller_has_its_projects(
     async with node.client(await token(node, "shop")) as member:
         for row in (one for one in OPERATIONS if not one.access.is_open):
             path = row.path.format(**dict.fromkeys(row.path_fields, "x"))
-            if RULES[row.action].role is not None:
+            # The calls that log a person in are public, whatever token comes with them.
+            if RULES[row.action].role not in (None, Role.ANONYMOUS):
                 assert (await member.request(row.method, path)).status_code == 403, row.name
         declared = access_of(VmOperations.stop)
         monkeypatch.setattr(VmOperations.stop, "access", declared._replace(fields="vm:vm force"))

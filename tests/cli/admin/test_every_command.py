@@ -73,6 +73,8 @@ LINES = {
     "vm disk resize": ["nothing data 2M"],
     "vm nic edit": ["nothing --rate-limit 1Mbit"],
     "network edit": ["nothing --no-nat"],
+    "project edit": ["nothing --cpus 1"],
+    "user edit": ["nothing --disable"],
     "backup target add": [
         "vault nowhere --password-file ./admin.token --s3-secret-key-file ./admin.token --s3-ca-file ./ca.pem"
         " --ssh-key-file ./key.pub --ssh-known-hosts-file ./key.pub"
