@@ -68,6 +68,8 @@ class Site:
             )
             host.state = None if older else state_of(service)
             host.without_work |= NEEDS_WHOLE_STATE | NEEDS_MEMBERS
+            # Ten seconds into a test, it would add page indexes to the files that are counted.
+            host.without_work.add("index images")
             async with host.running() as parts:
                 services = SimpleNamespace(orchestration=parts.node["orchestration"])
                 operations = Router(services).operations
