@@ -122,7 +122,8 @@ class Steps:
         delay, seconds = random.uniform(0, 0.8), random.uniform(0, TAKEOVER_SECONDS[1])
         how = f"for {seconds:.1f} s, {delay:.2f} s into vm {' '.join(command)}"
         self._announce(fault.__name__, victims, how, kind="interrupted task")
-        owner.run("vm", *command, "--no-wait")
+        # It is refused while the VM is being backed up.
+        self.site.until(lambda: owner.succeeds("vm", *command, "--no-wait"), "its task", every=1.0)
         time.sleep(delay)
         with fault(self.site, victims):
             self._watch_guests(seconds)
