@@ -18,7 +18,8 @@ def test_an_ova_with_sata_and_e1000e_imports_and_boots(site: Site) -> None:
     host = site.add_host()
     host.install()
     host.put(pack(write_ovf(site.directory, image)), "shop.ova")
-    host.novacron("network create lan --subnet 10.30.0.0/24")
+    # Without a seed, the cloud-init of Debian 13 makes ifupdown wait for DHCPv6 for ever.
+    host.novacron("network create lan --subnet 10.30.0.0/24 --subnet fd30::/64")
 
     assert "would import shop" in host.novacron("vm import shop.ova --network lan --dry-run")
     assert host.state("shop") is None
