@@ -76,10 +76,14 @@ def test_a_node_with_a_full_disk_leaves_a_machine_to_the_next():
 def test_a_vm_starts_although_it_is_released_from_failover_right_after_its_takeover(is_cut_off):
     world = World(0, machines=1)
     first, second, *_ = world.nodes
-    start = second.start_if_desired
+    start, unmark, has_tried = second.start_if_desired, second.unmark_for_failover, trio.Event()
+
+    async def unmark_after_the_start(id):
+        await has_tried.wait()
+        await unmark(id)
 
     async def start_during_release(id):
-        second.start_if_desired = start
+        second.start_if_desired, second.unmark_for_failover = start, unmark_after_the_start
         world.waits.add(id)
         second.failover.notify_changed()
         if is_cut_off:
@@ -87,7 +91,10 @@ def test_a_vm_starts_although_it_is_released_from_failover_right_after_its_takeo
         while id in second.failover._owned:
             await trio.sleep(0.0001)
         assert id in second.marks
-        await start(id)
+        try:
+            await start(id)
+        finally:
+            has_tried.set()
 
     @world.play
     async def story(nursery):
