@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import nullcontext
 
+import trio
+
 from novacron.vm.devices.device import StateFile
 from novacron.vm.devices.firmware import VARIABLES_NAME, new_variables, variables_file
 from novacron.vm.devices.registry import companion_devices, state_files
@@ -15,7 +17,9 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.working_copies import WorkingCopy
 
-MAX_READS = 10
+MAX_ATTEMPTS = 300
+RETRY_SECONDS = 0.1
+"""UEFI firmware writes its variables for seconds on end while it boots."""
 
 
 def snapshot_copies(vm: Vm, snapshot_id: str) -> dict[str, str]:
@@ -96,14 +100,12 @@ async def _read(pools: Pools, file: StateFile) -> bytes:
     try:
         if file.working_copy and (newer := await pools.working_copies.unsaved(file.working_copy)):
             return newer
-        content = await driver.read_file(file.file)
-        if driver.capabilities.atomic_reads:
-            return content
         # Until two reads agree, because a running QEMU may be writing it.
-        for _ in range(MAX_READS):
-            previous, content = content, await driver.read_file(file.file)
-            if content == previous:
+        for _ in range(MAX_ATTEMPTS):
+            content = await driver.read_file(file.file)
+            if driver.capabilities.atomic_reads or content == await driver.read_file(file.file):
                 return content
+            await trio.sleep(RETRY_SECONDS)
     except OSError as exc:
         why = f"{exc.filename}: {exc.strerror}"
     raise VmError(f"cannot read {file.name}", why=why, remedy="run `novacron pool check`")
