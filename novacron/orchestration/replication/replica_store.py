@@ -112,11 +112,11 @@ class ReplicaStore:
 
     async def _report_whether_replica_held(self, node: str, request: FindRequest) -> FindResponse:
         """Tell a peer whether this node has a VM's replica, and why replication last failed."""
-        copied_at = await self._time_of_intact_round(request.id) if request.check_files else None
+        copied_at = await self._time_of_round_on_disk(request.id) if request.check_files else None
         held, why = request.id in self._replicas, self._failures.get(request.id, "")
         return FindResponse(held=held, why=why, copied_at=copied_at)
 
-    async def _time_of_intact_round(self, id: str) -> float | None:
+    async def _time_of_round_on_disk(self, id: str) -> float | None:
         replica = self._replicas.get(id)
         if replica is None or (round := replica.round) is None:
             return None
