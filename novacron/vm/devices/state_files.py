@@ -96,7 +96,7 @@ async def read(pools: Pools, file: StateFile) -> bytes:
 
 
 async def _read(pools: Pools, file: StateFile) -> bytes:
-    driver, why = driver_for(pools, file.pool), "the guest keeps modifying the file"
+    driver = driver_for(pools, file.pool)
     try:
         if file.working_copy and (newer := await pools.working_copies.unsaved(file.working_copy)):
             return newer
@@ -108,7 +108,14 @@ async def _read(pools: Pools, file: StateFile) -> bytes:
             await trio.sleep(RETRY_SECONDS)
     except OSError as exc:
         why = f"{exc.filename}: {exc.strerror}"
-    raise VmError(f"cannot read {file.name}", why=why, remedy="run `novacron pool check`")
+        raise VmError(
+            f"cannot read {file.name}", why=why, remedy="run `novacron pool check`"
+        ) from exc
+    raise VmError(
+        f"cannot read {file.name}",
+        why="the guest keeps modifying the file",
+        remedy="try again once the guest has booted",
+    )
 
 
 async def write(pools: Pools, file: StateFile, content: bytes) -> None:
