@@ -33,7 +33,7 @@ from novacron.network.handshakes import Handshakes, LateRenewalHandler
 from novacron.network.id_conflicts import IN_USE, IdConflictMonitor, OwnIdConflicts
 from novacron.network.listener import AcceptLoop
 from novacron.network.member_file import MemberFile
-from novacron.network.members import MEMBERS, Member, Members, own_member
+from novacron.network.members import HEARD, MEMBERS, Member, Members, own_member
 from novacron.network.metrics import SESSIONS_ENDED
 from novacron.network.probes import PROBE, find_witnesses, handle_probe
 from novacron.network.registry import SessionRegistry
@@ -56,6 +56,7 @@ from novacron.security.errors import PeerRejectedError
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.network.liveness import Liveness
 
 logger = logging.getLogger("novacron.network")
 
@@ -106,11 +107,14 @@ class Network(ObservableComponent, Component):
         self._last_certificates: dict[str, tuple[str, str]] = {}
         self._port = 0
         self.serve_late_renewal: LateRenewalHandler | None = None
+        self.is_witness: Callable[[], bool] = lambda: False
+        """Whether this node pings all peers for the others; see :mod:`.liveness`."""
         self._reset_runtime_state()
 
     def _reset_runtime_state(self) -> None:
         """Reset the peer network's sessions, members and listener state to their initial values."""
         self._registry = SessionRegistry()
+        self._liveness: Liveness | None = None
         self._id_conflict_monitor: IdConflictMonitor | None = None
         self._own_id_conflicts: OwnIdConflicts | None = None
         self._handshakes: Handshakes | None = None
@@ -140,6 +144,10 @@ class Network(ObservableComponent, Component):
         """Return the current session with each connected peer."""
         return list(self._registry)
 
+    def witnesses(self) -> list[str]:
+        """Return the ids of the peers that ping all nodes for this one, and that it hears."""
+        return [] if self._liveness is None else self._liveness.witnesses()
+
     async def wait_sessions_changed(self) -> None:
         await self._registry.wait_changed()
 
@@ -148,6 +156,11 @@ class Network(ObservableComponent, Component):
         """The nodes of the cluster, once the component has started."""
         assert self._members is not None
         return self._members
+
+    @property
+    def members_version(self) -> object:
+        """Differs from its earlier values once a node has joined, changed or been removed."""
+        return self._members and (self._members, self._members.current_version())
 
     @property
     def has_members(self) -> bool:
@@ -310,6 +323,11 @@ class Network(ObservableComponent, Component):
             nursery.start_soon(self._member_file.run)
         probe = partial(handle_probe, self._registry)
         self._handlers[PROBE] = with_authorization(PROBE, probe, self._security.audit)
+        self._handlers[HEARD] = with_authorization(
+            HEARD,
+            lambda session, body: self._load_liveness().handle_list(session, body),
+            self._security.audit,
+        )
         handle_members = with_authorization(
             MEMBERS, self._members.handle_gossip, self._security.audit
         )
@@ -324,6 +342,7 @@ class Network(ObservableComponent, Component):
         self._contacts = contacts
         await nursery.start(self._accept_loop.run, nursery)
         nursery.start_soon(self._members.run)
+        nursery.start_soon(self._run_liveness)
         if self._seeds:
             nursery.start_soon(self._dial_seeds)
         self._node.publish_address("peer", listener.address)
@@ -428,6 +447,20 @@ class Network(ObservableComponent, Component):
             await self.members.push()
         return node_id in self.members.removed
 
+    def _load_liveness(self) -> Liveness:
+        if self._liveness is None:
+            # Imported late: a standalone node does not need it.
+            from novacron.network.liveness import Liveness
+
+            self._liveness = Liveness(
+                self._registry, self._settings.ping_interval, lambda: self.is_witness()
+            )
+        return self._liveness
+
+    async def _run_liveness(self) -> None:
+        await self.wait_for_member()
+        await self._load_liveness().run()
+
     async def _dial_seeds(self) -> None:
         with self._dialling:
             async with trio.open_nursery() as nursery:
@@ -499,6 +532,7 @@ class Network(ObservableComponent, Component):
         try:
             outcome = await session.run()
         finally:
+            self.members.note_session_end(session.node_id)
             self._registry.remove(session)
         if isinstance(outcome, Closed):
             SESSIONS_ENDED.inc("goodbye")

@@ -29,13 +29,15 @@ logger = logging.getLogger("novacron.network")
 
 MEMBERS: Final = "peers.members"
 """Exchanges member lists (push/pull): a map with ``members``, the sender first."""
+HEARD: Final = "peers.heard"
+"""A witness's list (:mod:`.liveness`): a map with ``nodes``, or nil there if it has resigned."""
 
 GOSSIP_DELAY_SECONDS: Final = 0.2
 """Batches changes, of which a starting cluster has many at once."""
 PUSH_PULL_INTERVAL_SECONDS: Final = 60.0
 MAX_CONCURRENT_EXCHANGES: Final = 8
 """Each exchange may hold the full member list."""
-PUSH_PULL_PEERS: Final = 8
+PUSH_PULL_PEERS: Final = 3
 """Random peers that get the full list at each interval."""
 EXPIRED_SECONDS: Final = 7 * 86400 + 1
 """The age reported for a removed node, so that releases without tombstones expire it."""
@@ -79,6 +81,8 @@ class Members:
         self._sent_version: dict[PeerSession, int] = {}
         """Peers get only later changes, or 1,000 nodes would send a million rows per change."""
         self._in_flight: set[PeerSession] = set()
+        self._sessions_version = -1
+        """Of the registry, when its peers were last added."""
         self._limiter = trio.CapacityLimiter(MAX_CONCURRENT_EXCHANGES)
 
     async def run(self) -> None:
@@ -175,13 +179,22 @@ class Members:
         else:
             self._merge(member)
 
+    def current_version(self) -> int:
+        """Return :attr:`version`, counting the peers that have only just connected."""
+        self._add_connected_nodes()
+        return self.version
+
+    def note_session_end(self, node_id: str) -> None:
+        if node_id in self._known:
+            self._seen_at[node_id] = trio.current_time()
+
     def _add_connected_nodes(self) -> None:
-        now = trio.current_time()
+        if self._sessions_version == self._registry.version:
+            return
+        self._sessions_version = self._registry.version
         for session in self._registry.all_peers():
             if session.outcome is None:
                 self._merge(_member_from_session(session))
-                if session.node_id in self._known:
-                    self._seen_at[session.node_id] = now
 
     def remove(self, node_id: str) -> bool:
         """Remove a node for an operator; return False if it is still connected."""
@@ -252,6 +265,8 @@ class Members:
 
     def seen_seconds(self, node_id: str) -> float:
         """Return the seconds since any node last had a session with *node_id*."""
+        if self._registry.sessions_with(node_id):
+            return 0.0
         return trio.current_time() - self._seen_at[node_id]
 
     async def _exchange_member_lists(self, session: PeerSession) -> None:
@@ -291,8 +306,7 @@ class Members:
         if (tombstone := self._removed.get(node_id)) is not None:
             marks = {"removed": True, "by_operator": node_id in self.removed_by_operator}
             return {**tombstone._asdict(), "seen_seconds": EXPIRED_SECONDS, **marks}
-        here = self._registry.find(node_id) is not None
-        seen = 0 if here else min(int(self.seen_seconds(node_id)), MAX_INCARNATION)
+        seen = min(int(self.seen_seconds(node_id)), MAX_INCARNATION)
         row = {**self._known[node_id]._asdict(), "seen_seconds": seen}
         if node_id in self._registry.duplicate_ids:
             row["in_use"] = self._registry.format_addresses(node_id)

@@ -35,6 +35,8 @@ class SessionRegistry:
         """By node id and boot id."""
         self.duplicate_ids: set[str] = set()
         """Ids that several nodes are known to use. Call :meth:`wake` after a change."""
+        self.version = 0
+        """Increases whenever a session is added or removed."""
         self._all: set[PeerSession] = set()
         self._changed = trio.lowlevel.ParkingLot()
 
@@ -42,7 +44,7 @@ class SessionRegistry:
         return len(self._all)
 
     def __iter__(self) -> Iterator[PeerSession]:
-        found = map(self.find, tuple(self._by_node))
+        found = map(self.find, self._by_node)
         return iter([session for session in found if session is not None])
 
     def all(self) -> list[PeerSession]:
@@ -51,6 +53,10 @@ class SessionRegistry:
 
     def find(self, node_id: str) -> PeerSession | None:
         """Return the session with a node, or None if several processes may use its id."""
+        processes = self._by_node.get(node_id)
+        if processes is not None and len(processes) == 1:
+            [session] = processes.values()
+            return session
         holders = self.sessions_with(node_id)
         return holders[0] if len(holders) == 1 else None
 
@@ -81,6 +87,7 @@ class SessionRegistry:
     def add(self, session: PeerSession) -> None:
         """Register an established session, closing one of the two if it is a duplicate."""
         self._all.add(session)
+        self.version += 1
         SESSIONS_TOTAL.inc(session.role)
         SESSIONS.add(1, session.role)
         processes = self._by_node.setdefault(session.node_id, {})
@@ -98,6 +105,7 @@ class SessionRegistry:
         """Unregister a session that has ended. Idempotent."""
         if session in self._all:
             self._all.discard(session)
+            self.version += 1
             SESSIONS.add(-1, session.role)
         processes = self._by_node.get(session.node_id, {})
         if processes.get(session.boot_id) is session:

@@ -216,6 +216,16 @@ class PeerSession:
         self.protocol.schedule_ping_burst(count, interval_seconds, trio.current_time())
         self._wake.set()
 
+    def rest(self, seconds: float) -> None:
+        """Ping only every *seconds*, since other nodes vouch for the peer; 0 ends that."""
+        if seconds:
+            # They cannot vouch for the path from here.
+            self.stream.keep_alive(self._local.ping_interval)
+        before = self.protocol.next_deadline()
+        self.protocol.rest(seconds, trio.current_time())
+        if self.protocol.next_deadline() < before:
+            self._wake.set()
+
     async def handshake(self) -> Established:
         """Exchange Hello and Welcome; on NetworkError the caller must still close the stream."""
         protocol = self.protocol
@@ -470,6 +480,8 @@ class PeerSession:
             elif isinstance(event, Request):
                 FRAMES.inc("received", "request")
                 self._requests.append(event)
+                if self.protocol.is_resting:
+                    self._wake.set()  # Pings resume if the handler takes long.
             elif isinstance(event, Response):
                 FRAMES.inc("received", "response")
                 reply = self._replies.get(event.id)

@@ -30,6 +30,9 @@ _LINGER_SECONDS: Final = 1.0
 """How long a close waits for the peer to read the remaining data."""
 _LINGER_BYTES: Final = 262144
 """The most input that is discarded while lingering."""
+_KEEPALIVE_PROBES: Final = 3
+_MAX_KEEPALIVE_SECONDS: Final = 32767
+"""The most that Linux accepts."""
 
 _DER: Final = 2
 """What Python calls ``_ssl.ENCODING_DER``: X509_FILETYPE_ASN1 of OpenSSL."""
@@ -87,6 +90,7 @@ class TlsStream:
     ) -> None:
         self._stream = stream
         self._closed = False
+        self._keeps_alive = False
         self.peer_address = peer_address
         self.peer_certificate = certificate
         self.peer_chain = presented
@@ -101,6 +105,19 @@ class TlsStream:
             return tcp.info(self._stream.transport_stream.socket.fileno())
         except NativeError:
             return None
+
+    def keep_alive(self, idle_seconds: float) -> None:
+        """Have the kernel probe the idle connection, and end it after about 2.5 *idle_seconds*."""
+        if self._keeps_alive:
+            return
+        self._keeps_alive = True
+        connection = self._stream.transport_stream.socket
+        idle = min(max(1, int(idle_seconds)), _MAX_KEEPALIVE_SECONDS)
+        with contextlib.suppress(OSError):  # the next read reports a closed connection
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, idle // 2))
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
     async def send_all(self, data: bytes) -> None:
         try:

@@ -145,6 +145,8 @@ class NodePeers:
         self._network = network
         self._dwcp = dwcp
         self._fragments = Fragments(CONTINUATION_METHOD)
+        self._nodes: tuple[object, list[Node]] = None, []
+        """The other nodes, and the version of the member list that they are from."""
         network.remove_handler(CONTINUATION_METHOD)
         network.register_handler(CONTINUATION_METHOD, self._fragments.serve_fragment)
 
@@ -248,10 +250,12 @@ class NodePeers:
         }
 
     def all_nodes(self) -> list[Node]:
-        return [
-            Node(node["node_id"], node["name"] or node["node_id"][:8])
-            for node in self._network.nodes()[1:]
-        ]
+        version = self._network.members_version
+        if version != self._nodes[0]:
+            rows = self._network.nodes()[1:]
+            nodes = [Node(row["node_id"], row["name"] or row["node_id"][:8]) for row in rows]
+            self._nodes = version, nodes
+        return self._nodes[1].copy()
 
     async def open_stream(
         self,

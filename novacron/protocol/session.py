@@ -59,6 +59,8 @@ MAX_BURST_PINGS: Final = 20
 """One second's worth at the minimum interval."""
 MAX_PINGS_PER_SECOND: Final = 100
 """Five times the permitted rate. A flood is a violation, since replying costs more than pinging."""
+OVERDUE_PINGS: Final = 1.5
+"""Ping intervals of silence after which a witness stops vouching for a peer."""
 
 
 class LocalParty(Record):
@@ -109,6 +111,10 @@ class SessionStateMachine:
         self._ping_sequence = 0
         self._extra_pings = 0
         self._extra_interval = MIN_PING_INTERVAL_SECONDS
+        self._rest_seconds = 0.0
+        self._awaits_frame = False
+        """Whether a ping has gone out since the peer's last frame."""
+        self._had_requests = False
         self._ping_window = now
         self._pings_in_window = 0
         self._next_request = 0
@@ -136,8 +142,25 @@ class SessionStateMachine:
         return self.peer is not None and bool(self.peer.features & FEATURE_REQUESTS)
 
     def idle_seconds(self, now: float) -> float:
-        """Return the seconds since the peer last sent a frame."""
-        return now - self._last_frame
+        """Return the seconds for which the peer has been silent; 0 while no frame is expected."""
+        return 0.0 if self.is_resting else now - self._last_frame
+
+    @property
+    def is_resting(self) -> bool:
+        """Whether another node vouches for the peer, and no ping of this one is unanswered."""
+        return self._rest_seconds > 0 and not self._awaits_frame
+
+    def rest(self, seconds: float, now: float) -> None:
+        """Ping only every *seconds* while no request is open; 0 ends that, and pings at once."""
+        if self.is_resting and not seconds:
+            self._presume_heard(now, OVERDUE_PINGS)
+            self._next_ping = min(self._next_ping, max(now, self._last_ping + self._extra_interval))
+        self._rest_seconds = seconds
+
+    def _presume_heard(self, now: float, intervals: float) -> None:
+        """Count a resting peer's silence from when a witness must still have heard it."""
+        silence = min(intervals * self._ping_interval, self.local.idle_timeout / 2)
+        self._last_frame = max(self._last_frame, now - silence)
 
     @property
     def may_request(self) -> bool:
@@ -197,7 +220,7 @@ class SessionStateMachine:
                 frame = self._decoder.next_frame()
                 if frame is None:
                     break
-                self._last_frame = now
+                self._last_frame, self._awaits_frame = now, False
                 self._handle_received_message(decode(frame), now, events)
                 events += self.close_if_drained()
         except ViolationError as violation:
@@ -390,13 +413,24 @@ class SessionStateMachine:
             return float("inf")
         if self.state in HANDSHAKE:
             return self._handshake_deadline
-        return min(self._last_frame + self.local.idle_timeout, self._next_ping)
+        if not self.is_resting:
+            return min(self._last_frame + self.local.idle_timeout, self._next_ping)
+        if self._had_requests or self._extra_pings or self.state is not State.OPEN:
+            return self._next_ping
+        return max(self._next_ping, self._last_ping + self._rest_seconds)
 
     def tick(self, now: float) -> list[Event]:
         """Run the timers that are due: send a ping, or time out a silent peer."""
         events: list[Event] = []
+        has_requests = bool(self.outgoing_ids or self.incoming_ids)
+        if self.is_resting and has_requests and not (self._had_requests or self._extra_pings):
+            # Most requests are answered before this, and so cost no ping.
+            self._next_ping = max(self._next_ping, now + self._ping_interval / 2)
+        self._had_requests = has_requests
         if self.state in ENDED or now < self.next_deadline():
             return events
+        if self.is_resting:
+            self._presume_heard(now, 1.0)
         if self.state in HANDSHAKE:
             self._fail_with_timeout(
                 "handshake_timeout",
@@ -416,7 +450,7 @@ class SessionStateMachine:
             self._ping_sequence = (sequence + 1) & 0xFFFFFFFF
             events.append(Transmit(self.send(Ping(sequence, self._wall_clock_ns()))))
             self.link.record_ping_sent(sequence, now)
-            self._last_ping = now
+            self._last_ping, self._awaits_frame = now, True
             self._extra_pings = max(self._extra_pings - 1, 0)
             self._next_ping = now + (
                 min(self._extra_interval, self._ping_interval)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection
 from typing import Final
+
+from novacron.cluster.state.store import Revision
 
 LEASE_SECONDS: Final = 10.0
 """How long a heartbeat is valid: four times etcd's longest leader election."""
@@ -22,6 +25,8 @@ EXTENSION_SECONDS: Final = 60.0
 longer than that voter's stop; if the quorum outlasts it, short leases resume."""
 MAX_POLL_GAP_SECONDS: Final = 2 * HEARTBEAT_SECONDS
 """A longer gap between polls of a heartbeat invalidates the observation."""
+LATE_SECONDS: Final = HEARTBEAT_SECONDS + 1.0
+"""A poll reads only the heartbeats that are older. It is less than what makes a node suspect."""
 
 
 class Lease:
@@ -61,14 +66,15 @@ class HeartbeatMonitor:
         self._since = 0.0
         self._polled_at: float | None = None
 
-    def observe(self, now: float, counter: object) -> None:
+    def observe(self, now: float, counter: object, since: float | None = None) -> None:
         """Record a linearizable read of the heartbeat *counter* that completed at *now*.
 
         A gap between polls restarts the count, since the counter or the clock may have moved.
+        *since* is an earlier time at which a new counter is known to have had this value.
         """
         broken = self._polled_at is None or now - self._polled_at > MAX_POLL_GAP_SECONDS
         if broken or counter != self._counter:
-            self._counter, self._since = counter, now
+            self._counter, self._since = counter, now if since is None else since
         self._polled_at = now
 
     def silent_seconds(self, now: float) -> float:
@@ -91,6 +97,47 @@ class HeartbeatMonitor:
     def is_suspect(self, now: float) -> bool:
         """Return whether the node has missed a heartbeat, though its lease may still be valid."""
         return self.silent_seconds(now) > MAX_POLL_GAP_SECONDS
+
+
+class RevisionLog:
+    """When this node learned of the state's recent revisions, since its polls last had a gap.
+
+    A heartbeat was written before the first time at which its revision, or a later one, was known.
+    So its age follows from its revision, and a poll need not read the recent heartbeats at all.
+    """
+
+    def __init__(self) -> None:
+        self._known: deque[tuple[float, Revision]] = deque()
+        self._polled_at = float("-inf")
+
+    def note_poll(self, now: float, revision: Revision) -> None:
+        """Record the revision of a linearizable read that completed at *now*."""
+        if self._has_gap(now) or revision.epoch != self._known[-1][1].epoch:
+            self._known = deque([(now, revision)])
+        self._polled_at = now
+        self.note(now, revision)
+        while len(self._known) > 1 and self._known[1][0] < now - 2 * MAX_POLL_GAP_SECONDS:
+            self._known.popleft()
+
+    def note(self, now: float, revision: Revision) -> None:
+        """Record that the state had reached *revision* by *now*."""
+        if not self._has_gap(now):
+            last = self._known[-1][1]
+            if revision.epoch == last.epoch and revision > last:
+                self._known.append((now, revision))
+
+    def late_revision(self, now: float) -> Revision | None:
+        """Return the revision up to which heartbeats are late; None if that is not known yet."""
+        if self._has_gap(now):
+            return None
+        return next((one for at, one in reversed(self._known) if at <= now - LATE_SECONDS), None)
+
+    def known_since(self, revision: Revision) -> float | None:
+        """Return the first time at which the state is known to have had *revision*."""
+        return next((at for at, one in self._known if one >= revision), None)
+
+    def _has_gap(self, now: float) -> bool:
+        return now - self._polled_at > MAX_POLL_GAP_SECONDS
 
 
 def fenceable_nodes(

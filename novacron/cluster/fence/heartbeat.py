@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable, Collection
 from typing import Final
 
 from novacron.cluster.fence.core import (
     HEARTBEAT_SECONDS,
+    LATE_SECONDS,
     LEASE_SECONDS,
+    MAX_POLL_GAP_SECONDS,
     HeartbeatMonitor,
     Lease,
+    RevisionLog,
     fenceable_nodes,
 )
-from novacron.cluster.state.store import Entry, Expect, Put, Revision, StateStore
+from novacron.cluster.state.store import Entry, Expect, Listing, Put, Revision, StateStore
 
 logger = logging.getLogger("novacron.fence")
 
@@ -22,6 +26,8 @@ HEARTBEAT_PREFIX: Final = "beat/"
 """Followed by the node id. The value is ``COUNTER[ LEASE_SECONDS]`` or :data:`FENCED`."""
 FENCED: Final = b"fenced"
 POLL_INTERVAL_SECONDS: Final = 1.0
+LAST_POLLS_SECONDS: Final = 0.2
+"""Between the polls just before a lease expires: a node that knew its end sooner may fence it."""
 
 
 def boot_time() -> float:
@@ -113,15 +119,51 @@ class FailureDetector:
         self._now = now
         self._monitors: dict[str, HeartbeatMonitor] = {}
         self._beats: dict[str, Entry] = {}
+        """The heartbeats that are late or fenced; all, until it is known which are late."""
+        self._keys: frozenset[str] = frozenset()
+        """Of all heartbeats, as of the last full listing."""
+        self._revisions = RevisionLog()
+
+    def note_revision(self, revision: Revision) -> None:
+        """Record that the state has reached *revision*, which dates heartbeats more exactly."""
+        self._revisions.note(self._now(), revision)
 
     async def poll(self) -> None:
-        """Read all nodes' heartbeats from the cluster state. Raises StateError."""
+        """Read the late heartbeats, and all if those have changed. Raises StateError."""
+        began = self._now()
+        late = self._revisions.late_revision(began)
+        # While too many are silent, a node that joins may tip the balance.
+        if late is not None and not self.unconfirmed_nodes():
+            listing = await self._store.list_unchanged(
+                HEARTBEAT_PREFIX, late, within=HEARTBEAT_SECONDS
+            )
+            # After a slow read, a node may be suspect that was not yet late.
+            is_timely = self._now() - began < MAX_POLL_GAP_SECONDS - LATE_SECONDS
+            # Any difference is a node that has fallen silent, been fenced or returned.
+            found = {entry.key: entry for entry in listing.entries}
+            if is_timely and listing.revision.epoch == late.epoch and found == self._beats:
+                self._observe(listing)
+                return
+        await self._poll_all()
+
+    async def _poll_all(self) -> None:
         listing = await self._store.list(HEARTBEAT_PREFIX, within=HEARTBEAT_SECONDS)
+        self._keys = frozenset(entry.key for entry in listing.entries)
+        self._observe(listing)
+
+    def _observe(self, listing: Listing) -> None:
         now = self._now()
-        self._beats = {entry.key: entry for entry in listing.entries}
+        self._revisions.note_poll(now, listing.revision)
+        late = self._revisions.late_revision(now)
+        self._beats = {
+            entry.key: entry
+            for entry in listing.entries
+            if late is None or entry.revision <= late or entry.value == FENCED
+        }
         self._monitors = {key: self._monitors.get(key, HeartbeatMonitor()) for key in self._beats}
         for key, entry in self._beats.items():
-            self._monitors[key].observe(now, entry.revision)
+            since = self._revisions.known_since(entry.revision)
+            self._monitors[key].observe(now, entry.revision, since)
 
     def next_poll_delay(self) -> float:
         """Return the seconds until the next poll, shortened if a lease expires before then."""
@@ -129,8 +171,12 @@ class FailureDetector:
         due = (
             seen.takeover_time(parse_lease_seconds(self._beats[key].value)) - now
             for key, seen in self._monitors.items()
+            if self._beats[key].value != FENCED
         )
-        return min([POLL_INTERVAL_SECONDS, *(seconds for seconds in due if seconds > 0)])
+        left = min((seconds for seconds in due if seconds > 0), default=math.inf)
+        if left > POLL_INTERVAL_SECONDS + LAST_POLLS_SECONDS:
+            return POLL_INTERVAL_SECONDS
+        return min(left, LAST_POLLS_SECONDS)
 
     def failed_nodes(self) -> frozenset[str]:
         """Return the ids of the nodes that may be fenced without an operator's confirmation."""
@@ -140,7 +186,7 @@ class FailureDetector:
         fenced |= self._expired_heartbeat_keys() & {
             HEARTBEAT_PREFIX + node for node in self._removed()
         }
-        nodes = (self._beats.keys() | {self._key}) - fenced
+        nodes = {*self._keys, self._key} - fenced
         found = (
             fenceable_nodes(
                 self._expired_heartbeat_keys() & nodes, self._suspect_keys() & nodes, nodes
@@ -190,7 +236,7 @@ class FailureDetector:
             return entry.revision
         await self._store.commit([Expect(key, entry.revision)], [Put(key, FENCED)])
         # All nodes get here at about the same time, and any node's fence will do.
-        await self.poll()
+        await self._poll_all()
         entry = self._beats.get(key)
         return entry.revision if entry is not None and entry.value == FENCED else None
 

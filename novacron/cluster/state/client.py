@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
 from typing import Final, Self
@@ -49,6 +50,8 @@ class StateClient(StateStore):
         self._endpoints = Endpoints(engines)
         self._commits = CommitBatcher(name, self._endpoints)
         self._latest = ZERO_REVISION
+        self.confirmed_at = -math.inf
+        """When a leader last confirmed a read, in Trio's time."""
 
     def forget_revisions(self) -> None:
         """Forget the latest revision seen, after switching to a state with other revisions."""
@@ -76,14 +79,23 @@ class StateClient(StateStore):
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
         """List the cluster state's entries under *prefix*, all at one revision."""
-        eventual = reads == "eventual"
+        return await self._list(prefix, None, within, eventual=reads == "eventual")
 
+    async def list_unchanged(
+        self, prefix: str, since: Revision, *, within: float = DEFAULT_TIMEOUT_SECONDS
+    ) -> Listing:
+        """List the entries that have not changed after *since*; etcd does not send the others."""
+        return await self._list(prefix, since, within, eventual=False)
+
+    async def _list(
+        self, prefix: str, since: Revision | None, within: float, *, eventual: bool
+    ) -> Listing:
         async def list_all_pages(engine: StateEngine) -> Listing:
             entries: list[Entry] = []
             at = None
             while True:
                 after = entries[-1].key if entries else ""
-                page = await engine.page(prefix, after, at, eventual=eventual)
+                page = await engine.page(prefix, after, at, eventual=eventual, unchanged=since)
                 if page is None:
                     entries, at = [], None
                     continue
@@ -92,7 +104,8 @@ class StateClient(StateStore):
                     at = page.revision
                 entries += page.entries
                 if not page.more:
-                    return Listing(tuple(entries), at)
+                    found = (one for one in entries if since is None or one.revision <= since)
+                    return Listing(tuple(found), at)
 
         deadline = trio.current_time() + within
         return await self._endpoints.call_with_retry(
@@ -108,6 +121,8 @@ class StateClient(StateStore):
             self._record_latest_revision(revision)
         elif not eventual:
             raise StateUnavailableError(f"{engine.name} returned a stale cluster state revision")
+        if not eventual:
+            self.confirmed_at = trio.current_time()
 
     def _record_latest_revision(self, revision: Revision) -> None:
         """Track the highest cluster state revision seen, and signal when its epoch changes."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import trio
@@ -184,6 +185,9 @@ class StateComponent(Announcer, ObservableComponent):
         secrets, eraser = await trio.to_thread.run_sync(self._load_secrets, service)
         await service.open()
         self._service, self.started_secrets, self.eraser = service, secrets, eraser
+        from novacron.cluster.state.tolerance import is_witness
+
+        self._network.is_witness = partial(is_witness, service)
         self._opened.set()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(secrets.run)

@@ -99,7 +99,13 @@ COMMIT;
         return await self._run_sqlite_query(select_entry)
 
     async def page(
-        self, prefix: str, after: str, at: Revision | None, *, eventual: bool
+        self,
+        prefix: str,
+        after: str,
+        at: Revision | None,
+        *,
+        eventual: bool,
+        unchanged: Revision | None = None,
     ) -> Page | None:
         """Read a page of entries under *prefix*; return None if revision *at* is outdated."""
 

@@ -85,9 +85,18 @@ class StateEngine(Protocol):
         """Return the entry for *key* and the current revision of the whole state."""
 
     async def page(
-        self, prefix: str, after: str, at: Revision | None, *, eventual: bool
+        self,
+        prefix: str,
+        after: str,
+        at: Revision | None,
+        *,
+        eventual: bool,
+        unchanged: Revision | None = None,
     ) -> Page | None:
-        """Return a page of entries after key *after* at revision *at*, or None if compacted."""
+        """Return a page of entries after key *after* at revision *at*, or None if compacted.
+
+        The engine may leave out the entries that have changed after the revision *unchanged*.
+        """
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
         """Apply each commit whose conditions hold; the commits must not share keys."""

@@ -46,6 +46,12 @@ class HybridStore(StateStore):
         """List the entries under *prefix* from the gossip or the Raft store."""
         return await self._backend_for_key(prefix).list(prefix, reads, within=within)
 
+    async def list_unchanged(
+        self, prefix: str, since: Revision, *, within: float = DEFAULT_TIMEOUT_SECONDS
+    ) -> Listing:
+        """List the entries under *prefix* that have not changed after *since*."""
+        return await self._backend_for_key(prefix).list_unchanged(prefix, since, within=within)
+
     def watch(self, prefix: str, after: Revision) -> Watch:
         """Watch the keys under *prefix* in the gossip or the Raft store."""
         return self._backend_for_key(prefix).watch(prefix, after)

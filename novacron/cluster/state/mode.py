@@ -8,9 +8,9 @@ from typing import Final
 
 import trio
 
+from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.errors import StateError, StateFullError
 from novacron.cluster.state.gossip.store import GossipStore, prefix_of
-from novacron.cluster.state.store import StateStore
 from novacron.observe import Gauge
 
 logger = logging.getLogger("novacron.state")
@@ -24,6 +24,8 @@ LEADER_TIMEOUT_SECONDS: Final = 5.0
 PROBES_TO_RECOVER: Final = 3
 """Consecutive successful probes that end gossip mode."""
 PROBE_INTERVAL_SECONDS: Final = 1.0
+PROBE_GRACE_SECONDS: Final = 0.25
+"""Lets another read that is made every second, as of the heartbeats, stand in for the probe."""
 SYNC_TIMEOUT_SECONDS: Final = 2.0
 PROBE_KEY: Final = "cluster/probe"
 """Never written. Only a leader can confirm that it is absent."""
@@ -35,7 +37,9 @@ FORCED_GOSSIP_REASON: Final = "dwcp.ass.mode is gossip"
 class GossipMode:
     """Tracks whether this node is in gossip mode; *forced* keeps it there despite a leader."""
 
-    def __init__(self, consensus: StateStore, gossip: GossipStore, *, forced: bool = False) -> None:
+    def __init__(
+        self, consensus: StateClient, gossip: GossipStore, *, forced: bool = False
+    ) -> None:
         self.forced = forced
         self.gossip_reason = FORCED_GOSSIP_REASON if forced else ""
         """Empty outside gossip mode."""
@@ -63,7 +67,14 @@ class GossipMode:
                 good += 1
                 if good >= PROBES_TO_RECOVER:
                     await self.leave_gossip()
-            await trio.sleep(PROBE_INTERVAL_SECONDS)
+            await self._wait_until_probe_is_due()
+
+    async def _wait_until_probe_is_due(self) -> None:
+        confirmed_at = self._consensus.confirmed_at
+        await trio.sleep(PROBE_INTERVAL_SECONDS)
+        while not self.gossip_reason and confirmed_at != self._consensus.confirmed_at:
+            confirmed_at = self._consensus.confirmed_at
+            await trio.sleep_until(confirmed_at + PROBE_INTERVAL_SECONDS + PROBE_GRACE_SECONDS)
 
     async def leave_gossip(self) -> None:
         """Leave gossip mode, after syncing with peers that may have been partitioned."""

@@ -57,12 +57,19 @@ class RemoteEngine:
         return (None if entry is None else decode_state_entry(entry)), revision
 
     async def page(
-        self, prefix: str, after: str, at: Revision | None, *, eventual: bool
+        self,
+        prefix: str,
+        after: str,
+        at: Revision | None,
+        *,
+        eventual: bool,
+        unchanged: Revision | None = None,
     ) -> Page | None:
         """Read a page of entries under *prefix* through the voter; None if *at* was compacted."""
-        response = await self._send_request_to_voter(
-            READ, {"prefix": prefix, "after": after, "at": at and list(at), "eventual": eventual}
-        )
+        body = {"prefix": prefix, "after": after, "at": at and list(at), "eventual": eventual}
+        if unchanged is not None:
+            body["unchanged"] = list(unchanged)
+        response = await self._send_request_to_voter(READ, body)
         if response["entries"] is None:
             return None
         entries = tuple(map(decode_state_entry, response["entries"]))

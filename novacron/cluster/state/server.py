@@ -53,6 +53,8 @@ class StateServer:
         is_voter: Callable[[str], bool],
         is_learner: Callable[[str], bool] = lambda node_id: False,
     ) -> None:
+        self.on_commit: Callable[[Revision], None] = lambda revision: None
+        """Called with the revision of each change that this node has made for another."""
         self._engine = engine
         self._is_voter = is_voter
         self._is_learner = is_learner
@@ -101,8 +103,13 @@ class StateServer:
             entry, revision = await engine.get(request["key"], eventual=eventual)
             return {"entry": entry and encode_state_entry(entry), "revision": list(revision)}
         at = request["at"] and decode_revision(request["at"])
+        unchanged = decode_revision(request["unchanged"]) if "unchanged" in request else None
         page = await engine.page(
-            str(request["prefix"]), str(request["after"]), at, eventual=eventual
+            str(request["prefix"]),
+            str(request["after"]),
+            at,
+            eventual=eventual,
+            unchanged=unchanged,
         )
         if page is None:
             return {"entries": None}
@@ -126,6 +133,7 @@ class StateServer:
             request["writer"], str(request["request"]), decode_revision(request["seen"])
         )
         outcome = await engine.apply(ticket, commits)
+        self.on_commit(outcome.revision)
         made = None if outcome.made is None else list(outcome.made)
         return {"made": made, "revision": list(outcome.revision)}
 

@@ -122,6 +122,14 @@ class StateStore(Protocol):
     ) -> Listing:
         """Return a consistent snapshot of all entries whose keys start with *prefix*."""
 
+    async def list_unchanged(
+        self, prefix: str, since: Revision, *, within: float = DEFAULT_TIMEOUT_SECONDS
+    ) -> Listing:
+        """Like a linearizable :meth:`list`, but without the entries that changed after *since*."""
+        listing = await self.list(prefix, within=within)
+        unchanged = tuple(entry for entry in listing.entries if entry.revision <= since)
+        return Listing(unchanged, listing.revision)
+
     async def put(
         self, key: str, value: bytes, *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Revision:

@@ -10,6 +10,13 @@ if TYPE_CHECKING:
 MIN_VOTERS: Final = 3
 
 
+def is_witness(service: ClusterStateService) -> bool:
+    """Return whether this node watches all others for them: a voter, or one of three in its place."""
+    if not service.external:
+        return service.is_voter(service.node_id)
+    return sum(one.node_id < service.node_id for one in service.network.sessions()) < MIN_VOTERS
+
+
 def why_no_failover(service: ClusterStateService) -> str:
     """Return why the cluster state cannot tolerate a node loss, or an empty string if it can."""
     if service.external:

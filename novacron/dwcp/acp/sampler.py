@@ -65,6 +65,13 @@ class _PeerPath:
         """The number of the session's RTT samples already consumed."""
         self.present_at = trio.current_time()
         self.burst_at: float | None = None
+        self.wants_burst = False
+
+    @property
+    def is_unchanged(self) -> bool:
+        """Whether only a new ping can tell more; most paths of a large cluster are idle."""
+        is_measured = self.burst_at is not None and not (self.window.busy or self.wants_burst)
+        return is_measured and self.seen == self.session.protocol.link.samples
 
     def replace_session(self, session: PeerSession) -> None:
         """Switch to the peer's new session, which uses the same path."""
@@ -126,13 +133,17 @@ class PathSampler:
         bursts = BURSTS_PER_ROUND
         for session in self._next_sessions_to_sample():
             path = self._get_or_create_path(session, now)
+            if path.is_unchanged and session.node_id not in streams:
+                continue
             news = path.window.record_round(
                 now,
                 pings=self._new_ping_samples(path),
                 session=_session_tcp_counters(session, session.stream.tcp_info()),
                 streams=streams.get(session.node_id, ()),
             )
-            if bursts and self._needs_ping_burst(path, now):
+            path.wants_burst = self._needs_ping_burst(path)
+            paused = path.burst_at is not None and now - path.burst_at < BURST_PAUSE_SECONDS
+            if bursts and path.wants_burst and not paused:
                 bursts -= 1
                 path.burst_at = now
                 session.schedule_ping_burst(BURST_PINGS, BURST_INTERVAL_SECONDS)
@@ -171,10 +182,8 @@ class PathSampler:
         path.seen = session.protocol.link.samples
         return found
 
-    def _needs_ping_burst(self, path: _PeerPath, now: float) -> bool:
-        if path.window.busy or (
-            path.burst_at is not None and now - path.burst_at < BURST_PAUSE_SECONDS
-        ):
+    def _needs_ping_burst(self, path: _PeerPath) -> bool:
+        if path.window.busy:
             return False
         if path.burst_at is None:
             return True

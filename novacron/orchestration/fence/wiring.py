@@ -101,6 +101,7 @@ class FenceServices(FeatureServices):
         )
         # Or VMs that an earlier engine has reported frozen would never be reported resumed.
         engine.is_frozen = self.fence.engine is not None and self.fence.engine.is_frozen
+        service.server.on_commit = engine.detector.note_revision
         self.fence.connect(engine)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(engine.run)

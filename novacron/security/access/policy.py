@@ -214,6 +214,7 @@ RULES: dict[str, Rule] = {
     "peers.in_use": Rule(None, node=True),
     # Ping a third node before it is removed.
     "peers.probe": Rule(None, node=True),
+    "peers.heard": Rule(None, node=True),
     # Cluster state. Operator requests are audited on the node that received them; node writes such
     # as heartbeats are too frequent to audit. Membership changes are audited.
     "state.about": Rule(None, node=True),

@@ -63,6 +63,10 @@ class GossipingHost(Host):
         self.vms = {name: name for name in names}
         self.events.publish("vm", "", "")
 
+    @property
+    def members_version(self):
+        return tuple(self.hosts)
+
     def nodes(self):
         return [{"node_id": name} for name in self.hosts]
 

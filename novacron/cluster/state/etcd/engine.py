@@ -43,7 +43,13 @@ class EtcdEngine:
         return (_parse_etcd_entry(rows[0], revision.epoch) if rows else None), revision
 
     async def page(
-        self, prefix: str, after: str, at: Revision | None, *, eventual: bool
+        self,
+        prefix: str,
+        after: str,
+        at: Revision | None,
+        *,
+        eventual: bool,
+        unchanged: Revision | None = None,
     ) -> Page | None:
         """Read a page of entries under *prefix* from etcd; return None if *at* was compacted."""
         begin = f"{after}\0" if after else prefix
@@ -54,6 +60,8 @@ class EtcdEngine:
         }
         if at is not None:
             request_range["revision"] = str(at.number)
+        if unchanged is not None:
+            request_range["max_mod_revision"] = str(unchanged.number)
         try:
             found, revision = await self._read_range(request_range, eventual)
         except StateCompactedError:

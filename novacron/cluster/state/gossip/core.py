@@ -172,9 +172,9 @@ class GossipReplica:
         rows = [Row(key, value, last + 1) for key, value in changes.items()]
         self._apply_delta(Delta(self.node, Revision(self._epoch, last + 1), last, collected, rows))
 
-    def choose_partners(self) -> list[str]:
+    def choose_partners(self, at_random: int = RANDOM_PARTNERS) -> list[str]:
         """Choose the peers for a gossip round: some at random, plus the least recently contacted."""
-        found = self._pick_random_peers(RANDOM_PARTNERS)
+        found = self._pick_random_peers(at_random)
         for id in found:
             self._mark_peer_contacted(id)
         ids = self.members.ordered
@@ -188,17 +188,19 @@ class GossipReplica:
             found.append(longest)
         return found
 
-    def next_push(self) -> tuple[list[str], Message]:
-        """Return the recipients and the message for the changes since the last push."""
+    def next_push(self, hubs: Sequence[str] = ()) -> tuple[list[str], Message]:
+        """Return the recipients and the message for the changes since the last push.
+
+        With *hubs*, only those get it, and the other nodes fetch it from them.
+        """
         news, self._unpushed = self._unpushed, {}
-        if len(self.members.ids) <= OWNER_FANOUT + 1:
+        if hubs or len(self.members.ids) <= OWNER_FANOUT + 1:
             news = {id: before for id, before in news.items() if id == self.node}
         if not news:
             return [], Message()
         fanout = OWNER_FANOUT if self.node in news else FANOUT
-        return self._pick_random_peers(fanout), Message(
-            deltas=self._deltas_since_versions(news, news)
-        )
+        recipients = list(hubs) or self._pick_random_peers(fanout)
+        return recipients, Message(deltas=self._deltas_since_versions(news, news))
 
     def _pick_random_peers(self, count: int) -> list[str]:
         ids = self.members.ordered

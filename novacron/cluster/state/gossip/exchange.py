@@ -1,7 +1,13 @@
-"""Gossip over peer sessions: changes are pushed at once, and digests repair missed pushes."""
+"""Gossip over peer sessions: changes are pushed at once, and digests repair missed pushes.
+
+In a large cluster, a push to every node would make each change cost as much as the cluster is
+large. There the network's witnesses are *hubs*: they get the pushes, and the others fetch from one
+of them all that has gathered. A node that hears no hub gossips with everybody.
+"""
 
 from __future__ import annotations
 
+import itertools
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -37,6 +43,12 @@ REQUEST_TIMEOUT_SECONDS: Final = 10.0
 MAX_EXCHANGES_PER_PEER: Final = 4
 MAX_BACKOFF_SECONDS: Final = 15.0
 """For a peer that does not respond, or whose release lacks gossip."""
+MAX_MEMBERS_WITHOUT_HUBS: Final = 6
+ROUNDS_PER_FETCH: Final = 2
+"""With hubs, a node's replica lags by up to this many rounds."""
+ROUNDS_PER_VISIT: Final = 10
+"""With hubs, a node still meets every other in turn, which lets it drop its tombstones."""
+DIALS_PER_ROUND: Final = 2
 
 
 class _Peer:
@@ -54,11 +66,13 @@ class GossipExchange:
         self, node: str, network: Network, changed: Callable[[str, Changes], None]
     ) -> None:
         self.epoch = time.time_ns() // 1000
-        self.replica = GossipReplica(node, self.epoch, Random(), self._on_replica_change)
+        self._random = Random()
+        self.replica = GossipReplica(node, self.epoch, self._random, self._on_replica_change)
         self._network = network
         self._changed = changed
         self._fragments = Fragments(REST)
         self._peers: dict[str, _Peer] = {}
+        self._members_version: object = None
         self._has_changes = trio.Event()
         self.handlers: Mapping[str, RequestHandler] = {
             GOSSIP: self._handle_gossip_request,
@@ -67,12 +81,13 @@ class GossipExchange:
 
     def refresh_peers(self) -> list[str]:
         """Sync the gossip membership with the network and return the other members' ids."""
-        own = self.replica.node
-        ids = {row["node_id"] for row in self._network.nodes()} - {own}
-        if ids != self._peers.keys():
-            self._peers = {id: self._peers.get(id) or _Peer() for id in ids}
+        version = self._network.members_version
+        if version != self._members_version:
+            self._members_version, own = version, self.replica.node
+            ids = {row["node_id"] for row in self._network.nodes()} - {own}
+            self._peers = {id: self._peers.get(id) or _Peer() for id in sorted(ids)}
             self.replica.set_members(Members([own, *ids]))
-        return sorted(ids)
+        return list(self._peers)
 
     def connected_peers(self) -> list[str]:
         return [id for id in self.refresh_peers() if self._network.session(id) is not None]
@@ -81,13 +96,35 @@ class GossipExchange:
         """Run a gossip round with a few peers every second, and push changes as they occur."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._push_changes_to_peers, nursery)
-            while True:
+            for number in itertools.count():
                 self.refresh_peers()
                 self.replica.collect_tombstones()
                 self._start_exchanges(
-                    nursery, self.replica.choose_partners(), self.replica.build_digest_message()
+                    nursery, self._choose_partners(number), self.replica.build_digest_message()
                 )
                 await trio.sleep(GOSSIP_INTERVAL_SECONDS)
+
+    def _hubs(self) -> list[str]:
+        if len(self.replica.members.ids) <= MAX_MEMBERS_WITHOUT_HUBS:
+            return []
+        return [id for id in self._network.witnesses() if id in self._peers]
+
+    def _choose_partners(self, number: int) -> Iterable[str]:
+        """Choose the peers of round *number*. Gossip is also what opens the missing sessions."""
+        if not (hubs := self._hubs()):
+            return self.replica.choose_partners()
+        now = trio.current_time()
+        absent = [
+            id
+            for id, peer in self._peers.items()
+            if self._network.session(id) is None and not peer.under_way and peer.not_before <= now
+        ]
+        found = set(self._random.sample(absent, min(DIALS_PER_ROUND, len(absent))))
+        if number % ROUNDS_PER_FETCH == 0:
+            found.add(self._random.choice(hubs))
+        if number % ROUNDS_PER_VISIT == 0:
+            found.update(self.replica.choose_partners(at_random=0))
+        return found
 
     async def sync_with(self, peers: Iterable[str], timeout_seconds: float) -> dict[str, str]:
         """Fetch the latest records from *peers*; return an error message for each that failed."""
@@ -110,7 +147,7 @@ class GossipExchange:
         while True:
             await self._has_changes.wait()
             self._has_changes = trio.Event()
-            ids, message = self.replica.next_push()
+            ids, message = self.replica.next_push(self._hubs())
             if ids:
                 self._start_exchanges(nursery, ids, message)
                 await trio.sleep(PUSH_INTERVAL_SECONDS)
