@@ -118,7 +118,8 @@ class HealthMonitor:
         health: Health | None = None
         with trio.move_on_after(depth.deadline):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(count_event_loop_wakeups)
+                if depth is not HealthDepth.SHALLOW:
+                    nursery.start_soon(count_event_loop_wakeups)
                 try:
                     health = await unit.component.health_check(depth)
                 except Exception as exc:

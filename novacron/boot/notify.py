@@ -102,6 +102,8 @@ class SystemdNotifier:
             return
         import trio
 
+        from novacron.pacing.retry import seconds_to_tick
+
         next_ping = trio.current_time()
         while True:
             interval = self.ping_interval
@@ -112,8 +114,9 @@ class SystemdNotifier:
             self._resend_queued_messages()
             wake = math.inf if interval is None else next_ping
             # Wake up even with nothing pending: an event may queue a message at any time.
-            pause = _RESEND_SECONDS if self._pending else 1.0
-            await trio.sleep_until(min(wake, trio.current_time() + pause))
+            now = trio.current_time()
+            pause = _RESEND_SECONDS if self._pending else seconds_to_tick(now, 1.0)
+            await trio.sleep_until(min(wake, now + pause))
 
     def listen(self, event: events.Event) -> None:
         """Translate a boot event into sd_notify messages."""

@@ -31,6 +31,7 @@ from novacron.http.asgi import Receive, Scope, Send, find_header, respond, respo
 from novacron.log import spans
 from novacron.monitoring.series import Series, snapshot
 from novacron.network import Network
+from novacron.pacing.retry import seconds_to_tick
 
 if TYPE_CHECKING:
     from novacron.monitoring.alerts.rules import RuleSet
@@ -255,7 +256,8 @@ class Monitoring(ReloadableComponent, ObservableComponent):
 
     async def _measure_event_loop_lag(self) -> None:
         while True:
-            due = trio.current_time() + LAG_INTERVAL_SECONDS
+            now = trio.current_time()
+            due = now + seconds_to_tick(now, LAG_INTERVAL_SECONDS)
             await trio.sleep_until(due)
             late = trio.current_time() - due
             _lag.set(late)

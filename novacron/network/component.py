@@ -33,7 +33,7 @@ from novacron.network.handshakes import Handshakes, LateRenewalHandler
 from novacron.network.id_conflicts import IN_USE, IdConflictMonitor, OwnIdConflicts
 from novacron.network.listener import AcceptLoop
 from novacron.network.member_file import MemberFile
-from novacron.network.members import HEARD, MEMBERS, Member, Members, own_member
+from novacron.network.members import HEARD, MAX_SMALL_CLUSTER, MEMBERS, Member, Members, own_member
 from novacron.network.metrics import SESSIONS_ENDED
 from novacron.network.probes import PROBE, find_witnesses, handle_probe
 from novacron.network.registry import SessionRegistry
@@ -166,6 +166,10 @@ class Network(ObservableComponent, Component):
     def has_members(self) -> bool:
         """Whether any other node is known, even one that is down."""
         return self._members is not None and bool(self._members.all())
+
+    def is_large(self) -> bool:
+        """Return whether the cluster has so many nodes that not all should hear of everything."""
+        return self._members is not None and len(self._members.all()) >= MAX_SMALL_CLUSTER
 
     async def wait_for_member(self) -> None:
         while not self.has_members:

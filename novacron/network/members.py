@@ -43,6 +43,8 @@ EXPIRED_SECONDS: Final = 7 * 86400 + 1
 """The age reported for a removed node, so that releases without tombstones expire it."""
 ID_CONFLICT_TTL_SECONDS: Final = 2.5 * PUSH_PULL_INTERVAL_SECONDS
 MAX_MEMBERS: Final = 1024
+MAX_SMALL_CLUSTER: Final = 6
+"""Up to this many nodes, telling or asking all of them costs less than finding out whom."""
 MAX_TEXT_CHARS: Final = 300
 MAX_INCARNATION: Final = (1 << 53) - 1
 REQUEST_TIMEOUT_SECONDS: Final = 15.0

@@ -71,6 +71,11 @@ class ClusterRecords:
         """Return the records by key. They may be stale; never keep the view across ``await``."""
         return {} if (collections := self.started) is None else collections.view(collection)
 
+    async def refresh(self) -> None:
+        """Fetch what a large cluster sends in batches: VMs, their names, images and reservations."""
+        if (collections := self.started) is not None:
+            await collections.refresh()
+
     def publish(
         self, collection: Collection[T], key: str, change: Callable[[T | None], T | None]
     ) -> None:

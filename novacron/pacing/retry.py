@@ -67,3 +67,12 @@ class Backoff:
     def exhausted(self) -> bool:
         """Whether the failures so far used up the budget of attempts."""
         return self.failures >= self.policy.attempts
+
+
+def seconds_to_tick(now: float, period_seconds: float) -> float:
+    """Return the time until the clock next shows a multiple of the period.
+
+    Waking an idle process costs more than most polls do, and polls that wait for this share it.
+    """
+    left = period_seconds - now % period_seconds
+    return left if left > period_seconds / 100 else left + period_seconds

@@ -41,6 +41,9 @@ class MemoryStream:
     def tcp_info(self) -> TcpInfo | None:
         return None
 
+    def keep_alive(self, idle_seconds: float) -> None:
+        """No kernel probes it."""
+
     async def send_all(self, data: bytes) -> None:
         try:
             await self._send.send(bytes(data))

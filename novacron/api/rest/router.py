@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.failover.stranded import StrandedVms
 
 REMOTE_READ_TIMEOUT_SECONDS = 4.0  # Then a VM is read from the cluster state instead of its node.
+ATTENTION_SECONDS = 5.0  # For this long after a call, the node gets each change of a VM at once.
 _JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
 
 
@@ -117,6 +118,9 @@ class Router:
         """Run an authorised operation on this node or its target node, and return the result."""
         caller: Caller = state["caller"]
         handler, guard = operation.handler, None
+        if (shared := self._services.state) and (service := shared.started_service):
+            # A caller must see what it has just changed, on whichever node.
+            await service.collections.refresh(ATTENTION_SECONDS)
         if operation.access.needs_guard(caller.principal, request):
             # Imported lazily to keep boot fast.
             from novacron.api.projects.guard import CallGuard

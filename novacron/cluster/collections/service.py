@@ -29,6 +29,7 @@ from novacron.cluster.state.errors import (
     StateUnavailableError,
     voter_required_error,
 )
+from novacron.cluster.state.patience import Patience
 from novacron.cluster.state.store import (
     DEFAULT_TIMEOUT_SECONDS,
     Delete,
@@ -43,14 +44,23 @@ logger = logging.getLogger("novacron.state")
 RETRY_SECONDS: Final = 1.0
 SAVE_DELAY_SECONDS: Final = 0.2
 """Changes come in bursts, which share one write to disk."""
+REFRESH_SECONDS: Final = 1.0
+"""For changes that a voter has held back to arrive; without a voter, the views stay as they are."""
 MAX_CONCURRENT_PUBLISHES: Final = 16
 
 
 class Collections:
     """The cluster's typed records, with a local replica in the file *path*."""
 
-    def __init__(self, store: StateStore, path: Path, is_voter: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        store: StateStore,
+        path: Path,
+        is_voter: Callable[[], bool],
+        is_large: Callable[[], bool] = lambda: False,
+    ) -> None:
         self.is_voter = is_voter
+        self.patience = Patience(is_large)
         self.synchronized = trio.Event()
         """Set after the first full listing; until then the replica dates from the last run."""
         self.stopped = trio.Event()
@@ -125,7 +135,15 @@ class Collections:
         """Wait until the views have every change up to *revisions*; the caller sets a deadline."""
         for revision in filter(None, revisions):
             while self._position is None or self._position < revision:
+                self.patience.suspend(REFRESH_SECONDS)
                 await self._advanced.wait()
+
+    async def refresh(self, seconds: float = REFRESH_SECONDS) -> None:
+        """Fetch the changes that a large cluster sends in batches, and keep up for *seconds*."""
+        self.patience.suspend(seconds)
+        if self.patience.is_waiting:
+            with trio.move_on_after(REFRESH_SECONDS):
+                await self.catch_up(await self.patience.wait_fetched())
 
     async def read_all(
         self, collection: Collection[T], *, within: float = DEFAULT_TIMEOUT_SECONDS

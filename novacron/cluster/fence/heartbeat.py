@@ -8,6 +8,8 @@ import time
 from collections.abc import Callable, Collection
 from typing import Final
 
+import trio
+
 from novacron.cluster.fence.core import (
     HEARTBEAT_SECONDS,
     LATE_SECONDS,
@@ -19,6 +21,7 @@ from novacron.cluster.fence.core import (
     fenceable_nodes,
 )
 from novacron.cluster.state.store import Entry, Expect, Listing, Put, Revision, StateStore
+from novacron.pacing.retry import seconds_to_tick
 
 logger = logging.getLogger("novacron.fence")
 
@@ -175,7 +178,7 @@ class FailureDetector:
         )
         left = min((seconds for seconds in due if seconds > 0), default=math.inf)
         if left > POLL_INTERVAL_SECONDS + LAST_POLLS_SECONDS:
-            return POLL_INTERVAL_SECONDS
+            return seconds_to_tick(trio.current_time(), POLL_INTERVAL_SECONDS)
         return min(left, LAST_POLLS_SECONDS)
 
     def failed_nodes(self) -> frozenset[str]:

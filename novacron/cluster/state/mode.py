@@ -12,6 +12,7 @@ from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.errors import StateError, StateFullError
 from novacron.cluster.state.gossip.store import GossipStore, prefix_of
 from novacron.observe import Gauge
+from novacron.pacing.retry import seconds_to_tick
 
 logger = logging.getLogger("novacron.state")
 
@@ -24,8 +25,6 @@ LEADER_TIMEOUT_SECONDS: Final = 5.0
 PROBES_TO_RECOVER: Final = 3
 """Consecutive successful probes that end gossip mode."""
 PROBE_INTERVAL_SECONDS: Final = 1.0
-PROBE_GRACE_SECONDS: Final = 0.25
-"""Lets another read that is made every second, as of the heartbeats, stand in for the probe."""
 SYNC_TIMEOUT_SECONDS: Final = 2.0
 PROBE_KEY: Final = "cluster/probe"
 """Never written. Only a leader can confirm that it is absent."""
@@ -49,10 +48,10 @@ class GossipMode:
     async def run(self) -> None:
         """Probe for a Raft leader every second, entering or leaving gossip mode accordingly."""
         await self._set_and_publish_reason(self.gossip_reason)
-        good = 0
+        good, late_seconds = 0, 0.0
         while not self.forced:
             try:
-                await self._consensus.get(PROBE_KEY, within=LEADER_TIMEOUT_SECONDS)
+                await self._consensus.get(PROBE_KEY, within=LEADER_TIMEOUT_SECONDS - late_seconds)
             except StateError as exc:
                 good = 0
                 if not self.gossip_reason:
@@ -67,14 +66,20 @@ class GossipMode:
                 good += 1
                 if good >= PROBES_TO_RECOVER:
                     await self.leave_gossip()
-            await self._wait_until_probe_is_due()
+            late_seconds = await self._wait_until_probe_is_due()
 
-    async def _wait_until_probe_is_due(self) -> None:
+    async def _wait_until_probe_is_due(self) -> float:
+        """Let other reads, as of the heartbeats, stand in for probes. Return the time so lost."""
         confirmed_at = self._consensus.confirmed_at
         await trio.sleep(PROBE_INTERVAL_SECONDS)
-        while not self.gossip_reason and confirmed_at != self._consensus.confirmed_at:
-            confirmed_at = self._consensus.confirmed_at
-            await trio.sleep_until(confirmed_at + PROBE_INTERVAL_SECONDS + PROBE_GRACE_SECONDS)
+        if self.gossip_reason or confirmed_at == self._consensus.confirmed_at:
+            return 0.0
+        while True:
+            now = trio.current_time()
+            late_seconds = now - self._consensus.confirmed_at - PROBE_INTERVAL_SECONDS
+            if late_seconds > PROBE_INTERVAL_SECONDS / 4:
+                return min(late_seconds, PROBE_INTERVAL_SECONDS)
+            await trio.sleep(seconds_to_tick(now, PROBE_INTERVAL_SECONDS))
 
     async def leave_gossip(self) -> None:
         """Leave gossip mode, after syncing with peers that may have been partitioned."""

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final, Protocol
 
+from novacron.cluster.collections.collection import PREFIX
 from novacron.cluster.state.engine import Commit, Outcome, Page, Ticket
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.messages import (
@@ -19,6 +21,7 @@ from novacron.cluster.state.messages import (
     raise_for_error,
     unpack,
 )
+from novacron.cluster.state.patience import Patience
 from novacron.cluster.state.store import Change, Entry, Revision
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network.errors import RequestFailedError
@@ -40,7 +43,10 @@ class Sessions(Protocol):
 
 
 class RemoteEngine:
-    def __init__(self, node: str, sessions: Sessions) -> None:
+    """*patience* applies to the watch on all collections."""
+
+    def __init__(self, node: str, sessions: Sessions, patience: Patience | None = None) -> None:
+        self._patience = patience or Patience()
         self.node = node
         self._sessions = sessions
 
@@ -99,9 +105,17 @@ class RemoteEngine:
 
     async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:
         """Long-poll the voter for changes; the result is empty if the poll times out."""
-        body = {"prefix": prefix, "after": list(after), "within": LONG_POLL_SECONDS}
+        fetch = partial(self._fetch_changes, prefix, after)
+        if prefix == PREFIX:
+            return await self._patience.poll(fetch, LONG_POLL_SECONDS)
+        return await fetch((), LONG_POLL_SECONDS)
+
+    async def _fetch_changes(
+        self, prefix: str, after: Revision, batched: Sequence[str], seconds: float
+    ) -> tuple[Sequence[Change], Revision]:
+        body = {"prefix": prefix, "after": list(after), "within": seconds, "batched": list(batched)}
         response = await self._send_request_to_voter(
-            WATCH, body, timeout_seconds=LONG_POLL_SECONDS + LONG_POLL_GRACE_SECONDS
+            WATCH, body, timeout_seconds=seconds + LONG_POLL_GRACE_SECONDS
         )
         return [decode_state_change(row) for row in response["changes"]], decode_revision(
             response["position"]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import contextlib
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -15,6 +17,7 @@ from novacron.cluster.state.errors import (
     StateUnavailableError,
     voter_required_error,
 )
+from novacron.cluster.state.feed import ChangeFeed
 from novacron.cluster.state.messages import (
     MAX_RESPONSE_BYTES,
     build_error_response,
@@ -39,6 +42,7 @@ from novacron.network.session import PeerSession
 MAX_POLL_SECONDS: Final = 60.0
 WATCH_IDLE_SECONDS: Final = 30.0
 MAX_WATCHES: Final = 4096
+MAX_FEEDS: Final = 16
 
 
 class StateServer:
@@ -61,6 +65,17 @@ class StateServer:
         self._polls: set[trio.CancelScope] = set()
         self._draining = self._closed = False
         self._watches: dict[tuple[PeerSession, str, Revision], tuple[EngineWatch, float]] = {}
+        self._feeds: dict[str, ChangeFeed] = {}
+        """By prefix. They serve the clients that have caught up, while :meth:`run` runs."""
+        self._nursery: trio.Nursery | None = None
+
+    async def run(self) -> None:
+        """Run the watches that clients share, until cancelled."""
+        try:
+            async with trio.open_nursery() as self._nursery:
+                await trio.sleep_forever()
+        finally:
+            self._nursery = None
 
     async def handle_read_request(self, session: PeerSession, body: bytes) -> bytes:
         return await self._decode_and_run_request(body, self._read_key_or_page)
@@ -149,19 +164,24 @@ class StateServer:
             raise StateUnavailableError("this node is stopping")
         prefix, after = str(request["prefix"]), decode_revision(request["after"])
         await self._close_idle_watches()
+        # Only the engine can tell whether a revision is still valid to open a watch from.
+        opens = request["within"] == 0 and "batched" not in request
+        feed = None if opens else self._feeds.get(prefix)
+        deadline = trio.current_time() + min(float(request["within"]), MAX_POLL_SECONDS)
+        if feed is not None and feed.covers(engine, after):
+            batched = tuple(map(str, request.get("batched", ())))
+            with self._poll_until(deadline):
+                await feed.wait(after, batched)
+            if feed.covers(engine, after):
+                return _encode_changes(*_fitting_changes(*feed.read(after)))
         existing = self._watches.pop((session, prefix, after), None)
         watch = existing[0] if existing else await engine.watch(prefix, after)
         found: Sequence[Change] = ()
         position = after
         try:
-            with trio.move_on_after(min(float(request["within"]), MAX_POLL_SECONDS)) as poll:
-                self._polls.add(poll)
-                try:
-                    while not found:
-                        found, position = await watch.next()
-                finally:
-                    self._polls.discard(poll)
-            fitting = _count_fitting_changes(found)
+            with self._poll_until(deadline):
+                while not found:
+                    found, position = await watch.next()
         except BaseException:
             with trio.CancelScope(shield=True):
                 await watch.aclose()
@@ -169,20 +189,52 @@ class StateServer:
         if self._closed:
             await watch.aclose()
             raise StateUnavailableError("this node is stopping")
-        if fitting < len(found):
+        fitting, position = _fitting_changes(found, position)
+        if len(fitting) < len(found):
             # The next request opens a new watch for the remainder.
             await watch.aclose()
-            found, position = found[:fitting], found[fitting - 1].revision
-        else:
+        elif not await self._share_watch(engine, prefix, watch, position):
             place = (session, prefix, position)
             twin = self._watches.get(place)
             self._watches[place] = (watch, trio.current_time() + WATCH_IDLE_SECONDS)
             if twin is not None:
                 await twin[0].aclose()
-        return {
-            "changes": [encode_state_change(change) for change in found],
-            "position": list(position),
-        }
+        return _encode_changes(fitting, position)
+
+    @contextlib.contextmanager
+    def _poll_until(self, deadline: float) -> Iterator[None]:
+        with trio.move_on_at(-math.inf if self._draining else deadline) as poll:
+            self._polls.add(poll)
+            try:
+                yield
+            finally:
+                self._polls.discard(poll)
+
+    async def _share_watch(
+        self, engine: StateEngine, prefix: str, watch: EngineWatch, position: Revision
+    ) -> bool:
+        """Close *watch*, or make it the prefix's feed; return False if its client still needs it."""
+        if self._nursery is None:
+            return False
+        feed = self._feeds.get(prefix)
+        if feed is not None and feed.is_current(engine, position):
+            if is_covered := feed.covers(engine, position):
+                await watch.aclose()
+            return is_covered
+        if feed is not None:
+            feed.stop()
+        elif len(self._feeds) >= MAX_FEEDS:
+            return False
+        self._feeds[prefix] = ChangeFeed(engine, watch, position)
+        self._nursery.start_soon(self._run_feed, prefix, self._feeds[prefix])
+        return True
+
+    async def _run_feed(self, prefix: str, feed: ChangeFeed) -> None:
+        try:
+            await feed.run()
+        finally:
+            if self._feeds.get(prefix) is feed:
+                del self._feeds[prefix]
 
     def drain(self) -> None:
         """End all long polls, since a session closes only when nothing is in flight."""
@@ -201,9 +253,25 @@ class StateServer:
 
     async def aclose(self) -> None:
         self._closed = True
+        for feed in self._feeds.values():
+            feed.stop()
         watches, self._watches = self._watches, {}
         for watch, _ in watches.values():
             await watch.aclose()
+
+
+def _encode_changes(found: Sequence[Change], position: Revision) -> dict[str, Any]:
+    return {"changes": [encode_state_change(one) for one in found], "position": list(position)}
+
+
+def _fitting_changes(
+    changes: Sequence[Change], position: Revision
+) -> tuple[Sequence[Change], Revision]:
+    """Return the changes that fit in one response, and up to which they are complete."""
+    fitting = _count_fitting_changes(changes)
+    if fitting == len(changes):
+        return changes, position
+    return changes[:fitting], changes[fitting - 1].revision
 
 
 def _count_fitting(entries: Sequence[Entry | Change]) -> int:

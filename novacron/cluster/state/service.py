@@ -115,9 +115,9 @@ class ClusterStateService:
         self._gossip = GossipStore(node_id, network)
         self.mode = GossipMode(consensus, self._gossip, forced=settings.mode == "gossip")
         self.store = HybridStore(consensus, self._gossip, self.mode)
-        replica = directory.state / REPLICA_FILE
+        replica, is_large = directory.state / REPLICA_FILE, network.is_large
         self.collections = Collections(
-            self.store, replica, lambda: bool(self.external) or self.is_voter(node_id)
+            self.store, replica, lambda: bool(self.external) or self.is_voter(node_id), is_large
         )
         self.members = MemberSync(network, self.collections)
         self._clusters = security.certificates.cluster_hashes()
@@ -159,12 +159,12 @@ class ClusterStateService:
         if self.external:
             return self.external
         found: list[StateEngine] = [] if (own := self._local_state_engine()) is None else [own]
-        voter_set = self.voter_list.current
+        voter_set, patience = self.voter_list.current, self.collections.patience
         if self.active_file is None and voter_set is not None:
             for node in voter_set.nodes:
                 if node != self.node_id:
                     if node not in self._remote:
-                        self._remote[node] = RemoteEngine(node, self.network)
+                        self._remote[node] = RemoteEngine(node, self.network, patience)
                     found.append(self._remote[node])
         return found
 
@@ -254,6 +254,7 @@ class ClusterStateService:
                 nursery.start_soon(self.mode.run)
                 nursery.start_soon(self.collections.run)
                 nursery.start_soon(self.members.run)
+                nursery.start_soon(self.server.run)
                 if self.external:
                     founds = self._security.certificates.joined is None or self.settings.founder
                     await find_external_state(self.external, self.directory, self._clusters, founds)
@@ -492,9 +493,7 @@ class ClusterStateService:
     def status_report(self) -> VoterReport:
         """Return this node's report on its etcd member and its ability to vote."""
         member_config = None if self.voter.has_lost_data else self.voter.member_config
-        state = "down"
-        if self.voter.running:
-            state = "serves" if self._has_leader else "runs"
+        state = ("serves" if self._has_leader else "runs") if self.voter.running else "down"
         url, version, why_not = self.eligibility
         member = 0 if member_config is None else member_config.id
         return VoterReport(

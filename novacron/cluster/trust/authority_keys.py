@@ -18,6 +18,7 @@ from novacron.cluster.trust.messages import KEY, Holder, Keys, encode_trust_mess
 from novacron.errors import NovaCronError
 from novacron.network import Network
 from novacron.network.session import PeerSession
+from novacron.pacing.retry import seconds_to_tick
 from novacron.security import Security
 from novacron.security.errors import NotAuthorityError
 from novacron.security.pki import inspection, key_files
@@ -143,7 +144,7 @@ class CaKeyExchange:
                 settled = await self._try_sync_key_with_role()
                 due = trio.current_time() + (RECONCILE_INTERVAL_SECONDS if settled else delay)
                 delay = min(delay * 2, MAX_RETRY_SECONDS)
-            with trio.move_on_after(POLL_SECONDS):
+            with trio.move_on_after(seconds_to_tick(trio.current_time(), POLL_SECONDS)):
                 await self._woken.wait()
 
     def _change_marker(self) -> object:

@@ -25,6 +25,7 @@ from novacron.cluster.trust.messages import ISSUED, IssuedRecord, encode_trust_m
 from novacron.errors import NetworkError, NovaCronError
 from novacron.files import documents
 from novacron.network import Network
+from novacron.pacing.retry import seconds_to_tick
 from novacron.record import Record
 from novacron.security import Security
 from novacron.security.errors import NotAuthorityError
@@ -149,7 +150,7 @@ class CaRecordSync:
                         await trio.sleep(RETRY_SECONDS)
                 elif situation is None:
                     seen, self._woken, self.failure = None, trio.Event(), ""
-                with trio.move_on_after(POLL_SECONDS):
+                with trio.move_on_after(seconds_to_tick(trio.current_time(), POLL_SECONDS)):
                     await self._woken.wait()
         finally:
             collections.unsubscribe(self._wake_sync_loop)

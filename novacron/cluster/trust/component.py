@@ -38,6 +38,7 @@ from novacron.files import documents
 from novacron.network import Network
 from novacron.network.session import PeerSession
 from novacron.observe import Counter
+from novacron.pacing.retry import seconds_to_tick
 from novacron.security import Security
 from novacron.security.errors import NotAuthorityError, RevocationListError
 
@@ -482,7 +483,7 @@ class ClusterTrust(ObservableComponent):
         previous = self._own_trust_state()
         refused: documents.Stamp | None = None
         while True:
-            await trio.sleep(FILE_POLL_SECONDS)
+            await trio.sleep(seconds_to_tick(trio.current_time(), FILE_POLL_SECONDS))
             present = self._own_trust_state()
             if (
                 present.authority_ends > previous.authority_ends

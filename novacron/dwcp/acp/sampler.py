@@ -18,6 +18,7 @@ from novacron.dwcp.acp.window import PathWindow, PingSample, TcpCounters
 from novacron.dwcp.link import Link, StreamStatistics
 from novacron.environment.path import PathMeasure
 from novacron.network.session import PeerSession
+from novacron.pacing.retry import seconds_to_tick
 from novacron.parsing.address import host_of
 
 logger = logging.getLogger("novacron.dwcp")
@@ -124,7 +125,7 @@ class PathSampler:
                 if not failing:  # log once: the next round will probably fail the same way
                     logger.exception("network path sampling failed")
                 failing = True
-            await trio.sleep(self._settings.interval)
+            await trio.sleep(seconds_to_tick(trio.current_time(), self._settings.interval))
 
     async def sample(self) -> None:
         """Run one sampling round over the peers' paths."""

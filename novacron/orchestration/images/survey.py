@@ -64,6 +64,7 @@ class ImageSurvey:
     async def collect(self, principal: Principal) -> ImageSurveyResult:
         """Query all nodes for their images and the images' users."""
         await self._locator.load()
+        await self._locator.cluster.refresh()
         listed: dict[Node, list[Image]] = {}
         users: dict[str, set[ImageUser]] = {}
         anywhere = principal._replace(project="")

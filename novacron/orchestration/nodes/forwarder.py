@@ -117,6 +117,9 @@ class Forwarder:
             await self._names.check_unambiguous(as_name(vm))
             if self._vms.has(vm) or not self._peers.all_nodes():
                 return None
+            holder = self._names.recorded_holder(vm) if self._neighbours.are_many else ""
+            if holder and (neighbour := await self._neighbours.confirm_owner(vm, holder)):
+                return neighbour.node
             neighbour = await self._neighbours.find_owner(vm, self._names.still_has_name)
             return neighbour.node if neighbour else None
         if task := getattr(request, "task", None):

@@ -23,7 +23,9 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours, ambiguous_name
 from novacron.orchestration.peers import Node, Peers
+from novacron.parsing.project_names import short_name
 from novacron.record import Record
+from novacron.tasks.references import as_name
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.spec import Vm
 
@@ -90,7 +92,10 @@ class VmNameRegistry:
             "publish VM names to the cluster",
             self._publish_entry,
             keys=self._all_names,
-            watches=[cluster.watch(VM_NAMES), cluster.watch(VMS, self._track_missing_vm)],
+            watches=[
+                cluster.watch(VM_NAMES, self._key_if_own),
+                cluster.watch(VMS, self._track_missing_vm),
+            ],
             after=cluster.wait_started,
         )
         inventory.observers.append(self._reconcile_on_name_change)
@@ -196,6 +201,21 @@ class VmNameRegistry:
             if len(vms) > 1:
                 raise ambiguous_name(name, vms)
 
+    def recorded_holder(self, reference: str) -> str:
+        """Return the id of the only node that has a VM by this name or full id, if that is known.
+
+        The records may be behind, so the node must confirm it.
+        """
+        # Otherwise another node may have a VM of the same name that has no entry.
+        if not self._has_quorum() or not all(
+            one.host.reserves_names for one in self._neighbours.cached() if one.host
+        ):
+            return ""
+        if (record := self._cached_entry(as_name(reference))) is not None:
+            return next(iter(record.vms.values())).node if len(record.vms) == 1 else ""
+        listed = self._cluster.view(VMS).get(short_name(reference))
+        return "" if listed is None else listed.node
+
     def still_has_name(self, silent: Neighbour, vm_id: str, name: str) -> bool:
         """Return whether a VM in an unreachable node's last report still holds its name.
 
@@ -240,6 +260,8 @@ class VmNameRegistry:
 
     async def _query_claims(self, name: str, record: VmName | None) -> list[_Claim]:
         """Query all nodes for claims to a name, since an entry's VM may have moved."""
+        # An entry of a silent node counts only while the catalog has its VM.
+        await self._cluster.refresh()
         search = await self._neighbours.search(name)
         self._released = {pair for pair in self._released if pair[0] not in search.answered}
         claims = self._claims_of_recoverable_vms(name)
@@ -302,6 +324,11 @@ class VmNameRegistry:
         for vm in filter(_is_here, self._inventory.vms.values()):
             self._arrived.setdefault(vm.name.lower(), set()).add(vm.id)
         return [*self._arrived, *self._cluster.view(VM_NAMES)]
+
+    def _key_if_own(self, key: str) -> list[str]:
+        """Return the key of a changed entry, unless it has nothing to do with this node."""
+        known = self._cached_entry(key)
+        return [key] if key in self._arrived or self._desired_entry(key, known) != known else []
 
     def _track_missing_vm(self, vm_id: str) -> tuple[()]:
         """Update the set of VMs that the catalog lists but their node has no record of."""

@@ -7,6 +7,7 @@ do not respond, their gossiped reports apply; nodes that send none are polled.
 from __future__ import annotations
 
 import difflib
+import random
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Final, Literal
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.network.members import MAX_SMALL_CLUSTER
 from novacron.observe import Gauge
 from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.nodes.calls import HOST_READ, ROOM, Hearsay, HostQuery, HostReport, Room
@@ -39,6 +41,7 @@ POLL_INTERVAL_SECONDS: Final = 15.0
 """Background polling keeps a last known state for a node that fails."""
 START_SECONDS: Final = 60.0
 """For this long after its start, the node may not know the VMs of all peers."""
+NOT_QUERIED: Final = "not queried yet"
 LEGACY_RELEASE: Final = "0.1.0"
 """The version of every release without host reports; some later ones state it too."""
 
@@ -164,7 +167,7 @@ class Neighbours:
         With *projects*, each has only the VMs of those.
         """
         found = [
-            self._known.get(node.id, Neighbour(node, "silent", "not queried yet"))
+            self._known.get(node.id) or Neighbour(node, "silent", NOT_QUERIED)
             for node in self._peers.all_nodes()
         ]
         if projects is not None:
@@ -187,11 +190,25 @@ class Neighbours:
         )
         return self.cached()
 
-    async def query_changes(self) -> Sequence[Neighbour]:
-        """Query all other nodes for changed VMs only; figures such as uptime may be stale."""
+    @property
+    def are_many(self) -> bool:
+        """Whether a command should ask only the nodes that the reports point to."""
+        return len(self._peers.all_nodes()) >= MAX_SMALL_CLUSTER
+
+    async def query_changes(self, only: Collection[str] | None = None) -> Sequence[Neighbour]:
+        """Query the other nodes for changed VMs only; figures such as uptime may be stale.
+
+        With *only*, a large cluster asks just the nodes with those ids, and those that are
+        connected but have not reported. The others are returned as they last reported.
+        """
+        asked = cached = self.cached()
+        if only is not None and self.are_many:
+            seen = self._peers.round_trips() if any(one.state == "silent" for one in cached) else ()
+            ids = {*only, *(one.node.id for one in cached if _is_in_doubt(one, seen))}
+            if not (asked := [one for one in cached if one.node.id in ids]):
+                return cached
         questions = {
-            one.node.id: HostQuery(number=one.number or None, changes_only=True)
-            for one in self.cached()
+            one.node.id: HostQuery(number=one.number or None, changes_only=True) for one in asked
         }
         await self._refresh_node_states(QUERY_TIMEOUT_SECONDS, questions)
         return self.cached()
@@ -268,6 +285,7 @@ class Neighbours:
     async def _query_indirectly(self, unheard: Sequence[str]) -> None:
         """Ask reachable peers about the nodes that have not responded since this one started."""
         others = [id for id, one in self._known.items() if one.state == "answers"]
+        others = random.sample(others, min(len(others), MAX_SMALL_CLUSTER))
         question = HostQuery(about=tuple(unheard))
         responses = await self._query_nodes(dict.fromkeys(others, question), SHORT_TIMEOUT_SECONDS)
         reports = [answer for answer in responses.values() if isinstance(answer, HostReport)]
@@ -339,11 +357,11 @@ class Neighbours:
         """
         return find_node([self.own, *self._peers.all_nodes()], reference)
 
-    async def search(self, reference: str) -> Search:
-        """Query all nodes for the VMs that match a name or id."""
+    async def search(self, reference: str, only: Collection[str] | None = None) -> Search:
+        """Query all nodes, or *only* those with these ids, for the VMs that match a name or id."""
+        ids = [node.id for node in self._peers.all_nodes() if only is None or node.id in only]
         responses = await self._query_nodes(
-            {node.id: HostQuery(find=reference) for node in self._peers.all_nodes()},
-            QUERY_TIMEOUT_SECONDS,
+            dict.fromkeys(ids, HostQuery(find=reference)), QUERY_TIMEOUT_SECONDS
         )
         found: dict[str, tuple[Neighbour, str]] = {}
         reserving, answered = {}, set()
@@ -366,6 +384,16 @@ class Neighbours:
             found |= {vm["id"]: (one, vm["name"]) for vm in matching}
         return Search(found, reserving, answered)
 
+    async def confirm_owner(self, reference: str, holder: str) -> Neighbour | None:
+        """Return the node with the id *holder* if it has one VM with exactly that name or id."""
+        search = await self.search(reference, [holder])
+        exact = [
+            one
+            for id, (one, name) in search.found.items()
+            if name.lower() == as_name(reference).lower() or id == short_name(reference)
+        ]
+        return exact[0] if len(exact) == 1 and holder in search.answered else None
+
     async def find_owner(
         self,
         reference: str,
@@ -381,8 +409,8 @@ class Neighbours:
           VmInvalidError: The name is ambiguous.
           VmUnresponsiveError: The VM's node is unreachable, or this node has only just started.
         """
-        for one in self.cached():
-            # A full id is unambiguous, so skip the search on this frequent path.
+        # A full id is unambiguous, so skip the search, unless reports come late, as among many.
+        for one in () if self.are_many else self.cached():
             listed = one.vms.get(short_name(reference))
             if one.state == "answers" and listed and is_within(reference, listed["name"]):
                 return one
@@ -471,6 +499,11 @@ def matches_vm(reference: str, id: str, name: str) -> bool:
     return name.lower() == as_name(reference).lower() or (
         len(start) >= MIN_ID_PREFIX_LENGTH and id.startswith(start) and is_within(reference, name)
     )
+
+
+def _is_in_doubt(one: Neighbour, connected: Collection[str]) -> bool:
+    """Return whether a query may tell more of a node than its reports have."""
+    return one.state == "silent" and (one.node.id in connected or one.why == NOT_QUERIED)
 
 
 def _parse_report(report: HostReport, vms: VmList) -> _Report:

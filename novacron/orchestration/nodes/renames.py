@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+import trio
+
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
-from novacron.pacing.retry import RetryPolicy
+from novacron.orchestration.nodes.vm_list import VmList
+from novacron.pacing.retry import RetryPolicy, seconds_to_tick
 
 POLL_INTERVAL_SECONDS = 2.0
 RETRY_DELAY_SECONDS = 60.0
@@ -18,10 +21,16 @@ def follow_renames(
 ) -> Controller:
     """Return the controller that updates affinity rules, using only cached reports."""
 
+    lists: list[VmList] = []
+    names: dict[str, str] = {}
+
     async def refresh_references(key: str) -> float:
-        names = {vm["id"]: vm["name"] for one in neighbours.cached() for vm in one.vms}
+        nonlocal lists, names
+        # A list is replaced when it changes.
+        if (latest := [one.vms for one in neighbours.cached()]) != lists:
+            lists, names = latest, {vm["id"]: vm["name"] for vms in latest for vm in vms}
         await inventory.refresh_references(names)
-        return POLL_INTERVAL_SECONDS
+        return seconds_to_tick(trio.current_time(), POLL_INTERVAL_SECONDS)
 
     return Controller(
         "update references to renamed VMs",

@@ -67,6 +67,7 @@ class ProjectContents:
                 nursery.start_soon(ask, node)
         # After the nodes have answered: what they were adding until then is in these records.
         networks = await (await self._cluster.start()).read_all(NETWORKS)
+        await self._cluster.refresh()
         vms = [one.name for one in self._cluster.view(VMS).values()]
         answers.append(_contents_of(project, {"VMs": vms, "networks": [*networks]}))
         found = dict(self._hooks.site_uses_of(project))

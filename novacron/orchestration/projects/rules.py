@@ -196,6 +196,7 @@ class ProjectAdmission:
     async def _read_latest(self, name: str) -> None:
         """Update the replica's record of a project, if there is a quorum."""
         if (collections := await self._cluster.load(BRIEF_SECONDS)) is not None:
+            await collections.refresh()
             with contextlib.suppress(StateError):
                 await collections.read(PROJECTS, name, within=BRIEF_SECONDS)
 

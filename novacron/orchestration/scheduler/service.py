@@ -60,6 +60,9 @@ log = logging.getLogger("novacron.orchestration")
 
 MAX_CANDIDATES: Final = 5
 """Hosts to try in turn, since their reported capacity may be slightly stale."""
+MAX_CONFIRMATIONS: Final = 4
+"""In a large cluster, hosts that are asked one by one before all are."""
+MAX_LOGGED_HOSTS: Final = 8
 ANY_ADDRESS: Final = "0.0.0.0"
 NICS_SPEC_VERSION: Final = 3
 """That of the first release that accepts ``nics`` in a request."""
@@ -113,6 +116,8 @@ class Scheduler:
         self._own = nodes.own
         self._neighbours = nodes.neighbours
         self._forwarder = nodes.forwarder
+        self._names = nodes.names
+        self._last_choice = ""
         self._peers = context.peers
         self._fill_to = context.settings.fill_to
         self._fetcher = fetcher
@@ -123,7 +128,7 @@ class Scheduler:
     ) -> responses.TaskStarted:
         """Create a VM on the best node, or *here*; return its task. A refusal has no effect."""
         if here or not self._peers.all_nodes():
-            neighbours = await self._neighbours.query_changes()
+            neighbours = await self._neighbours.query_changes(only=())
             await self._vms.check_name(request.name)
             request = await self._vms.resolve_networks(request)
             request = request if here else self._resolve_affinity(request, ())
@@ -131,11 +136,33 @@ class Scheduler:
             return await self._create_vm_on_this_node(
                 request.model_copy(update={"cpu_model": model}), caller
             )
-        request, decision = await self._decide(request)
+        refusals: dict[str, NovaCronError] = {}
+        if self._neighbours.are_many and (chosen := await self._decide_by_reports(request)):
+            resolved, decision = chosen
+            if started := await self._try_hosts(resolved, decision, 1, caller, principal, refusals):
+                return started
+        request, decision = await self._decide(request, await self._neighbours.query_changes())
+        if started := await self._try_hosts(
+            request, decision, MAX_CANDIDATES, caller, principal, refusals
+        ):
+            return started
+        raise next(iter(refusals.values()), None) or self._no_capacity_error(request.name, decision)
+
+    async def _try_hosts(
+        self,
+        request: CreateVm,
+        decision: PlacementDecision,
+        count: int,
+        caller: str,
+        principal: Principal,
+        refusals: dict[str, NovaCronError],
+    ) -> responses.TaskStarted | None:
+        """Create the VM on the first of *count* hosts that accepts it, adding to *refusals*."""
         self._log_placement_decision(request.name, decision)
-        refusal: NovaCronError | None = None
-        for candidate in decision.candidates[:MAX_CANDIDATES]:
+        for candidate in decision.candidates[:count]:
             node = Node(candidate.host.id, candidate.host.name)
+            if node.id in refusals:
+                continue
             try:
                 if node.id == self._neighbours.own.id:
                     return await self._create_vm_on_this_node(request, caller)
@@ -147,21 +174,52 @@ class Scheduler:
             except (ProjectQuotaError, ProjectRuleError):
                 raise  # Every node would say the same.
             except NovaCronError as exc:
-                refusal = refusal or exc
-        raise refusal or self._no_capacity_error(request.name, decision)
+                refusals[node.id] = exc
+        return None
+
+    async def _decide_by_reports(
+        self, request: CreateVm
+    ) -> tuple[CreateVm, PlacementDecision] | None:
+        """Rank the hosts by their last reports, and ask the best until one stays the best.
+
+        Returns None if only a query of all nodes can decide, as before any refusal.
+        """
+        related = [as_name(name) for name in (*request.near, *request.away_from, *request.after)]
+        holders = {self._names.recorded_holder(name) for name in related}
+        if "" in holders:
+            return None
+        # Its last report cannot show the VM that this node has just placed there.
+        asked = {self._neighbours.own.id, self._last_choice, *holders}
+        neighbours = await self._neighbours.query_changes(only=asked)
+        lists = [self._own.vms(), *(one.vms for one in neighbours)] if related else ()
+        if not all(any(vms.vms_named(name) for vms in lists) for name in related):
+            return None
+        for _ in range(MAX_CONFIRMATIONS):
+            resolved, decision = await self._decide(request, neighbours)
+            if (best := decision.best_host) is None:
+                return None
+            if best.id not in asked:
+                asked.add(best.id)
+                before = _standing_of(best.id, neighbours)
+                neighbours = await self._neighbours.query_changes(only=[best.id])
+                if _standing_of(best.id, neighbours) != before:
+                    continue
+            self._last_choice = best.id
+            return resolved, decision
+        return None
 
     async def plan_new(self, request: CreateVm, *, here: bool = False) -> responses.Placement:
         """Return where :meth:`create` would place a new VM. Raises its project's refusal."""
-        request, decision = await self._decide(request, here=here)
+        neighbours = await self._neighbours.query_changes()
+        request, decision = await self._decide(request, neighbours, here=here)
         image_bytes = 0 if request.disk_bytes else await self._fetcher.root_disk_bytes(request)
         await self._vms.check_project(request, image_bytes)
         return decision_to_json(request.name, decision, self._node_names())
 
     async def _decide(
-        self, request: CreateVm, *, here: bool = False
+        self, request: CreateVm, neighbours: Sequence[Neighbour], *, here: bool = False
     ) -> tuple[CreateVm, PlacementDecision]:
         """Normalise a create request for all nodes, and rank the hosts for it."""
-        neighbours = await self._neighbours.query_changes()
         await self._vms.check_name(request.name)
         request = await self._vms.resolve_networks(request)
         model = await self._resolve_cpu_model(request.cpu_model, neighbours)
@@ -289,7 +347,10 @@ class Scheduler:
         log.info(
             "placing %s: candidates (best first) %s, decided by %s; excluded %s",
             name,
-            ", ".join(f"{one.host.name} ({one.share:.0%} full)" for one in decision.candidates)
+            ", ".join(
+                f"{one.host.name} ({one.share:.0%} full)"
+                for one in decision.candidates[:MAX_LOGGED_HOSTS]
+            )
             or "none",
             decision.decided_by,
             "; ".join(f"{names.get(id, id)}: {why}" for id, why in decision.excluded.items())
@@ -320,7 +381,7 @@ class Scheduler:
 
     async def common_platform(self) -> tuple[str, str]:
         """Return the best CPU model and machine type that all nodes have."""
-        model = await self._resolve_cpu_model(None, await self._neighbours.query_changes())
+        model = await self._resolve_cpu_model(None, await self._neighbours.query_changes(only=()))
         return model, await self._common_machine_type()
 
     async def _common_machine_type(self) -> str:
@@ -359,7 +420,7 @@ class Scheduler:
         """Edit a local VM, resolving its CPU model against all nodes."""
         if request.cpu_model is not None:
             model = await self._resolve_cpu_model(
-                request.cpu_model, await self._neighbours.query_changes()
+                request.cpu_model, await self._neighbours.query_changes(only=())
             )
             request = request.model_copy(update={"cpu_model": model})
         return await self._vms.edit(request)
@@ -379,6 +440,15 @@ class Scheduler:
             hosts[0] = _host_without_vm(hosts[0], need)
         decided = await build_fleet(hosts, self._fill_to)
         return decision_to_json(vm_record.name, decided.decide(need), self._node_names())
+
+
+def _standing_of(id: str, neighbours: Sequence[Neighbour]) -> object:
+    """Return what placement knows of a node, without the figures that always change."""
+    for one in neighbours:
+        if one.node.id == id and one.host is not None:
+            pools = [(pool.name, pool.free_bytes > 0) for pool in one.host.pools]
+            return one.state, one.number, pools, one.host._replace(pools=(), sees={})
+    return None
 
 
 def _host_without_vm(host: Host, need: Need) -> Host:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,6 +15,7 @@ from novacron.cluster.fence.owners import Owner, ResourceOwners
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.errors import StateUnavailableError
+from novacron.cluster.state.store import Listing
 from novacron.data_directory import DataDirectory
 
 
@@ -167,3 +169,40 @@ async def test_a_removed_node_does_not_put_the_next_loss_in_doubt(tmp_path: Path
         await cluster.pass_time(2 * LEASE_SECONDS, a, reinstalled)
         assert reinstalled.detector.unconfirmed_nodes() == {"b", "c"}
         assert a.detector.failed_nodes() == {"b", "c"}
+
+
+async def test_a_poll_reads_no_heartbeat_of_a_live_node_and_misses_a_dead_one_as_soon(
+    tmp_path: Path,
+) -> None:
+    async with opened(tmp_path) as state:
+        clock = [0.0]
+        nodes = [Node(str(number), state, clock, 0.0) for number in range(12)]
+        watcher, dead = nodes[0], nodes[-1]
+        listed: list[int] = []
+        list_entries = watcher.store._list
+
+        async def count_entries(*arguments: Any, **options: Any) -> Listing:
+            listing = await list_entries(*arguments, **options)
+            listed.append(len(listing.entries))
+            return listing
+
+        watcher.store._list = count_entries  # type: ignore[method-assign]
+
+        async def pass_seconds(seconds: int, beating: list[Node]) -> None:
+            for _ in range(seconds):
+                clock[0] += 1
+                for node in beating if clock[0] % 2 == 0 else ():
+                    await node.heart.send()
+                await watcher.detector.poll()
+
+        await pass_seconds(8, nodes)
+        listed.clear()
+        await pass_seconds(4, nodes)
+        assert listed == [0] * 4
+        await pass_seconds(int(LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS) - 1, nodes[:-1])
+        assert not watcher.detector.failed_nodes()
+        await pass_seconds(1, nodes[:-1])
+        assert watcher.detector.failed_nodes() == {dead.name}
+        assert listed.count(len(nodes)) == 1
+        await pass_seconds(2, nodes)
+        assert not watcher.detector.failed_nodes()

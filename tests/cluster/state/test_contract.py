@@ -135,3 +135,19 @@ async def test_contract(engine: str, case: Case, tmp_path: Path, etcd: EtcdClust
     async with ENGINES[engine](tmp_path, etcd) as store:
         own = prefix_of(node_id(1)) if engine.endswith("gossip") else ""
         await case(store, f"{own}{uuid.uuid4()}/")
+
+
+async def test_etcd_sends_only_the_unchanged_entries_also_through_a_voter(
+    etcd: EtcdCluster,
+) -> None:
+    member, prefix = Member(Address(etcd.members[0].client)), f"{uuid.uuid4()}/"
+    await init_state(member)
+    engine = remote_engine(StateServer(lambda: EtcdEngine(member), lambda node_id: True))
+    store = StateClient(prefix, lambda: [engine])
+    revision = await store.put(f"{prefix}old", b"")
+    await store.put(f"{prefix}new", b"")
+    page = await engine.page(prefix, "", None, eventual=False, unchanged=revision)
+    assert page is not None
+    assert [entry.key for entry in page.entries] == [f"{prefix}old"]
+    assert (await store.list_unchanged(prefix, revision)).entries == page.entries
+    await member.aclose()

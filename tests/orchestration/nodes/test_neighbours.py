@@ -67,6 +67,9 @@ class GossipingHost(Host):
     def members_version(self):
         return tuple(self.hosts)
 
+    def is_large(self):
+        return False
+
     def nodes(self):
         return [{"node_id": name} for name in self.hosts]
 

@@ -31,6 +31,7 @@ from novacron.network import Network
 from novacron.network.fragments import Fragments
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.observe import Counter
+from novacron.pacing.retry import seconds_to_tick
 
 logger = logging.getLogger("novacron.state")
 
@@ -43,7 +44,6 @@ REQUEST_TIMEOUT_SECONDS: Final = 10.0
 MAX_EXCHANGES_PER_PEER: Final = 4
 MAX_BACKOFF_SECONDS: Final = 15.0
 """For a peer that does not respond, or whose release lacks gossip."""
-MAX_MEMBERS_WITHOUT_HUBS: Final = 6
 ROUNDS_PER_FETCH: Final = 2
 """With hubs, a node's replica lags by up to this many rounds."""
 ROUNDS_PER_VISIT: Final = 10
@@ -102,10 +102,10 @@ class GossipExchange:
                 self._start_exchanges(
                     nursery, self._choose_partners(number), self.replica.build_digest_message()
                 )
-                await trio.sleep(GOSSIP_INTERVAL_SECONDS)
+                await trio.sleep(seconds_to_tick(trio.current_time(), GOSSIP_INTERVAL_SECONDS))
 
     def _hubs(self) -> list[str]:
-        if len(self.replica.members.ids) <= MAX_MEMBERS_WITHOUT_HUBS:
+        if not self._network.is_large():
             return []
         return [id for id in self._network.witnesses() if id in self._peers]
 

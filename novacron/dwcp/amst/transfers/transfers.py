@@ -27,6 +27,7 @@ from novacron.dwcp.amst.transfers.store import MAX_ENDED, TransferRecord
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import PathDeniedError, SourceInvalidError, to_novacron_error
 from novacron.dwcp.messages import MAX_BODY_BYTES
+from novacron.pacing.retry import seconds_to_tick
 
 _SAMPLE_SECONDS: Final = 0.5
 _CHECKPOINT_SECONDS: Final = 10.0
@@ -120,7 +121,7 @@ class Transfers:
                 self._scope = self.context.nursery.cancel_scope
                 task_status.started()
                 while True:
-                    await trio.sleep(_SAMPLE_SECONDS)
+                    await trio.sleep(seconds_to_tick(trio.current_time(), _SAMPLE_SECONDS))
                     for transfer in self.registry:
                         if transfer.link is not None:
                             transfer.counters.sample()
