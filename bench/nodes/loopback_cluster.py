@@ -11,6 +11,7 @@ import subprocess
 import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
@@ -19,6 +20,11 @@ from bench.backends.rest_load import Client, admin_token
 from bench.harness import ROOT, BenchError, child_environment, python_command
 from bench.nodes.node import BootedNode, cpu_seconds
 from bench.processes import free_port
+from novacron.cluster.trust.addressed_token import parse_join_token
+from novacron.cluster.trust.join import join
+from novacron.config import data_directory_for
+from novacron.config.loading import load
+from novacron.parsing.address import split_address
 
 NODE_COUNT = 3
 STOPPED_VM = {"image": "base", "memory_bytes": 64 * 2**20, "start": False}
@@ -46,25 +52,11 @@ class LoopbackCluster:
 
     def form(self) -> None:
         """Join the nodes, and create a VM on each for :meth:`seed` to copy."""
-        for number, home in enumerate(self.homes):
-            home.mkdir(parents=True)
-            configuration = {
-                "system": {"name": home.name, "data_dir": str(home / "data")},
-                "api": {"tls": "on", "rate_limit": 1_000_000, "rate_burst": 1_000_000},
-                "resources": {"enforce": "warn"},
-                "network": {
-                    "listen_address": "127.0.0.1",
-                    "seeds": [f"127.0.0.1:{port}" for port in self._ports[:number]],
-                },
-                "dwcp": {"ass": {"port": free_port()}},
-                "vm": self._vm_settings,
-            }
-            (home / "node.json").write_text(json.dumps(configuration))
-            if number == 0:
-                self.run_cli(0, "pki", "init")
-            else:
-                token = self.run_cli(0, "token", "create", "--role", "node", "--ttl", "10m")
-                self.run_cli(number, "join", self.nodes[0].address("rest"), "--token", token)
+        self._configure(0)
+        self.run_cli(0, "pki", "init")
+        self.start_node(0)
+        for number in range(1, NODE_COUNT):
+            self.join(self._configure(number))
             self.start_node(number)
         wait_until(self.has_all_voters, "three voters")
         image = self._root / "base.raw"
@@ -73,6 +65,49 @@ class LoopbackCluster:
         for number, home in enumerate(self.homes):
             body = {"name": f"{_TEMPLATE}-{number}", **STOPPED_VM}
             self.run_task(number, "POST", f"nodes/{home.name}/vms", body)
+
+    def grow(self, size: int) -> None:
+        """Add nodes that are no voters, until there are *size* nodes."""
+        numbers = range(len(self.homes), size)
+        self.homes += [self._root / f"node-{number}" for number in numbers]
+        self._ports += [free_port() for _ in numbers]
+        with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+            boots = []
+            for number in numbers:
+                self.join(self._configure(number))
+                boots.append(pool.submit(self.start_node, number))
+            for boot in boots:
+                boot.result()
+
+    @property
+    def seeds(self) -> list[str]:
+        """The peer addresses of the voters."""
+        return [f"127.0.0.1:{port}" for port in self._ports[:NODE_COUNT]]
+
+    def _configure(self, number: int) -> Path:
+        home = self.homes[number]
+        home.mkdir(parents=True)
+        configuration = {
+            "system": {"name": home.name, "data_dir": str(home / "data")},
+            "api": {"tls": "on", "rate_limit": 1_000_000, "rate_burst": 1_000_000},
+            "resources": {"enforce": "warn", "disk_reserve_bytes": 0},
+            "network": {
+                "listen_address": "127.0.0.1",
+                "seeds": self.seeds[:number],
+                "max_connections_per_peer": 10_000,  # All nodes have the same address.
+            },
+            "dwcp": {"ass": {"port": free_port()}},
+            "vm": self._vm_settings,
+        }
+        (home / "node.json").write_text(json.dumps(configuration))
+        return home / "node.json"
+
+    def join(self, configuration: Path) -> None:
+        """Do what ``novacron join`` does for the node with that file, without a new process."""
+        token = parse_join_token(self.call(0, "POST", "join-tokens", {})["token"])
+        settings = load([configuration], environ={}).settings
+        address = split_address(self.nodes[0].address("rest"))
+        join(data_directory_for(settings), settings, address, token)
 
     def seed(self, counts: Sequence[int], name_of: Callable[[int], str] = "vm-{}".format) -> None:
         """Restart the nodes, each with its count of stopped VMs, published as after an upgrade."""
@@ -118,7 +153,7 @@ class LoopbackCluster:
 
     def total_cpu_seconds(self) -> float:
         """Return the CPU time of the nodes and their children, including etcd and qemu-img."""
-        return sum(_tree_cpu_seconds(node.process.pid) for node in self.nodes.values())
+        return sum(tree_cpu_seconds(node.process.pid) for node in self.nodes.values())
 
     def has_all_voters(self) -> bool:
         voters = self.call(0, "GET", "cluster")["voters"]
@@ -173,12 +208,12 @@ def _copy_template(data: Path, names: Iterable[str]) -> None:
             shutil.copytree(directory, directory.with_name(id), copy_function=os.link)
 
 
-def _tree_cpu_seconds(pid: int) -> float:
+def tree_cpu_seconds(pid: int) -> float:
     """Return the CPU time of *pid* and its descendants; exited ones have clock tick resolution."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         ended = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
-        return cpu_seconds(pid) + ended + sum(map(_tree_cpu_seconds, _children(pid)))
+        return cpu_seconds(pid) + ended + sum(map(tree_cpu_seconds, _children(pid)))
     except OSError:
         return 0.0
 

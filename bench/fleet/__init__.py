@@ -1,0 +1,1 @@
+"""Large clusters: many real nodes, and one real node under the load of many hosts."""

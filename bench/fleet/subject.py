@@ -1,0 +1,67 @@
+"""Benchmark a large cluster: what an idle node and a create cost among 50 real nodes.
+
+Each node needs about 120 MiB of memory.
+"""
+
+from __future__ import annotations
+
+import argparse
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from bench.fleet.real_nodes import measure_nodes
+from bench.harness import BenchError
+from bench.nodes.loopback_cluster import NODE_COUNT
+from bench.processes import find_program
+
+FIELDS = {
+    "idle_cpu_50_to_3": "CPU time of an idle node, large / small cluster",
+    "idle_percent": "that node, in percent of a core",
+    "create_cpu_50_to_3": "CPU time of a create, large / small cluster",
+}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--part", choices=("nodes",), help="measure only this part")
+    parser.add_argument("--nodes", type=int, default=50, help="real nodes (default: 50)")
+    parser.add_argument("--runs", type=int, default=3, help="samples of each figure (default: 3)")
+    parser.add_argument(
+        "--window",
+        type=float,
+        default=15.0,
+        metavar="SECONDS",
+        help="length of one sample of CPU time (default: 15, a node's period of reports)",
+    )
+
+
+def measure(args: argparse.Namespace) -> dict[str, Any]:
+    if args.nodes <= NODE_COUNT or args.runs < 1 or args.window <= 0:
+        raise BenchError(f"--nodes must exceed {NODE_COUNT}, and --runs and --window 0")
+    find_program("etcd", "etcd-server")
+    result: dict[str, Any] = {"runs": args.runs}
+    with tempfile.TemporaryDirectory(prefix="novacron-fleet-") as work:
+        Path(work).chmod(0o755)
+        result |= measure_nodes(Path(work), args.nodes, args.runs, args.window)
+    return result
+
+
+def as_text(result: dict[str, Any]) -> str:
+    lines = [
+        f"{name:<28}{result[name]!s:>8}  {text}" for name, text in FIELDS.items() if name in result
+    ]
+    for part in ("real", "load"):
+        details = result.get(part, {})
+        lines += [""] if details else []
+        lines += [f"{name:<28}{one!s:>8}" for name, one in details.items() if name != "samples"]
+    return "\n".join([*lines, "", f"medians of {result['runs']}"])
+
+
+def plot(result: dict[str, Any], path: Path) -> None:
+    from bench.plotting import save, subplots
+
+    names = [name for name in FIELDS if name in result]
+    figure, axes = subplots(len(names), 1, width=7.0, height=0.8 * len(names) + 0.4)
+    for name, axis in zip(names, axes, strict=True):
+        axis.barh([name], [result[name] or 0], height=0.6)
+    save(figure, path, result["environment"])
