@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -10,14 +11,67 @@ CHECKOUT = Path(__file__).parents[2]
 GUIDE = "docs/guide/install.md"
 COMMAND = re.compile(r"^    ((?![\w-]+:)\S.*)$", re.MULTILINE)
 """An indented line, unless it is YAML."""
-OUTPUT = re.compile(r"^```text$.*?^```$", re.MULTILINE | re.DOTALL)
-CONSOLE = re.compile(r"^ *```console\n *(\w+)\$ (.*)\n((?s:.*?)) *```$", re.MULTILINE)
+BLOCK = re.compile(
+    r"^##+ (?P<heading>[^\n]*)$"
+    r"|^(?P<indent> *)```(?P<language>\w*)\n(?P<fenced>.*?)^ *```$"
+    r"|(?P<indented>(?:^    [^\n]*\n)+)",
+    re.MULTILINE | re.DOTALL,
+)
+PROMPT = re.compile(r"^([\w-]*)\$ ((?:.*\\\n)*.*)\n", re.MULTILINE)
+
+
+class Block(NamedTuple):
+    heading: str
+    language: str
+    """Empty for an indented block."""
+    text: str
+    span: tuple[int, int]
+    """Where the page has *text*, with *indent* before each line."""
+    indent: str = ""
 
 
 class Prompted(NamedTuple):
+    """A line of a `console` block that begins with `$ ` or `HOST$ `, and the lines below it."""
+
     prompt: str
-    command: str
+    typed: str
     output: str
+
+    @property
+    def command(self) -> str:
+        return re.sub(r"\\\n *", "", self.typed)
+
+    def __str__(self) -> str:
+        return f"{self.prompt}$ {self.typed}\n{self.output}"
+
+
+def blocks(text: str) -> Iterator[Block]:
+    heading = ""
+    for found in BLOCK.finditer(text):
+        if found["heading"]:
+            heading = found["heading"]
+        elif found["indented"]:
+            yield Block(heading, "", found["indented"], found.span())
+        else:
+            content = re.sub(rf"(?m)^{found['indent']}", "", found["fenced"])
+            yield Block(heading, found["language"], content, found.span("fenced"), found["indent"])
+
+
+def steps(block: Block) -> list[Prompted]:
+    if block.language != "console":
+        return []
+    before, *parts = PROMPT.split(block.text)
+    assert not before, f"a console block begins with a prompt, not with {before!r}"
+    return [Prompted(*parts[start : start + 3]) for start in range(0, len(parts), 3)]
+
+
+def commands(text: str) -> list[str]:
+    """Those in indented and in console blocks."""
+    found: list[str] = []
+    for block in blocks(text):
+        plain = [] if block.language else COMMAND.findall(block.text)
+        found += plain or [step.command for step in steps(block)]
+    return found
 
 
 def section(page: str, heading: str) -> str:
@@ -26,17 +80,15 @@ def section(page: str, heading: str) -> str:
 
 
 def prompted(page: str, heading: str) -> list[Prompted]:
-    """The console blocks of a section."""
-    joined = re.sub(r"\\\n *", "", section(page, heading))
-    return [Prompted(*block) for block in CONSOLE.findall(joined)]
+    """The steps in the console blocks of a section."""
+    return [step for block in blocks(section(page, heading)) for step in steps(block)]
 
 
 def sections(checkout: Path = CHECKOUT, page: str = GUIDE) -> dict[str, list[str]]:
     """The commands under each heading that has some."""
-    text = OUTPUT.sub("", (checkout / page).read_text())
-    _, *parts = re.split(r"^## (.*)$", text, flags=re.MULTILINE)
-    found = zip(parts[::2], map(COMMAND.findall, parts[1::2]), strict=True)
-    return {heading: commands for heading, commands in found if commands}
+    _, *parts = re.split(r"^## (.*)$", (checkout / page).read_text(), flags=re.MULTILINE)
+    found = zip(parts[::2], map(commands, parts[1::2]), strict=True)
+    return {heading: lines for heading, lines in found if lines}
 
 
 def host_commands(heading: str, checkout: Path = CHECKOUT) -> list[str]:
@@ -46,8 +98,8 @@ def host_commands(heading: str, checkout: Path = CHECKOUT) -> list[str]:
 
 def command_in(guide: str, beginning: str) -> str:
     """The first such command of another guide."""
-    commands = COMMAND.findall((CHECKOUT / "docs/guide" / guide).read_text())
-    return next(line for line in commands if line.removeprefix("sudo ").startswith(beginning))
+    lines = commands((CHECKOUT / "docs/guide" / guide).read_text())
+    return next(line for line in lines if line.removeprefix("sudo ").startswith(beginning))
 
 
 def build_command(heading: str, checkout: Path = CHECKOUT) -> str:

@@ -70,8 +70,11 @@ def outline(output: str) -> list[list[str]]:
 def do_step(host: Host, heading: str, page: str = RUNBOOK) -> None:
     """Run the command of a section, which must print what the section shows."""
     [command] = manual.sections(page=page)[heading]
-    [shown] = manual.OUTPUT.findall(manual.section(page, heading))
-    assert outline(host.run(command)) == outline(shown)[1:-1]
+    texts = [
+        one.text for one in manual.blocks(manual.section(page, heading)) if one.language == "text"
+    ]
+    [shown] = texts or [step.output for step in manual.prompted(page, heading)]
+    assert outline(host.run(command)) == outline(shown)
 
 
 def swap_word(host: Host, word: str) -> str:
@@ -134,7 +137,7 @@ def test_one_open_port_of_one_site_is_enough_to_pair(sites: Sites) -> None:
     add, join, show = manual.prompted(PAIRING, "Pair them")
     invitation = sites.type_in(add)
     assert outline(invitation)[:-1] == outline(add.output)[:-1]
-    sites.type_in(join._replace(command=f"echo {invitation.split()[-1]} | {join.command}"))
+    sites.type_in(join._replace(typed=f"echo {invitation.split()[-1]} | {join.command}"))
     assert outline(sites.type_in(show))[-2:] == outline(show.output)[-2:]
 
 
