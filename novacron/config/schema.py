@@ -216,7 +216,9 @@ class NetworkSettings(Section):
     idle_timeout: Seconds = Field(
         60.0, description="Seconds without a frame after which a peer session is closed."
     )
-    ping_interval: Seconds = Field(5.0, description="Seconds between pings to each peer.")
+    ping_interval: Seconds = Field(
+        5.0, description="Seconds between pings to each peer for which the voters do not vouch."
+    )
     connect_timeout: Seconds = Field(10.0, description="Seconds to connect to a seed peer.")
     max_frame_bytes: Bytes = Field(
         1024 * 1024, ge=1024, le=64 * 1024**2, description="Largest peer control frame, in bytes."

@@ -169,7 +169,7 @@ class Network(ObservableComponent, Component):
 
     def is_large(self) -> bool:
         """Return whether the cluster has so many nodes that not all should hear of everything."""
-        return self._members is not None and len(self._members.all()) >= MAX_SMALL_CLUSTER
+        return self._members is not None and self._members.count() >= MAX_SMALL_CLUSTER
 
     async def wait_for_member(self) -> None:
         while not self.has_members:

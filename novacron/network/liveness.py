@@ -100,7 +100,9 @@ class Liveness:
 
     def _seconds_to_next_check(self, session: PeerSession) -> float:
         left = self._seconds_until_overdue(session)
-        return min(left, self._ping_seconds) if left > 0 else self._ping_seconds / RECHECKS_PER_PING
+        if left <= 0:
+            return self._ping_seconds / RECHECKS_PER_PING
+        return min(left + MIN_PING_INTERVAL_SECONDS, self._ping_seconds)
 
     def _rest_vouched_sessions(self, is_witness: bool) -> None:
         self._lists = {one: nodes for one, nodes in self._lists.items() if one.outcome is None}

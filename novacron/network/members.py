@@ -181,6 +181,11 @@ class Members:
         else:
             self._merge(member)
 
+    def count(self) -> int:
+        """Return the number of other known nodes."""
+        self._add_connected_nodes()
+        return len(self._known)
+
     def current_version(self) -> int:
         """Return :attr:`version`, counting the peers that have only just connected."""
         self._add_connected_nodes()

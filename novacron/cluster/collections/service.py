@@ -29,7 +29,7 @@ from novacron.cluster.state.errors import (
     StateUnavailableError,
     voter_required_error,
 )
-from novacron.cluster.state.patience import Patience
+from novacron.cluster.state.patience import BATCHED_PREFIXES, Patience
 from novacron.cluster.state.store import (
     DEFAULT_TIMEOUT_SECONDS,
     Delete,
@@ -44,6 +44,8 @@ logger = logging.getLogger("novacron.state")
 RETRY_SECONDS: Final = 1.0
 SAVE_DELAY_SECONDS: Final = 0.2
 """Changes come in bursts, which share one write to disk."""
+BATCH_SAVE_SECONDS: Final = 30.0
+"""The same for what a large cluster sends in batches, unless another change comes sooner."""
 REFRESH_SECONDS: Final = 1.0
 """For changes that a voter has held back to arrive; without a voter, the views stay as they are."""
 MAX_CONCURRENT_PUBLISHES: Final = 16
@@ -82,6 +84,7 @@ class Collections:
         self._erase_requested = False
         self._save_failure = ""
         self._save_requested = trio.Event()
+        self._is_large = is_large
         self._publications: dict[str, Callable[[], Any]] = {}
         self._publish_requested = trio.Event()
         self._watch_scope = trio.CancelScope()
@@ -299,7 +302,8 @@ class Collections:
         else:
             self._values[key] = value
         self._unsaved.add(key)
-        self._save_requested.set()
+        if not (key.startswith(BATCHED_PREFIXES) and self._is_large()):
+            self._save_requested.set()
         prefix = prefix_of(key)
         if prefix in self._views:
             self._decode_record_into_view(key, value)
@@ -319,8 +323,9 @@ class Collections:
 
     async def _save_replica_on_change(self) -> None:
         while True:
-            await self._save_requested.wait()
-            await trio.sleep(SAVE_DELAY_SECONDS)
+            with trio.move_on_after(BATCH_SAVE_SECONDS):
+                await self._save_requested.wait()
+                await trio.sleep(SAVE_DELAY_SECONDS)
             self._save_requested = trio.Event()
             with trio.CancelScope(shield=True):
                 await self._save_replica()

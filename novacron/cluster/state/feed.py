@@ -14,8 +14,6 @@ from novacron.cluster.state.store import Change, Revision
 from novacron.errors import NovaCronError
 from novacron.units import MIB
 
-BATCH_SECONDS: Final = 2.0
-"""For how long a change is held back for a client that allows it; see :mod:`.patience`."""
 MAX_BATCH_CHANGES: Final = 400
 MAX_RETAINED_BYTES: Final = 4 * MIB
 """A client that is further behind gets a watch of its own, until it has caught up."""
@@ -80,21 +78,18 @@ class ChangeFeed:
         return self._changes[bisect_right(self._changes, after, key=lambda one: one.revision) :]
 
     async def wait(self, after: Revision, batched: tuple[str, ...]) -> None:
-        """Wait for changes after a revision; for those under *batched*, somewhat longer."""
-        self._scope.deadline = trio.current_time() + IDLE_SECONDS
-        while self.covers(self._engine, after) and not self._since(after):
-            await self._wait_for_change(())
-        if self.covers(self._engine, after) and _may_wait(self._since(after), batched):
-            with trio.move_on_after(BATCH_SECONDS):
-                await self._wait_for_change(batched)
+        """Wait for changes after a revision; those under *batched* do not end the wait.
 
-    async def _wait_for_change(self, batched: tuple[str, ...]) -> None:
-        woken = trio.Event()
-        self._waiting[woken] = batched
-        try:
-            await woken.wait()
-        finally:
-            del self._waiting[woken]
+        So they travel with the response that an idle poll gets anyway; see :mod:`.patience`.
+        """
+        self._scope.deadline = trio.current_time() + IDLE_SECONDS
+        while self.covers(self._engine, after) and _may_wait(self._since(after), batched):
+            woken = trio.Event()
+            self._waiting[woken] = batched
+            try:
+                await woken.wait()
+            finally:
+                del self._waiting[woken]
 
     def read(self, after: Revision) -> tuple[Sequence[Change], Revision]:
         """Return the changes after a revision that it covers, and up to which they are complete."""

@@ -1,7 +1,7 @@
 """Lets a node of a large cluster hear of other nodes' VMs in batches, unless it needs them now.
 
 Every node keeps every record. If each change woke each node, a command would cost as much as the
-cluster is large. So a *patient* poll allows the voter to hold changes back, as long as all of them
+cluster is large. So a *patient* poll lets the voter hold changes back until the poll ends, if all
 are in the collections named here. The order of changes stays, and any other change releases them.
 """
 

@@ -21,6 +21,7 @@ from novacron.dwcp.pba.flows import BandwidthFlow, MigrationFlow, TransferFlow
 from novacron.dwcp.pba.forecasts import Band, LinkForecasts
 from novacron.dwcp.pba.history import MAX_ROWS
 from novacron.dwcp.pba.samples import LinkSampler, Sample
+from novacron.pacing.retry import seconds_to_tick
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -194,6 +195,8 @@ class BandwidthService:
             *(peer for peer, one in self._samples.items() if one.rate > SENDING_BYTES_PER_SECOND),
         }
         sending = [link for link in samplers if link.peer in busy]
+        if not samplers:
+            began += seconds_to_tick(began, 1.0) - 1.0
         for poll in range(1 if sending else POLLS_PER_SECOND, POLLS_PER_SECOND + 1):
             await trio.sleep_until(began + poll / POLLS_PER_SECOND)
             for link in sending if poll < POLLS_PER_SECOND else samplers:

@@ -19,6 +19,7 @@ from novacron.files.stored import Stored
 from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest, PoolSharing
 from novacron.orchestration.peers import Peers
+from novacron.pacing.retry import seconds_to_tick
 from novacron.tasks.stored_records import load_records
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
@@ -85,7 +86,8 @@ class PoolSharingProofs:
 
         async with trio.open_nursery() as nursery:
             while True:
-                for node in self._peers.round_trips().keys() & nodes():
+                owners = nodes()
+                for node in self._peers.round_trips().keys() & owners if owners else ():
                     for pool in self._pools.all():
                         eligible = (
                             self._pools.stamp(pool)
@@ -94,7 +96,7 @@ class PoolSharingProofs:
                         if eligible and trio.current_time() >= due.get((pool.name, node), 0.0):
                             due[pool.name, node] = float("inf")
                             nursery.start_soon(renew_sharing_proof, pool, node)
-                await trio.sleep(POLL_INTERVAL_SECONDS)
+                await trio.sleep(seconds_to_tick(trio.current_time(), POLL_INTERVAL_SECONDS))
 
     async def prove(self, pool: Pool, node: str) -> bool:
         """Probe whether *node* shares *pool*, and store the result. Raises NovaCronError."""

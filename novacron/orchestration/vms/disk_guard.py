@@ -22,6 +22,7 @@ from novacron.files.disk_reserve import REMEDY, DiskReserve
 from novacron.observe import Gauge
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
+from novacron.pacing.retry import seconds_to_tick
 from novacron.parsing.text import format_size
 from novacron.units import GIB
 from novacron.vm.devices.registry import writable_disks
@@ -137,6 +138,8 @@ class DiskGuard:
             await self._for_each_guest(pause=False)
         self._publish()
         seconds = reserve.usage.free_bytes / FASTEST_BYTES_PER_SECOND
+        if refill and seconds >= 2 * MAX_POLL_SECONDS:
+            return seconds_to_tick(trio.current_time(), MAX_POLL_SECONDS)
         return min(
             MAX_POLL_SECONDS if refill else REFILL_DELAY_SECONDS, max(MIN_POLL_SECONDS, seconds)
         )

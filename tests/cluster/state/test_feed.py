@@ -20,7 +20,6 @@ BATCHED = Collection("vms", Counter)
 
 @pytest.fixture(autouse=True)
 def no_batch_ends_by_time(monkeypatch):
-    monkeypatch.setattr(feed, "BATCH_SECONDS", 1000)
     monkeypatch.setattr(feed, "IDLE_SECONDS", 1000)
     monkeypatch.setattr(remote, "LONG_POLL_SECONDS", 1000)
 
@@ -103,8 +102,8 @@ async def test_a_node_that_needs_the_changes_gets_them_at_once(tmp_path):
         assert not bystander.view(BATCHED)
 
 
-async def test_a_batch_ends_by_time(tmp_path, monkeypatch):
-    monkeypatch.setattr(feed, "BATCH_SECONDS", 0.05)
+async def test_a_batch_ends_with_its_poll(tmp_path, monkeypatch):
+    monkeypatch.setattr(remote, "LONG_POLL_SECONDS", 0.05)
     async with following(tmp_path, 1) as cluster:
         await cluster.put(BATCHED, "web")
         await until(lambda: cluster.nodes[0].view(BATCHED))

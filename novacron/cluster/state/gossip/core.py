@@ -215,6 +215,10 @@ class GossipReplica:
     def build_digest_message(self) -> Message:
         return Message(self._digest.to_bytes(16))
 
+    def build_versions_message(self) -> Message:
+        """Ask for all news at once; unlike a digest, this does not offer what the peer lacks."""
+        return Message(versions=self.versions_by_owner())
+
     def handle_request(self, peer: str, request: Message) -> Message:
         """Apply a peer's gossip request and return the response."""
         lacking = self._merge_message(peer, request)

@@ -44,9 +44,9 @@ REQUEST_TIMEOUT_SECONDS: Final = 10.0
 MAX_EXCHANGES_PER_PEER: Final = 4
 MAX_BACKOFF_SECONDS: Final = 15.0
 """For a peer that does not respond, or whose release lacks gossip."""
-ROUNDS_PER_FETCH: Final = 2
+ROUNDS_PER_FETCH: Final = 5
 """With hubs, a node's replica lags by up to this many rounds."""
-ROUNDS_PER_VISIT: Final = 10
+ROUNDS_PER_VISIT: Final = 60
 """With hubs, a node still meets every other in turn, which lets it drop its tombstones."""
 DIALS_PER_ROUND: Final = 2
 
@@ -72,6 +72,8 @@ class GossipExchange:
         self._changed = changed
         self._fragments = Fragments(REST)
         self._peers: dict[str, _Peer] = {}
+        self._changed_owners: set[str] = set()
+        """Since the last fetch from a hub."""
         self._members_version: object = None
         self._has_changes = trio.Event()
         self.handlers: Mapping[str, RequestHandler] = {
@@ -99,9 +101,13 @@ class GossipExchange:
             for number in itertools.count():
                 self.refresh_peers()
                 self.replica.collect_tombstones()
-                self._start_exchanges(
-                    nursery, self._choose_partners(number), self.replica.build_digest_message()
-                )
+                digest = self.replica.build_digest_message()
+                if hubs := self._hubs():
+                    self._start_exchanges(nursery, self._choose_visits(number), digest)
+                    if number % ROUNDS_PER_FETCH == 0:
+                        self._start_exchanges(nursery, [self._random.choice(hubs)], self._fetch())
+                else:
+                    self._start_exchanges(nursery, self.replica.choose_partners(), digest)
                 await trio.sleep(seconds_to_tick(trio.current_time(), GOSSIP_INTERVAL_SECONDS))
 
     def _hubs(self) -> list[str]:
@@ -109,10 +115,16 @@ class GossipExchange:
             return []
         return [id for id in self._network.witnesses() if id in self._peers]
 
-    def _choose_partners(self, number: int) -> Iterable[str]:
-        """Choose the peers of round *number*. Gossip is also what opens the missing sessions."""
-        if not (hubs := self._hubs()):
-            return self.replica.choose_partners()
+    def _fetch(self) -> Message:
+        """Return the request to a hub: while news keeps coming, one that saves a round trip."""
+        owners, self._changed_owners = self._changed_owners, set()
+        # After a change of its own, only a digest makes sure that the hub has it.
+        if owners and self.replica.node not in owners:
+            return self.replica.build_versions_message()
+        return self.replica.build_digest_message()
+
+    def _choose_visits(self, number: int) -> Iterable[str]:
+        """Choose the other peers of round *number*: gossip also opens the missing sessions."""
         now = trio.current_time()
         absent = [
             id
@@ -120,8 +132,6 @@ class GossipExchange:
             if self._network.session(id) is None and not peer.under_way and peer.not_before <= now
         ]
         found = set(self._random.sample(absent, min(DIALS_PER_ROUND, len(absent))))
-        if number % ROUNDS_PER_FETCH == 0:
-            found.add(self._random.choice(hubs))
         if number % ROUNDS_PER_VISIT == 0:
             found.update(self.replica.choose_partners(at_random=0))
         return found
@@ -141,6 +151,7 @@ class GossipExchange:
 
     def _on_replica_change(self, owner: str, changes: Changes) -> None:
         self._has_changes.set()
+        self._changed_owners.add(owner)
         self._changed(owner, changes)
 
     async def _push_changes_to_peers(self, nursery: trio.Nursery) -> None:

@@ -16,6 +16,7 @@ from novacron.cluster.state.voters.eligibility import Eligibility
 from novacron.cluster.state.voters.process import EtcdProcess, Proxy
 from novacron.cluster.state.voters.reconciler import MembershipReconciler
 from novacron.errors import NovaCronError
+from novacron.pacing.retry import seconds_to_tick
 from novacron.parsing.address import is_address, join_address, split_address
 from novacron.security import Security
 
@@ -65,7 +66,7 @@ class PeerUrlUpdater:
                     await self.follow_address_changes(nursery)
                 except (NovaCronError, OSError, trio.TooSlowError) as exc:
                     logger.debug("cannot check the voters' addresses: %r", exc)
-                await trio.sleep(CHECK_INTERVAL_SECONDS)
+                await trio.sleep(seconds_to_tick(trio.current_time(), CHECK_INTERVAL_SECONDS))
 
     async def follow_address_changes(self, nursery: trio.Nursery) -> None:
         service, voter = self._service, self._voter

@@ -34,6 +34,7 @@ from novacron.cluster.state.voters.core import (
 )
 from novacron.errors import NovaCronError
 from novacron.network import Network
+from novacron.pacing.retry import seconds_to_tick
 from novacron.parsing.address import host_of
 
 logger = logging.getLogger("novacron.state")
@@ -100,6 +101,8 @@ class MembershipReconciler:
         self._last_seen: dict[str, float] = {}
         """When each node last responded (key ``node``) and its etcd last served (``node/etcd``)."""
         self._even_since = 0.0
+        self._is_complete = False
+        """Whether the last pass found all voters up, so that no other node need be asked."""
         self.expelled: set[str] = set()
         """Nodes whose certificate was revoked."""
         self.is_leader = False
@@ -116,7 +119,7 @@ class MembershipReconciler:
                 done = self.is_leader = False
                 logger.debug("cannot reconcile the etcd membership: %s", exc)
             if not done:
-                await trio.sleep(RECONCILE_INTERVAL_SECONDS)
+                await trio.sleep(seconds_to_tick(trio.current_time(), RECONCILE_INTERVAL_SECONDS))
 
     async def _reconcile_once(self) -> bool:
         """Make at most one membership change; return whether to check again at once."""
@@ -151,6 +154,8 @@ class MembershipReconciler:
         if step[:2] != self.last_step[:2] and step.kind != "none":
             logger.info("etcd membership change: %s %s: %s", step.kind, step.node, step.why)
         self.last_step = step
+        serving = [one for one in members if one.is_up and not (one.learner or one.removed)]
+        self._is_complete = len(serving) == len(members) == self._max_voters
         self.pending_change = self._describe_membership_step(step)
         if step.kind == "none":
             return False
@@ -176,6 +181,8 @@ class MembershipReconciler:
         member_nodes = [row.name for row in rows if row.name]
         others = [row["node_id"] for row in self._network.nodes()[1:]]
         spare = [node for node in others if node not in member_nodes][:MAX_CANDIDATES]
+        if self._is_complete and self._network.is_large():
+            spare = []
 
         async def fetch_voter_report(node: str) -> None:
             """Connect to *node* and collect its etcd member status, if it responds."""

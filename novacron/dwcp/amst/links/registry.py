@@ -43,6 +43,7 @@ from novacron.dwcp.messages import from_wire, pack, unpack
 from novacron.errors import DwcpError, NetworkError, NovaCronError
 from novacron.network.errors import PeerNotServingError, PeerUnknownError
 from novacron.network.session import PeerSession
+from novacron.pacing.retry import seconds_to_tick
 from novacron.parsing.address import is_loopback
 from novacron.record import Record
 
@@ -491,7 +492,7 @@ class LinkRegistry:
             reconnecting.discard(peer)
 
         while True:
-            await trio.sleep(CHECK_INTERVAL_SECONDS)
+            await trio.sleep(seconds_to_tick(trio.current_time(), CHECK_INTERVAL_SECONDS))
             for peer, entry in self._by_peer.items():
                 session = self._network.session(peer)
                 if session is None and peer not in reconnecting:

@@ -121,7 +121,9 @@ class Transfers:
                 self._scope = self.context.nursery.cancel_scope
                 task_status.started()
                 while True:
-                    await trio.sleep(seconds_to_tick(trio.current_time(), _SAMPLE_SECONDS))
+                    is_busy = any(transfer.link is not None for transfer in self.registry)
+                    period = _SAMPLE_SECONDS if is_busy else 2 * _SAMPLE_SECONDS
+                    await trio.sleep(seconds_to_tick(trio.current_time(), period))
                     for transfer in self.registry:
                         if transfer.link is not None:
                             transfer.counters.sample()
