@@ -30,6 +30,7 @@ import zstandard
 
 from novacron.durable import fsync_directory, make_directory
 from novacron.record import Record
+from novacron.system.system_calls import start_writeback
 from novacron.vm.site_copies import clusters
 from novacron.vm.site_copies.base_file import BaseFile, is_linked, read_cluster
 from novacron.vm.site_copies.clusters import (
@@ -340,6 +341,9 @@ class History:
                 _set_digest(db, part, number, seq, digest)
             if time.monotonic() > self._saved_at + CHECKPOINT_SECONDS:
                 self._save(db)
+        # Outside the lock, since this waits while the disk is busy.
+        with contextlib.suppress(OSError):  # The flush of the commit reports it.
+            start_writeback(self._base_path(part))
 
     def commit(self, manifest: Manifest, parts: Sequence[int], changed_bytes: int) -> StoredRound:
         """Make the round under way the newest."""
