@@ -111,7 +111,8 @@ class MigrationDestination:
         self._host = host
         self._receipts = MigrationReceipts(host.records)
         self._arrivals: dict[str, _IncomingMigration] = {}
-        host.tasks.register(Arrive, self._receive_vm)
+        # An arrival waits for its source and for image imports, which need a turn themselves.
+        host.tasks.register(Arrive, self._receive_vm, idle=True)
         host.tasks.register(ArriveFromSite, self._receive_vm, idle=True)
         host.tasks.register_undo(EndArrival, self._end_arrival, safe_later=True)
         OFFER.serve(peers, self._handle_migration_offer)

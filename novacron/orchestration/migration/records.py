@@ -66,8 +66,6 @@ class Arrive(TaskArguments):
 
 
 class ArriveFromSite(Arrive):
-    """Takes none of the node's turns for tasks: the other site decides how long it lasts."""
-
     KIND = "site.arrive"
 
 
