@@ -79,6 +79,12 @@ class OrchestrationSettings(Section):
     parallel_starts: int = Field(
         4, ge=1, le=1000, description="Maximum VMs started concurrently when the node starts."
     )
+    parallel_migrations: int = Field(
+        4,
+        ge=1,
+        le=64,
+        description="Maximum VMs that a drain migrates at once. It migrates fewer while a link is full, and no more than either host has CPUs.",
+    )
     ready_timeout: Seconds = Field(
         120.0,
         description="Seconds that a VM waits for the VMs it starts after; it is then started anyway.",

@@ -218,7 +218,7 @@ COMMANDS = [
         ),
         Command(
             "drain - Migrate all VMs to other nodes",
-            "Cordon a node and migrate each of its VMs to the best other node. Running VMs are migrated\nlive. VMs that cannot be migrated stay and are listed. Gateways of private networks are handed\nto other nodes first. With three or more voters, it warns if stopping the node would cost the quorum.",
+            "Cordon a node and migrate each of its VMs to the best other node. Running VMs are migrated\nlive, several at once. VMs that cannot be migrated stay and are listed. Gateways of private networks\nare handed to other nodes first. With three or more voters, it warns if stopping the node would\ncost the quorum.",
             {
                 "novacron node drain --dry-run": "show each VM's destination",
                 "novacron node drain --reason 'new memory'": "before host maintenance",

@@ -114,6 +114,10 @@ class BandwidthService:
         claims = [flow.bandwidth_claim() for flow in self._flows_by_peer().get(peer, ())]
         return allocate([*claims, claim], rate.low, rate.median)[-1] / rate.median
 
+    def is_link_full(self, peer: str) -> bool:
+        """Return whether data waited for the link to *peer* throughout its last sample."""
+        return self._samples.get(peer, _IDLE_SAMPLE).loaded
+
     def in_flight_bytes(self, peer: str) -> int:
         """Return the bytes in flight to *peer*, which new data must wait behind."""
         return self._samples.get(peer, _IDLE_SAMPLE).in_flight

@@ -11,33 +11,29 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.maintenance import why_stop_costs_quorum
-from novacron.errors import NetworkError, NovaCronError
+from novacron.errors import NovaCronError
+from novacron.orchestration.drains.destinations import DrainDestinations
+from novacron.orchestration.drains.evacuation import Evacuation
 from novacron.orchestration.drains.records import Drain, Undrain
 from novacron.orchestration.drains.requests import DrainNode
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
-from novacron.orchestration.migration.timetable import DrainTimeEstimator, slow_link_nodes
+from novacron.orchestration.migration.timetable import DrainTimeEstimator
 from novacron.orchestration.networks.handover import GatewayHandover
 from novacron.orchestration.nodes.calls import ROOM, Room
 from novacron.orchestration.nodes.restarts import read_with_retry
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node
-from novacron.orchestration.scheduler.candidates import build_fleet as fleet_of
-from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_of
-from novacron.orchestration.storage.temporary_snapshots import cancel_backups
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
-from novacron.record import Record
-from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.placement.core import Fleet
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -68,14 +64,6 @@ class ReturnResponse(PeerMessage):
 RETURN: Final = PeerCall("vm.return", ReturnRequest, ReturnResponse)
 
 
-class _Placement(Record):
-    node: Node | None
-    why: str
-    """A drawback of the chosen node, or why there is none."""
-    may_change: bool = False
-    """Whether an unreachable node might accept the VM later."""
-
-
 class NodeDrainer:
     def __init__(
         self,
@@ -88,16 +76,15 @@ class NodeDrainer:
     ) -> None:
         self._context = context
         self._gateways = gateways
-        self._own = nodes.own
         self._inventory = host.inventory
-        self._learner = learner
         self._power = host.power
         self._admission = host.admission
         self._migration = migration
         self._neighbours = nodes.neighbours
         self._departures = nodes.departures
         self._peers = context.peers
-        self._fill_to = context.settings.fill_to
+        self._destinations = DrainDestinations(host, context, nodes, learner, migration)
+        self._evacuation = partial(Evacuation, host, context, nodes, migration, self._destinations)
         self._retry_seconds = context.settings.drain_retry_timeout
         self._shuts_down = False
         self._tasks = host.tasks
@@ -179,9 +166,10 @@ class NodeDrainer:
         """Return where a drain would migrate each VM and hand each gateway, changing nothing."""
         moves: list[responses.PlannedMove] = []
         times = DrainTimeEstimator(self._peers, self._migration)
-        others = await self._build_destination_fleet(request.to)
+        others = await self._destinations.build_fleet(request.to)
         for vm in self._vms_to_drain(for_shutdown=request.for_shutdown):
-            node, why, _ = await self._choose_destination(vm, others)
+            placement = await self._destinations.choose(vm, others)
+            node, why = placement.node, placement.why
             low, high = await times.estimate_vm_migration(vm.id, node)
             moves.append({"vm": vm.name, "node": node.name if node else None, "why": why})
             moves[-1] |= {"seconds_low": low, "seconds_high": high}
@@ -227,16 +215,15 @@ class NodeDrainer:
         last_success, pause_seconds = trio.current_time(), FIRST_RETRY_SECONDS
         while pending:
             again = set()
-            for vm in pending:
+            evacuation = self._evacuation(context, arguments.to, len(moved), total)
+            for vm, outcome in zip(pending, await evacuation.run(pending), strict=True):
                 stayed.pop(vm.name, None)
-                context.progress(f"migrating {vm.name}", len(moved), total, "VMs")
-                why, may_change = await self._evacuate(vm, arguments.to, context.task.caller)
-                if not why:
+                if not outcome.why:
                     moved.append(vm.name)
-                    last_success = trio.current_time()
+                    last_success = max(last_success, outcome.ended_at)
                     continue
-                stayed[vm.name] = why
-                if may_change:
+                stayed[vm.name] = outcome.why
+                if outcome.may_change:
                     again.add(vm.id)
             # An operator can drain again, but a host that is shutting down has only this chance.
             if (
@@ -300,41 +287,6 @@ class NodeDrainer:
     async def _find_destination(self, to: str | None) -> Node | None:
         return await self._peers.find_node(to) if to else None
 
-    async def _evacuate(self, vm: Vm, to: str | None, caller: str) -> tuple[str, bool]:
-        """Migrate a VM to the best node; return the error, if any, and whether to retry."""
-        await cancel_backups(self._tasks, vm.id)
-        node, why, may_change = await self._choose_destination(
-            vm, await self._build_destination_fleet(to)
-        )
-        if node is None:
-            return why, may_change
-        why = f"{node.name} is shutting down"
-        async with trio.open_nursery() as nursery:
-
-            async def cancel_if_destination_departs() -> None:
-                await self._departures.wait_departed(node.id)
-                nursery.cancel_scope.cancel()
-
-            nursery.start_soon(cancel_if_destination_departs)
-            why = await self._migrate_vm(vm, node, caller)
-            nursery.cancel_scope.cancel()
-        # The cancellation may have come after the hand-over.
-        return (why if vm.id in self._inventory.vms else ""), True
-
-    async def _migrate_vm(self, vm: Vm, node: Node, caller: str) -> str:
-        """Migrate a VM to *node*; return the error text, or an empty string on success."""
-        try:
-            task = await self._migration.migrate(
-                MigrateVm(vm=vm.id, to=node.id), caller, drained=True
-            )
-            done = await run_child(self._tasks, task)
-        except NovaCronError as exc:
-            return str(exc)
-        if done.state == "done":
-            return ""
-        error = done.error or {}
-        return error.get("why") or error.get("what") or f"the migration ended as {done.state}"
-
     def _vms_to_drain(self, *, for_shutdown: bool) -> list[Vm]:
         """Return the VMs that a drain migrates, running ones first."""
         return sorted(
@@ -347,54 +299,6 @@ class NodeDrainer:
             ),
             key=lambda one: (one.id not in self._power.guests, one.name.lower()),
         )
-
-    async def _choose_destination(self, vm: Vm, fleet: Fleet) -> _Placement:
-        """Choose a node that accepts the VM and reserve its capacity in *fleet*."""
-        departed = self._departures.departed
-        if vm.on_node_loss == "restart" and self._departures.has_quorum_gone():
-            return _Placement(None, "the quorum ends, because most voters are shutting down")
-        own = await self._own.status()
-        need = need_of(vm, own, runs=vm.id in self._power.guests)
-        if vm.id in self._power.guests:
-            need = need._replace(life=self._learner.class_and_age(vm))
-        decision = fleet.decide(need)
-        beside = ""
-        if not decision.candidates:
-            # Ignore anti-affinity during the maintenance: `undrain` migrates the VM back.
-            decision = fleet.decide(need._replace(apart=False))
-            beside = "violates an anti-affinity rule because no other node fits"
-        others = self._neighbours.cached()
-        refusals = [f"{one.node.name}: it shuts down" for one in others if one.node.id in departed]
-        may_change = any(one.state == "silent" and one.node.id not in departed for one in others)
-        ids = [one.host.id for one in decision.candidates]
-        far = await slow_link_nodes(self._peers, ids, vm.memory_bytes)
-        for candidate in sorted(decision.candidates, key=lambda one: one.host.id in far):
-            host = candidate.host
-            try:
-                await self._migration.plan(MigrateVm(vm=vm.id, to=host.id))
-            except NovaCronError as exc:
-                refusals.append(f"{host.name}: {exc}")
-                may_change |= exc.retryable or isinstance(exc, NetworkError)
-                continue
-            fleet.add_vm(need, fleet.host_index(host.id))
-            return _Placement(Node(host.id, host.name), beside)
-        names = {host.id: host.name for host in fleet.hosts}
-        refusals += [f"{names[id]}: {why}" for id, why in decision.excluded.items()]
-        return _Placement(None, "; ".join(refusals) or "the cluster has no other node", may_change)
-
-    async def _build_destination_fleet(self, to: str | None) -> Fleet:
-        """Build the placement view of the nodes that a drain may migrate VMs to."""
-        only = await self._find_destination(to)
-        neighbours = await self._neighbours.query_all()
-        hosts = [
-            host_of_neighbour(one, needs_forwarding=False)
-            for one in neighbours
-            if only is None or one.node.id == only.id
-            if one.node.id not in self._departures.departed
-        ]
-        fleet = await fleet_of(hosts, self._fill_to)
-        await self._learner.predict(fleet, {one.node.id: one.vms for one in neighbours})
-        return fleet
 
     async def _report_free_memory(self, node: str, request: Empty) -> Room:
         view = self._admission.view(self._power.running())

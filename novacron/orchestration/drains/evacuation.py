@@ -1,0 +1,178 @@
+"""Migrates the VMs of a drain away, several at once."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.drains.destinations import DrainDestinations, Placement
+from novacron.orchestration.drains.pace import ASSUMED_BYTES_PER_SECOND, DrainPace, PacedMigration
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.inventory import images_of
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.migration.source import MigrationSource
+from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.peers import Node
+from novacron.orchestration.storage.temporary_snapshots import cancel_backups
+from novacron.record import Record
+from novacron.tasks.children import run_child
+from novacron.tasks.queue import TaskContext
+from novacron.vm.devices.registry import required_images
+from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron.placement.core import Fleet
+
+FLEET_SECONDS: Final = 30.0
+"""While migrations overlap, the other nodes are queried again after this time."""
+
+
+class Outcome(Record):
+    why: str = ""
+    """Why the VM stays; empty if it has migrated."""
+    may_change: bool = False
+    """Whether a later attempt might succeed."""
+    ended_at: float = 0.0
+
+
+class Evacuation:
+    """One pass over some VMs. Before it, *done* of the drain's *total* have migrated."""
+
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        nodes: NodeServices,
+        migration: MigrationSource,
+        destinations: DrainDestinations,
+        task: TaskContext,
+        to: str | None,
+        done: int,
+        total: int,
+    ) -> None:
+        self._host = host
+        self._peers = context.peers
+        self._limit = context.settings.parallel_migrations
+        self._nodes = nodes
+        self._migration = migration
+        self._destinations = destinations
+        self._task = task
+        self._to = to
+        self._done, self._total = done, total
+        self._outcomes: dict[str, Outcome] = {}
+        self._under_way: dict[str, Placement] = {}
+        """By the VM's name."""
+        self._crowded: set[str] = set()
+        """The ids of the VMs that stayed while others migrated, which may have been the cause."""
+        self._fleet: Fleet | None = None
+        self._fleet_expires_at = 0.0
+
+    async def run(self, vms: Sequence[Vm]) -> list[Outcome]:
+        """Return the outcome for each of *vms*, which begin in their order."""
+        cpus = (await self._nodes.own.status()).cpus or self._limit
+        await self._migrate_all(vms, min(self._limit, cpus))
+        await self._migrate_all([vm for vm in vms if vm.id in self._crowded], 1)
+        return [self._outcomes[vm.id] for vm in vms]
+
+    async def _migrate_all(self, vms: Sequence[Vm], limit: int) -> None:
+        pace = DrainPace(limit, self._is_link_full)
+        async with trio.open_nursery() as nursery:
+            for vm in vms:
+                await pace.wait_for_room()
+                self._report_progress(vm.name)
+                is_crowded = bool(self._under_way)
+                try:
+                    placement, paced = await self._place(vm)
+                except NovaCronError as exc:
+                    placement, paced = Placement(None, str(exc), exc.retryable), None
+                if placement.node is None or paced is None:
+                    self._outcomes[vm.id] = Outcome(placement.why, placement.may_change)
+                    if is_crowded:
+                        self._crowded.add(vm.id)
+                    self._report_progress()
+                    continue
+                await pace.begin(paced)
+                self._under_way[vm.name] = placement
+                nursery.start_soon(self._evacuate, vm, placement.node, pace, paced)
+
+    def _is_link_full(self, node: str) -> bool:
+        return self._peers.pba is not None and self._peers.pba.is_link_full(node)
+
+    def _report_progress(self, *beginning: str) -> None:
+        if names := ", ".join([*self._under_way, *beginning]):
+            self._task.progress(f"migrating {names}", self._done, self._total, "VMs")
+
+    async def _place(self, vm: Vm) -> tuple[Placement, PacedMigration | None]:
+        await cancel_backups(self._host.tasks, vm.id)
+        fleet = await self._current_fleet()
+        placement = await self._destinations.choose(vm, fleet)
+        if (node := placement.node) is None:
+            return placement, None
+        memory_bytes = vm.memory_bytes if vm.id in self._host.power.guests else 0
+        pba, known = self._peers.pba, self._host.inventory.images
+        band = await pba.predict_rate(node.id, memory_bytes) if pba else None
+        seconds = memory_bytes / (band.low if band else ASSUMED_BYTES_PER_SECOND)
+        host = fleet.hosts[fleet.host_index(node.id)]
+        # Without snapshots, a disk migrates without the image that backs it.
+        travelling = images_of(vm) if vm.snapshots else required_images(vm)
+        images = {known[id].sha256 for id in travelling if id and id in known}
+        return placement, PacedMigration(node.id, host.cpus, seconds, images - host.data)
+
+    async def _current_fleet(self) -> Fleet:
+        """Return the other nodes, with the VMs that are on their way there."""
+        if self._fleet and self._under_way and trio.current_time() < self._fleet_expires_at:
+            return self._fleet
+        # One that arrives meanwhile counts twice, which at worst delays another VM.
+        placements = list(self._under_way.values())
+        self._fleet_expires_at = trio.current_time() + FLEET_SECONDS
+        fleet = self._fleet = await self._destinations.build_fleet(self._to)
+        ids = {host.id for host in fleet.hosts}
+        for one in placements:
+            if one.node and one.need and one.node.id in ids:
+                fleet.add_vm(one.need, fleet.host_index(one.node.id))
+        return fleet
+
+    async def _evacuate(self, vm: Vm, node: Node, pace: DrainPace, paced: PacedMigration) -> None:
+        why, was_cancelled = f"{node.name} is shutting down", False
+        async with trio.open_nursery() as nursery:
+
+            async def cancel_if_destination_departs() -> None:
+                await self._nodes.departures.wait_departed(node.id)
+                nursery.cancel_scope.cancel()
+
+            nursery.start_soon(cancel_if_destination_departs)
+            why, was_cancelled = await self._migrate_vm(vm, node, paced)
+            nursery.cancel_scope.cancel()
+        # The cancellation may have come after the hand-over.
+        if vm.id not in self._host.inventory.vms:
+            why = ""
+        self._outcomes[vm.id] = Outcome(why, True, trio.current_time())
+        self._done += not why
+        if why:
+            self._fleet_expires_at = 0.0  # It has the VM's reservation.
+        if why and paced.overlapped and not was_cancelled:
+            self._crowded.add(vm.id)
+        del self._under_way[vm.name]
+        pace.end(paced, arrived=not why)
+        self._report_progress()
+
+    async def _migrate_vm(self, vm: Vm, node: Node, paced: PacedMigration) -> tuple[str, bool]:
+        """Return the error text, empty on success, and whether somebody cancelled the migration."""
+        tasks = self._host.tasks
+        try:
+            task = await self._migration.migrate(
+                MigrateVm(vm=vm.id, to=node.id), self._task.task.caller, drained=True
+            )
+            paced.is_sending = lambda: tasks.view(task.id)["progress"]["unit"] == "bytes"
+            done = await run_child(tasks, task)
+        except NovaCronError as exc:
+            return str(exc), False
+        if done.state == "done":
+            return "", False
+        error = done.error or {}
+        why = error.get("why") or error.get("what") or f"the migration ended as {done.state}"
+        return why, done.state == "cancelled"
