@@ -660,6 +660,10 @@ orchestration:
   # Maximum VMs started concurrently when the node starts.
   # Accepts a whole number, at least 1 and at most 1000.
   parallel_starts: 4
+  # Maximum VMs that a drain migrates at once. It migrates fewer while a link is full, and no
+  # more than either host has CPUs.
+  # Accepts a whole number, at least 1 and at most 64.
+  parallel_migrations: 4
   # Seconds that a VM waits for the VMs it starts after; it is then started anyway.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   ready_timeout: 120.0
