@@ -91,8 +91,7 @@ async def test_an_idle_node_sends_as_many_frames_among_12_as_among_4(autojump_cl
             sent[count] = nodes[-1].frames - before
             assert all(nodes[-1].hears(other) for other in nodes[:-1])
     # In each interval, a ping and a pong for each witness, and for one of the other nodes.
-    assert 0 < sent[12] <= 18 * 6
-    assert 0 < sent[4] <= 18 * 6
+    assert sent == pytest.approx({4: 18 * 6, 12: 18 * 6}, abs=10)
 
 
 @pytest.mark.parametrize(
