@@ -77,7 +77,7 @@ async def mesh(count, older=()):
                 near, far = memory_stream_pair("near:1", b"", "far:1", b"")
                 nursery.start_soon(node.serve, near, Role.INITIATOR, other)
                 nursery.start_soon(other.serve, far, Role.ACCEPTOR, node)
-        await trio.sleep(2 * PING_SECONDS)
+        await trio.sleep(2.1 * PING_SECONDS)  # Just after a ping has been answered.
         yield nodes
         nursery.cancel_scope.cancel()
 

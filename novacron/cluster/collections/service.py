@@ -22,6 +22,7 @@ from novacron.cluster.collections.collection import (
     prefix_of,
 )
 from novacron.cluster.collections.local_copy import ReplicaFile
+from novacron.cluster.collections.patience import BATCHED_PREFIXES, Patience
 from novacron.cluster.state.errors import (
     StateCompactedError,
     StateError,
@@ -29,7 +30,6 @@ from novacron.cluster.state.errors import (
     StateUnavailableError,
     voter_required_error,
 )
-from novacron.cluster.state.patience import BATCHED_PREFIXES, Patience
 from novacron.cluster.state.store import (
     DEFAULT_TIMEOUT_SECONDS,
     Delete,

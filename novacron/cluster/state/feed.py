@@ -80,7 +80,7 @@ class ChangeFeed:
     async def wait(self, after: Revision, batched: tuple[str, ...]) -> None:
         """Wait for changes after a revision; those under *batched* do not end the wait.
 
-        So they travel with the response that an idle poll gets anyway; see :mod:`.patience`.
+        So they travel with the response that an idle poll gets anyway; see :class:`.Patience`.
         """
         self._scope.deadline = trio.current_time() + IDLE_SECONDS
         while self.covers(self._engine, after) and _may_wait(self._since(after), batched):

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from novacron.cluster.collections.collection import PREFIX
+from novacron.cluster.collections.patience import Patience
 from novacron.cluster.state.engine import Commit, Outcome, Page, Ticket
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.messages import (
@@ -21,7 +22,6 @@ from novacron.cluster.state.messages import (
     raise_for_error,
     unpack,
 )
-from novacron.cluster.state.patience import Patience
 from novacron.cluster.state.store import Change, Entry, Revision
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network.errors import RequestFailedError
