@@ -208,7 +208,7 @@ class Cluster:
     def __init__(self, lab: Lab, root: Path, settings: Mapping[str, str], record: bool) -> None:
         self.lab, self.root = lab, root
         self.vm_events = root / "vm-events"
-        """If recorded: lines of STOP or RESUME and QEMU's time, for all VMs."""
+        """If recorded: lines of an event, such as STOP, and QEMU's time, for all VMs."""
         self.switch = lab.namespace("switch")
         self.switch.configure("link add switch up type bridge")
         self.outside = self._plug_in("outside")

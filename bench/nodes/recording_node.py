@@ -1,4 +1,4 @@
-"""Run a node that records when its VMs stop and resume: ``python -m MODULE FILE …``.
+"""Run a node that records when its VMs stop, migrate and resume: ``python -m MODULE FILE …``.
 
 QEMU's monitor serves one client, so only the node sees these events. Each becomes a line of FILE
 with QEMU's own timestamp. The remaining arguments go to ``novacron.boot``, except a leading
@@ -21,9 +21,12 @@ _parse = qmp._parse_message
 
 def _parse_and_record(line: bytes) -> Any:
     message: Any = _parse(line)
-    if message.get("event") in ("STOP", "RESUME"):
+    name = message.get("event")
+    if name == "MIGRATION":
+        name = message["data"]["status"]
+    if name in ("STOP", "device", "completed", "RESUME"):
         at = message["timestamp"]
-        _events.write(f"{message['event']} {at['seconds']}.{at['microseconds']:06}\n")
+        _events.write(f"{name} {at['seconds']}.{at['microseconds']:06}\n")
     return message
 
 

@@ -17,7 +17,7 @@ def contested(seconds, link_seconds=0.0):
     for number in range(3):
         for name, each in seconds.items():
             if (timeout := contest.admit(name)) is not None:
-                figures = {"seconds": each[number], "downtime_ms": 50, "reported_downtime_ms": 49}
+                figures = {"seconds": each[number], "downtime_ms": 30, "reported_downtime_ms": 29}
                 contest.record(name, figures if each[number] < timeout else CANCELLED, timeout)
     cell = {"link_gbps": 1, "guest": "idle", "filled_mib": 300, "writes_slower_than_link": True}
     return json.loads(json.dumps(cell | summarize(contest), allow_nan=False))

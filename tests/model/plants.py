@@ -97,9 +97,9 @@ def early_mirror_end() -> None:
 
     wait_ready = mirroring.wait_ready
 
-    async def and_end(guest: Any, *arguments: Any) -> None:
-        await wait_ready(guest, *arguments)
-        await mirroring.complete_mirrors(guest)
+    async def and_end(guest: Any, mirrors: Any, progress: Any) -> None:
+        await wait_ready(guest, mirrors, progress)
+        await mirroring.complete_mirrors(guest, mirrors)
 
     _replace(mirroring, "wait_ready", and_end)
 

@@ -42,9 +42,10 @@ class Hosts:
         return int(counts[0]) + int(counts[8])
 
     def stamps(self) -> dict[str, float]:
-        """Return QEMU's timestamps of the latest STOP and RESUME among the nodes' VMs."""
+        """Return QEMU's latest timestamp of each step of a switch-over, among the nodes' VMs."""
         lines = (self.folder / "events").read_text().splitlines()
-        return {name: float(at) for name, at in map(str.split, lines[-8:])}
+        # Both QEMUs report "completed", and the nodes write their lines in any order.
+        return dict(sorted((name, float(at)) for name, at in map(str.split, lines[-16:])))
 
 
 @contextlib.contextmanager

@@ -111,6 +111,7 @@ class NodeVm:
                         self.source.request(f"tasks/{task['id']}/cancel", {})
                 task = self.source.request(f"tasks/{task['id']}")
         self.result = _wait_task(self.source, task)
+        command_seconds = time.time() - began
         if not self.result:
             return {"seconds": math.inf}
         self.side = 1 - self.side
@@ -123,6 +124,10 @@ class NodeVm:
                 "seconds": self.result["memory_seconds"],
                 "downtime_ms": (stamps["RESUME"] - stamps["STOP"]) * 1000,
                 "reported_downtime_ms": self.result["downtime_seconds"] * 1000,
+                "pause_disks_ms": (stamps["device"] - stamps["STOP"]) * 1000,
+                "pause_memory_ms": (stamps["completed"] - stamps["device"]) * 1000,
+                "pause_handover_ms": (stamps["RESUME"] - stamps["completed"]) * 1000,
+                "command_seconds": command_seconds,
             }
         return figures
 

@@ -113,6 +113,7 @@ class QemuVm:
         not cancelled, because that hangs QEMU 7.2 with multifd and TLS.
         """
         target, cable = 1 - self.side, self._hosts.cable
+        commanded_at = time.time()
         waiting = self._start(target, incoming=True)
         self._configure(self._guest, "client", setting, downtime_limit_ms)
         self._configure(waiting, "server", setting, downtime_limit_ms)
@@ -155,4 +156,5 @@ class QemuVm:
         self._guest.kill()
         self._guest, self.side = waiting, target
         figures = {"seconds": resumed - began, "downtime_ms": (resumed - stopped) * 1000}
+        figures["command_seconds"] = time.time() - commanded_at
         return cut_off or figures | resent()

@@ -19,10 +19,19 @@ FIGURES = (
     "cpu_seconds",
     "bytes_per_resent_page",
     "task_seconds",
+    "command_seconds",
     "reported_downtime_ms",
+    "pause_disks_ms",
+    "pause_memory_ms",
+    "pause_handover_ms",
 )
-"""``seconds`` covers RAM only; ``task_seconds`` adds starting QEMU and copying the disk."""
-REACH_TO_TLS, REACH_TO_CLEAR, REACH_DOWNTIME_MS = 0.8, 0.95, 100
+"""``seconds`` covers RAM only; ``task_seconds`` adds starting QEMU and copying the disk.
+
+``command_seconds`` lasts from the request until the source has cleaned up. For plain QEMU, which
+checks nothing and copies no disk, it lasts from the start of one process to the end of the other.
+The three parts of the downtime end with the mirrors, with QEMU's migration, and with the pause.
+"""
+REACH_TO_TLS, REACH_TO_CLEAR, REACH_DOWNTIME_MS = 0.8, 0.95, 40
 
 
 def _medians(runs: Sequence[Figures]) -> dict[str, Any]:
@@ -93,6 +102,8 @@ def as_text(result: dict[str, Any]) -> str:
 
 def _figures_text(one: dict[str, Any]) -> str:
     text = f"n={one['n']} {one['seconds']:6.2f} s {one['downtime_ms']:5.0f} ms"
+    if one["command_seconds"]:
+        text += f" {one['command_seconds']:6.2f} s in all"
     if one["bytes"]:
         text += f" {one['bytes'] / 1e6:7.1f} MB {one['cpu_seconds']:5.1f} CPU s"
     if resent := one["bytes_per_resent_page"]:
@@ -118,4 +129,8 @@ def _verdicts(cell: dict[str, Any]) -> list[str]:
         text = f"downtime: {downtime_ms:.0f} ms, at most {max(cell['each']['downtime_ms']):.0f}"
         text += goal(downtime_ms, REACH_DOWNTIME_MS, applies=cell["writes_slower_than_link"])
         found.append(f"{text}; the node reported {cell['reported_downtime_ms']:.0f}")
+        if cell["pause_disks_ms"] is not None:
+            parts = ("disks", "memory", "handover")
+            text = ", ".join(f"{part} {cell[f'pause_{part}_ms']:.0f}" for part in parts)
+            found.append(f"of the downtime: {text}")
     return found

@@ -66,7 +66,11 @@ PEER_TIMEOUT_SECONDS = 20.0
 """An incoming migration is aborted when the source is unreachable for this long."""
 POLL_INTERVAL_SECONDS = 1.0
 REPORT_SECONDS = 2.0
+EXIT_SECONDS = 0.5
+"""After a failure, for QEMU to exit: its last words name the cause better."""
 PAGE_POLL_INTERVAL_SECONDS = 0.015
+FLUSH_INTERVAL_SECONDS = 0.5
+"""While memory arrives, so that the flush in the downtime finds little to write."""
 
 
 class _IncomingMigration:
@@ -311,6 +315,7 @@ class MigrationDestination:
             if offer.running:
                 guest = await self._power.start(vm, incoming=True)
                 offer.check_cpu(await query_guest_cpu(guest, vm.cpu_model))
+                await migration.enable_events(guest)
             else:
                 guest = await self._power.open_disks(vm, incoming=True)
             nodes = exports_of(vm, move.shared, live=offer.running)
@@ -339,7 +344,8 @@ class MigrationDestination:
             )
             arrival.prepared.set()
             task.progress(f"migrating from {arrival.node_name}")
-            await self._wait_on_source(arrival, partial(self._wait_for_handover, arrival, guest))
+            handover = partial(self._wait_for_handover, arrival, vm, guest)
+            await self._wait_on_source(arrival, handover)
             await self._take_over(arrival, vm, guest)
             arrival.resumed_at = guest.resumed_at
             arrival.taken.set()
@@ -387,11 +393,43 @@ class MigrationDestination:
                 found |= {id: node} if node else {}
         return found
 
-    async def _wait_for_handover(self, arrival: _IncomingMigration, guest: Guest) -> None:
-        await _race(arrival.take_requested.wait, guest.ended.wait)
+    async def _wait_for_handover(self, arrival: _IncomingMigration, vm: Vm, guest: Guest) -> None:
+        """Wait until all of the VM is safely here and the source has given it up."""
+        failure: VmError | None = None
+
+        async def secure_and_wait() -> None:
+            nonlocal failure
+            try:
+                await self._secure_copy(arrival, vm, guest)
+            except VmError as exc:
+                failure = exc
+                await trio.sleep(EXIT_SECONDS)
+            else:
+                await arrival.take_requested.wait()
+
+        await _race(secure_and_wait, guest.ended.wait)
         if guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.last_error, guest.id)
             raise VmError(f"QEMU exited while waiting to receive {guest.name}", why=why)
+        if failure is not None:
+            raise failure
+
+    async def _secure_copy(self, arrival: _IncomingMigration, vm: Vm, guest: Guest) -> None:
+        """Make the disks durable and close them to the source, once it has written its last."""
+        assert vm.move is not None
+        live, shared = arrival.offer.running, vm.move.shared
+        async with mirroring.flushing(guest, exports_of(vm, shared, live=live)) as flush:
+            if not live:
+                await arrival.take_requested.wait()
+            # The source ends its mirrors before it lets QEMU send the last of the guest's state.
+            while live and not await migration.completes_within(guest, FLUSH_INTERVAL_SECONDS):
+                if guest.migration_status:
+                    await flush()
+            # Once this node confirms, the source deletes its copy; its QEMU ignores a failed flush.
+            await flush()
+        await mirroring.close_exports(guest)
+        if live and vm.pool not in shared:
+            await state_files.flush(self._pools, vm)
 
     async def _wait_on_source(
         self, arrival: _IncomingMigration, wait: Callable[[], Awaitable[object]]
@@ -427,15 +465,6 @@ class MigrationDestination:
         """Take over the migrated VM and resume it. Saving its record is the commit point."""
         move = vm.move
         assert move is not None
-        # Once this node confirms, the source deletes its copy; its QEMU ignores a failed flush.
-        await mirroring.flush_exports(
-            guest, exports_of(vm, move.shared, live=arrival.offer.running)
-        )
-        await mirroring.close_exports(guest)
-        if arrival.offer.running:
-            await migration.wait_completed(guest)
-            if vm.pool not in move.shared:
-                await state_files.flush(self._pools, vm)
         wanted = arrival.offer.machine.wanted
         arrived = {"wanted": wanted, "move": move.model_copy(update={"state": "arrived"})}
         vm = vm.with_hardware(arrival.origin.mapping(arrival.offer).next_hardware(vm))
@@ -448,17 +477,24 @@ class MigrationDestination:
         await self._inventory.modify(
             vm.id, lambda _: vm, store=partial(self._receipts.store, receipt)
         )
-        await self._resume_guest_or_stop_qemu(guest, running=arrival.offer.running)
+        if arrival.was_running and arrival.offer.running:
+            await overlays.resume_marked(guest, migration.ANNOUNCEMENT)
+            await self._announce(guest)
+        else:
+            await self._resume_guest_or_stop_qemu(guest, running=arrival.offer.running)
+
+    async def _announce(self, guest: Guest) -> None:
+        """Until the announcement, the network sends the guest's traffic to the source."""
+        if (ports := self._hypervisor.ports) is not None:
+            await ports.announce_trunks(self._inventory.vms[guest.id])
+        await guest.refresh_disks()
 
     async def _resume_guest_or_stop_qemu(self, guest: Guest, *, running: bool) -> None:
         if running:
-            # Until the announcement, the network sends the guest's traffic to the source.
             await overlays.recover_guest(guest, on_resume=migration.ANNOUNCEMENT)
             # Again, in case the guest had resumed before this node restarted.
             await migration.announce_self(guest)
-            if (ports := self._hypervisor.ports) is not None:
-                await ports.announce_trunks(self._inventory.vms[guest.id])
-            await guest.refresh_disks()
+            await self._announce(guest)
             if not (await guest.execute("query-status"))["running"]:
                 await guest.pause()
         else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -28,7 +28,7 @@ from novacron.orchestration.migration.messages import (
 from novacron.orchestration.peers import Node, Peers, memory_window_bytes
 from novacron.tasks.progress import PrecopyEstimator
 from novacron.tasks.queue import TaskContext
-from novacron.vm.live import migration, mirroring
+from novacron.vm.live import migration
 from novacron.vm.live.migration import MigrationLimits, RamProgress
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move
@@ -61,8 +61,9 @@ class MemorySource:
         indexes: Sequence[Path],
         lanes: int,
         flow: MigrationFlow,
+        switch_over: Callable[[], Awaitable[None]],
     ) -> AsyncIterator[responses.MigrationFigures]:
-        """Send the guest's memory, then yield with the guest paused and memory and disks in sync.
+        """Send the guest's memory until QEMU pauses it, await *switch_over*, and yield.
 
         The streams close after the block, so that closing them adds no downtime.
         """
@@ -106,8 +107,7 @@ class MemorySource:
                 )
                 try:
                     await migration.send(guest, memory_stream, terms, report_progress)
-                    await mirroring.complete_mirrors(guest)
-                    await migration.finish(guest)
+                    await switch_over()
                 finally:
                     metrics.BYTES.inc("memory", by=memory_stream.page_counts().wire_bytes)
                 counts = memory_stream.page_counts()

@@ -29,6 +29,7 @@ from novacron.orchestration.migration.destination_watch import DestinationWatch,
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load
 from novacron.orchestration.migration.files import files_to_send, send_files
 from novacron.orchestration.migration.forecast import MigrationLoad
+from novacron.orchestration.migration.handover import preparing_handover
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.memory_source import MemorySource
 from novacron.orchestration.migration.messages import (
@@ -405,25 +406,25 @@ class MigrationSource:
 
             await mirroring.wait_ready(guest, mirrors, report_progress)
             await route.before_handover(task.task.id, offer, guest, move, mirrors)
-            held = False
+            held = not stopped and await overlays.mark_paused(guest, leaving=True)
+            take = TakeRequest(move=move.id, id=vm.id, goes_on=held)
             memory_began = trio.current_time()
-            if stopped:
-                await mirroring.complete_mirrors(guest)
-                # The destination may start the VM at once, and a disk allows only one writer.
-                await self._power.stop(vm, force=True, timeout_seconds=0)
-            else:
-                held = await overlays.mark_paused(guest, leaving=True)
-                memory = self._memory(peers).sending(
-                    task, guest, node, move, terms, indexes, min(lanes, prepared.lanes), flow
-                )
-                figures = await sending.enter_async_context(memory)
-                result = {**result, **figures}
+            async with preparing_handover(self._inventory, offer, move) as handover:
+                if stopped:
+                    await mirroring.complete_mirrors(guest, mirrors)
+                    # The destination may start the VM at once, and a disk allows only one writer.
+                    await self._power.stop(vm, force=True, timeout_seconds=0)
+                    await handover.record()
+                else:
+                    lanes = min(lanes, prepared.lanes)
+                    switch_over = partial(handover.switch_over, guest, mirrors)
+                    memory = self._memory(peers).sending(
+                        task, guest, node, move, terms, indexes, lanes, flow, switch_over
+                    )
+                    result = {**result, **await sending.enter_async_context(memory)}
             # From here on the destination may own the VM, so only its response counts.
             watch.stop_watching()
-            # Record the handover first, so that even a restarted source does not run the VM.
-            await self._inventory.modify(vm.id, partial(_mark_handed_over, offer, move))
             requested_at = trio.current_time()
-            take = TakeRequest(move=move.id, id=vm.id, goes_on=held)
             taken = await TAKE.call(peers, node.id, take)
             if not stopped:
                 resumed_at = taken.resumed_at(requested_at, trio.current_time())
@@ -583,12 +584,3 @@ async def _send_offer(
     response = await route.send_offer(node, request)
     files_to_send(offer, response, node.name)  # Raises if the node would lose them.
     return response
-
-
-def _mark_handed_over(offer: Offer, move: Move, vm: Vm) -> Vm:
-    """Return the VM marked as leaving. Raises VmConflictError if it was force-stopped meanwhile."""
-    if vm.wanted != offer.machine.wanted:
-        raise VmConflictError(
-            f"{vm.name} was stopped during its migration", remedy="retry the migration"
-        )
-    return vm.model_copy(update={"move": move})

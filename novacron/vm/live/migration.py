@@ -26,6 +26,13 @@ FIRST_POLL_SECONDS = 0.2  # for the first round, whose end QEMU signals with an 
 FAST_POLL_SECONDS = 0.005  # for when the VM may already be paused
 INITIAL_DOWNTIME_RATIO = 0.25  # most guests need less downtime than the operator allows
 DOWNTIME_GROWTH_FACTOR = 1.5
+FIRST_AIM_SECONDS = 0.006
+"""QEMU pauses the guest as soon as the rest fits its limit, so it gets this while rounds pay."""
+PAYING_RATIO = 0.75
+"""A round pays if it leaves at most this fraction. Such rounds add four times the limit at most."""
+AIM_MARGIN = 1.25
+MIN_BACKLOG_SECONDS = 0.008
+"""About as long as QEMU takes from the pause to its last pages, so it adds no downtime."""
 BACKLOG_RATIO = 0.25
 """The share of the downtime limit for data in flight, which QEMU counts as sent."""
 STALL_RATIO = 0.9
@@ -37,6 +44,7 @@ MAX_THROTTLED_ROUNDS = 30
 """Likewise, if QEMU never reaches maximum throttling."""
 STALL_SECONDS = 120.0
 """QEMU's monitor blocks while its socket is full, which on a slow link happens every few MiB."""
+_FAILED = ("failed", "cancelled", "cancelling")
 
 
 class MigrationLimits(Record):
@@ -80,14 +88,17 @@ class RoundCounter:
 class ConvergencePolicy:
     """The convergence policy for a guest that dirties RAM faster than it can be sent. Pure.
 
-    Rounds without progress first raise the downtime limit, up to the operator's maximum, then
-    throttle the vCPUs, and finally abort the migration.
+    While rounds shrink the rest, it aims below the downtime limit. Rounds without progress first
+    raise the aim to the limit, then the limit to the operator's maximum, then throttle the vCPUs,
+    and finally abort the migration.
     """
 
     def __init__(self, downtime: float) -> None:
         self._max_downtime = downtime
         self.downtime = downtime * INITIAL_DOWNTIME_RATIO
         """The current downtime limit, in seconds."""
+        self.aim = min(FIRST_AIM_SECONDS, self.downtime)
+        """The seconds in which the rest must fit for QEMU to pause the guest."""
         self.throttled = False
         self._round = 0
         self._peak_rate = 0.0
@@ -101,6 +112,34 @@ class ConvergencePolicy:
             return ""
         self._round = rounds.number
         self._peak_rate = max(self._peak_rate, rounds.bytes_per_second)
+        if self._aims_lower(rounds):
+            return ""
+        change = self._escalate(rounds)
+        if change:
+            self.aim = self.downtime
+        return change
+
+    def backlog_seconds(self, rounds: RamProgress | None) -> float:
+        """Return how long the data in flight may take: long rounds need more to fill the link."""
+        rest_seconds = _seconds_for(rounds.remaining_bytes, rounds) if rounds else 0.0
+        wanted = max(MIN_BACKLOG_SECONDS, max(self.aim, rest_seconds) * BACKLOG_RATIO)
+        return min(wanted, self.downtime * BACKLOG_RATIO)
+
+    def _aims_lower(self, rounds: RamProgress) -> bool:
+        """Adjust the aim. Return whether only the aim kept this round from being the last."""
+        least, remaining = self._min_remaining, rounds.remaining_bytes
+        if least is None or self.throttled:
+            return False
+        if remaining < least * PAYING_RATIO:
+            self.aim = min(FIRST_AIM_SECONDS, self.downtime)
+            return False
+        was_lower = self.aim < self.downtime
+        # The guest has shown what it can reach; a round that was unlucky is not the one to end on.
+        reachable = AIM_MARGIN * _seconds_for(min(least, remaining), rounds) / (1 - BACKLOG_RATIO)
+        self.aim = min(self.downtime, max(2 * self.aim, reachable))
+        return was_lower and _seconds_for(remaining, rounds) <= self.downtime
+
+    def _escalate(self, rounds: RamProgress) -> str:
         remaining = rounds.remaining_bytes
         if (
             rounds.number < 3
@@ -130,8 +169,12 @@ class ConvergencePolicy:
         # The remainder fits in the allowed downtime. QEMU underestimates the link from its last
         # rounds, which were too short to saturate it.
         self._full_throttle_rounds = 0
-        self.downtime = max(self.downtime, 2 * remaining / max(rounds.bytes_per_second, 1.0))
+        self.downtime = max(self.downtime, 2 * _seconds_for(remaining, rounds))
         return "downtime"
+
+
+def _seconds_for(size_bytes: int, rounds: RamProgress) -> float:
+    return size_bytes / max(rounds.bytes_per_second, 1.0)
 
 
 class SendBacklog:
@@ -181,6 +224,12 @@ async def _set_migration_capabilities(guest: Guest, *, on: bool) -> None:
     await guest.execute("migrate-set-capabilities", {"capabilities": switched})
 
 
+async def enable_events(guest: Guest) -> None:
+    """Make the destination QEMU report the end of its migration, so that no poll delays it."""
+    events = {"capability": "events", "state": True}
+    await guest.execute("migrate-set-capabilities", {"capabilities": [events]})
+
+
 async def receive(guest: Guest, descriptor: int) -> None:
     """Make the destination QEMU read the incoming migration from *descriptor*."""
     await guest.execute("getfd", {"fdname": FD_NAME}, descriptor=descriptor)
@@ -193,18 +242,20 @@ async def send(
     limits: MigrationLimits,
     progress: Callable[[RamProgress], None],
 ) -> None:
-    """Pre-copy the VM's RAM through *transfer* until QEMU pauses; :func:`finish` sends the rest.
+    """Pre-copy the VM's RAM through *transfer* until QEMU pauses; see :func:`send_rest`.
 
     Raises VmError: the destination disconnected, or RAM does not converge; the VM keeps running.
     """
     await guest.execute("getfd", {"fdname": FD_NAME}, descriptor=transfer.fileno())
     transfer.close_qemu_socket()
     policy = ConvergencePolicy(limits.downtime)
-    transfer.set_backlog(policy.downtime * BACKLOG_RATIO)
+    transfer.set_backlog(policy.backlog_seconds(None))
+    guest.migration_status = ""
     await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
     backlog = SendBacklog()
     counter = RoundCounter()
-    while True:
+    aim = 0.0
+    while guest.migration_status != "pre-switchover":
         next_event = guest.next_event
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
         if found["status"] == "pre-switchover":
@@ -221,11 +272,13 @@ async def send(
             )
             progress(rounds)
             if not backlog.drained:
-                if backlog.update(rounds.number, transfer.page_counts()):
-                    await _set_downtime_limit(guest, policy.downtime)
-            elif change := policy.decide(rounds):
-                transfer.set_backlog(policy.downtime * BACKLOG_RATIO)
-                await _apply_convergence_action(guest, change, policy.downtime, memory, rounds)
+                backlog.update(rounds.number, transfer.page_counts())
+            if backlog.drained:
+                await _throttle_or_give_up(guest, policy.decide(rounds), memory, rounds)
+                if aim != (aim := policy.aim):
+                    await _set_downtime_limit(guest, aim)
+            if rounds.number > 1:
+                transfer.set_backlog(policy.backlog_seconds(rounds))
         # The VM may already be paused, so any delay adds to the downtime.
         pause = (
             FIRST_POLL_SECONDS
@@ -244,10 +297,10 @@ async def _set_downtime_limit(guest: Guest, downtime: float) -> None:
     await guest.execute("migrate-set-parameters", {"downtime-limit": limit}, within=STALL_SECONDS)
 
 
-async def _apply_convergence_action(
-    guest: Guest, change: str, downtime: float, memory: JsonObject, rounds: RamProgress
+async def _throttle_or_give_up(
+    guest: Guest, change: str, memory: JsonObject, rounds: RamProgress
 ) -> None:
-    """Raise the downtime limit, throttle the vCPUs or abort a migration that does not converge."""
+    """Throttle the vCPUs or abort a migration that does not converge, as the policy has decided."""
     if change == "give up":
         written = memory["dirty-pages-rate"] * memory["page-size"]
         raise VmError(
@@ -255,9 +308,7 @@ async def _apply_convergence_action(
             why=f"{written / 1e6:.0f} MB/s dirtied, {rounds.bytes_per_second / 1e6:.0f} MB/s sent",
             remedy="raise --max-downtime or --limit, or migrate when the VM is less busy",
         )
-    if change == "downtime":
-        await _set_downtime_limit(guest, downtime)
-    else:
+    if change == "slow":
         throttle = {
             "max-cpu-throttle": MAX_THROTTLE_PERCENT,
             # QEMU takes a step in every other round at most.
@@ -268,22 +319,28 @@ async def _apply_convergence_action(
         await guest.execute("migrate-set-parameters", throttle, within=STALL_SECONDS)
 
 
-async def finish(guest: Guest) -> None:
-    """Send the paused VM's remaining state and wait until it has arrived. Raises VmError."""
+async def send_rest(guest: Guest) -> None:
+    """Have QEMU send the paused VM's remaining state; :func:`wait_completed` awaits its arrival."""
     await guest.execute("migrate-continue", {"state": "pre-switchover"}, within=STALL_SECONDS)
-    await wait_completed(guest)
 
 
 async def wait_completed(guest: Guest, poll_seconds: float = POLL_SECONDS) -> None:
     """Wait until QEMU, source or destination, reports the migration complete. Raises VmError."""
-    while True:
-        next_event = guest.next_event
-        found = await guest.execute("query-migrate", within=STALL_SECONDS)
-        if found.get("status") == "completed":
-            return
-        _raise_if_migration_failed(guest, found)
-        with trio.move_on_after(poll_seconds):
-            await next_event.wait()
+    while not await completes_within(guest, poll_seconds):
+        pass
+
+
+async def completes_within(guest: Guest, seconds: float) -> bool:
+    """Return whether the migration is complete, after at most *seconds*. Raises VmError."""
+    with trio.move_on_after(seconds):
+        while guest.migration_status not in ("completed", *_FAILED):
+            await guest.next_event.wait()
+    if guest.migration_status == "completed":
+        return True
+    # Only this has a failure's reason, and events are lost while the monitor reconnects.
+    found = await guest.execute("query-migrate", within=STALL_SECONDS)
+    _raise_if_migration_failed(guest, found)
+    return bool(found.get("status") == "completed")
 
 
 # The first leaves at once. The repeats, 10 ms later and ever slower, span about a second.
@@ -298,7 +355,7 @@ async def announce_self(guest: Guest) -> None:
 
 
 def _raise_if_migration_failed(guest: Guest, found: dict[str, object]) -> None:
-    if found.get("status") in ("failed", "cancelled", "cancelling"):
+    if found.get("status") in _FAILED:
         raise VmError(
             f"memory migration of {guest.name} failed",
             why=str(found.get("error-desc") or "the peer disconnected"),

@@ -9,7 +9,15 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from pathlib import Path
 from weakref import WeakKeyDictionary
 
@@ -65,16 +73,34 @@ async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] =
         await guest.execute("block-export-add", one, within=IO_TIMEOUT_SECONDS)
 
 
-async def flush_exports(guest: Guest, names: Iterable[str]) -> None:
-    """Make what was written to these exports durable. Raises VmError."""
-    for name in names:
-        try:
-            async with await connect(guest.directory / SOCKET) as stream:
-                await (await nbd.Export.open(stream, name)).flush()
-        except (OSError, trio.BrokenResourceError, trio.TooSlowError) as exc:
-            raise VmError(
-                f"cannot flush disk {name} of {guest.name}", why=str(exc) or "QEMU does not respond"
-            ) from exc
+@contextlib.asynccontextmanager
+async def flushing(
+    guest: Guest, names: Iterable[str]
+) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+    """Yield a function that makes what was written to these exports durable. Raises VmError."""
+    exports: dict[str, nbd.Export] = {}
+
+    async def flush() -> None:
+        for name, export in exports.items():
+            with _flush_errors(guest, name):
+                await export.flush()
+
+    async with contextlib.AsyncExitStack() as stack:
+        for name in names:
+            with _flush_errors(guest, name):
+                stream = await stack.enter_async_context(await connect(guest.directory / SOCKET))
+                exports[name] = await nbd.Export.open(stream, name)
+        yield flush
+
+
+@contextlib.contextmanager
+def _flush_errors(guest: Guest, name: str) -> Iterator[None]:
+    try:
+        yield
+    except (OSError, trio.BrokenResourceError, trio.TooSlowError) as exc:
+        raise VmError(
+            f"cannot flush disk {name} of {guest.name}", why=str(exc) or "QEMU does not respond"
+        ) from exc
 
 
 async def close_exports(guest: Guest) -> None:
@@ -202,22 +228,55 @@ async def wait_ready(
             sum(int(str(job["total-progress"])) for job in jobs),
         )
         if all(job["status"] == "ready" for job in jobs):
+            await _untrack_unwritten(guest)
             return
         with trio.move_on_after(POLL_SECONDS if scanning else PROGRESS_SECONDS):
             await next_event.wait()
 
 
-async def complete_mirrors(guest: Guest) -> None:
-    """End the mirror jobs. The copies are complete if they were in sync and the VM is paused."""
-    await _finish_jobs(guest, end_mirrors=True)
-    if mirrors := _tracked.get(guest):
-        for mirror in mirrors:
+async def _untrack_unwritten(guest: Guest) -> None:
+    """Spare the downtime a job for each disk without early writes. The bitmaps are disabled."""
+    if not (mirrors := _tracked.get(guest)):
+        return
+    clean = {
+        node["node-name"]
+        for node in await guest.execute("query-named-block-nodes", {"flat": True})
+        for bitmap in node.get("dirty-bitmaps", ())
+        if bitmap.get("name") == EARLY_BITMAP and bitmap["count"] == 0
+    }
+    await _remove_early_bitmaps(guest, (one for one in mirrors if one.node in clean))
+    _tracked[guest] = [one for one in mirrors if one.node not in clean]
+
+
+async def complete_mirrors(guest: Guest, mirrors: Sequence[Mirror]) -> None:
+    """End the mirror jobs. The copies are complete if they were in sync and the VM is paused.
+
+    What remains of the jobs ends with QEMU, or in :func:`cancel_mirrors`.
+    """
+    if not await _end_as_reported(guest, mirrors) or _tracked.get(guest):
+        await _finish_jobs(guest, end_mirrors=True)
+    if tracked := _tracked.get(guest):
+        for mirror in tracked:
             name = JOB_PREFIX + mirror.name
             job = {"job-id": name, "device": mirror.node, "target": name, "auto-dismiss": False}
             early = {"sync": "bitmap", "bitmap": EARLY_BITMAP, "bitmap-mode": "never"}
             await guest.execute("blockdev-backup", job | early, within=IO_TIMEOUT_SECONDS)
         await _finish_jobs(guest, end_mirrors=False)
-    await _release_mirror_resources(guest)
+
+
+async def _end_as_reported(guest: Guest, mirrors: Sequence[Mirror]) -> bool:
+    """End the jobs, and return whether QEMU's events soon report the success of each."""
+    ids = [JOB_PREFIX + mirror.name for mirror in mirrors]
+    guest.awaited_jobs = set(ids)
+    try:
+        for id in ids:
+            await guest.execute("block-job-cancel", {"device": id})
+    except QmpError:
+        return False
+    with trio.move_on_after(POLL_SECONDS):
+        while guest.awaited_jobs:
+            await guest.next_event.wait()
+    return not guest.awaited_jobs
 
 
 async def _finish_jobs(guest: Guest, *, end_mirrors: bool) -> None:

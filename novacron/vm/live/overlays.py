@@ -57,12 +57,16 @@ async def recover_guest(guest: Guest, *, on_resume: JsonObject | None = None) ->
     # QEMU reports the migration's end a moment before it accepts `cont`.
     while (status := (await guest.execute("query-status"))["status"]) == "finish-migrate":  # noqa: ASYNC110
         await trio.sleep(POLL_SECONDS / 25)
-    mark = guest.directory / PAUSE_MARKER
-    if await trio.to_thread.run_sync(mark.exists):
-        await guest.execute("cont", followed_by=on_resume, within=IO_TIMEOUT_SECONDS)
-        await trio.to_thread.run_sync(lambda: mark.unlink(missing_ok=True))
+    if await trio.Path(guest.directory / PAUSE_MARKER).exists():
+        await resume_marked(guest, on_resume)
     elif status == "postmigrate":
         await guest.reactivate_disks(IO_TIMEOUT_SECONDS)
+
+
+async def resume_marked(guest: Guest, on_resume: JsonObject | None) -> None:
+    """Resume a VM whose pause is marked, and that no migration holds."""
+    await guest.execute("cont", followed_by=on_resume, within=IO_TIMEOUT_SECONDS)
+    await trio.Path(guest.directory / PAUSE_MARKER).unlink(missing_ok=True)
 
 
 @contextlib.asynccontextmanager

@@ -28,6 +28,8 @@ TIMEOUT_SECONDS = 20.0
 FIRST_VCPU = "/machine/unattached/device[0]"
 """The QOM path of vCPU 0 on the ``pc`` machine type."""
 MONITOR_DESCRIPTOR = 4
+REMEMBERED_SECONDS = 60.0
+"""A migration asks three times. New microcode can change the answer at any time."""
 
 
 class CpuProbeError(VmUnavailableError):
@@ -48,6 +50,8 @@ class CpuProbe:
         self._launcher = launcher
         self._probed_qemu: Qemu | None = None
         self._lock = trio.Lock()
+        self._recent: dict[tuple[Qemu, str, str, str], tuple[float, GuestCpu]] = {}
+        """The results of :meth:`probe` by its arguments, each with the time when it expires."""
         self.host_features: frozenset[str] = frozenset()
         """KVM's CPU features, by QEMU's names; empty if unknown or without KVM."""
         self.problem = ""
@@ -74,14 +78,20 @@ class CpuProbe:
 
         Raises VmInvalidError if QEMU rejects the model, and CpuProbeError if the probe fails.
         """
+        key, now = (qemu, accelerator, machine_type, model), trio.current_time()
+        self._recent = {known: one for known, one in self._recent.items() if one[0] > now}
+        if key in self._recent:
+            return self._recent[key][1]
         try:
-            return await self._probe_model_in_qemu(qemu, accelerator, machine_type, model)
+            cpu = await self._probe_model_in_qemu(*key)
         except _QemuRefusedError as exc:
             if model == CPU_MODEL:
                 raise
             # QEMU's messages vary by version. The model is at fault if the default one starts.
             await self._probe_model_in_qemu(qemu, accelerator, machine_type, CPU_MODEL)
             raise invalid_cpu_model_error(model, exc.why) from None
+        self._recent[key] = now + REMEMBERED_SECONDS, cpu
+        return cpu
 
     async def _probe_model_in_qemu(
         self, qemu: Qemu, accelerator: str, machine_type: str, model: str

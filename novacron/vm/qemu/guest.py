@@ -141,6 +141,10 @@ class Guest:
         self._monitor: QmpMonitor | None = None
         self._connected = trio.Event()
         self.next_event = trio.Event()  # set by the next QMP event, and then replaced
+        self.migration_status = ""
+        """From QEMU's latest event; it sends them only with the capability ``events``."""
+        self.awaited_jobs: set[str] = set()
+        """Ids of block jobs. Each is removed when QEMU reports its success."""
 
     async def supervise(self) -> None:
         """Maintain the QMP connection until the QEMU process exits."""
@@ -316,6 +320,10 @@ class Guest:
                 self._set_state_and_notify("stopping", "")
             case "GUEST_PANICKED":
                 self.panicked = True
+            case "MIGRATION":
+                self.migration_status = str(data.get("status"))
+            case "BLOCK_JOB_COMPLETED" if "error" not in data:
+                self.awaited_jobs.discard(str(data.get("device")))
         self.next_event.set()
         self.next_event = trio.Event()
 

@@ -4,6 +4,7 @@ import pytest
 
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.live.migration import (
+    FIRST_AIM_SECONDS,
     MAX_FULL_THROTTLE_ROUNDS,
     MAX_THROTTLED_ROUNDS,
     ConvergencePolicy,
@@ -32,6 +33,40 @@ def test_rounds_that_win_need_nothing():
     policy = ConvergencePolicy(0.4)
     assert changes(policy, [1000, 500, 250, 125, 60]) == [""] * 5
     assert policy.downtime == pytest.approx(0.1)
+
+
+def test_a_guest_whose_rounds_shrink_does_not_use_up_its_limit():
+    policy = ConvergencePolicy(0.4)
+    changes(policy, [1000, 500, 250, 90, 45, 20])
+    assert policy.aim == FIRST_AIM_SECONDS
+
+
+def test_the_aim_rises_to_what_the_best_round_needs_before_the_limit_does():
+    policy = ConvergencePolicy(0.4)
+    assert changes(policy, [1000, 200, 20, 80]) == [""] * 4
+    assert 0.020 < policy.aim < 0.040
+    assert (policy.downtime, policy.throttled) == (pytest.approx(0.1), False)
+
+
+def test_rounds_that_gain_little_are_not_waited_for():
+    policy = ConvergencePolicy(0.4)
+    changes(policy, [1000, 100, 85])
+    assert policy.aim == policy.downtime
+
+
+def test_one_bad_round_does_not_cost_the_low_aim():
+    policy = ConvergencePolicy(0.4)
+    changes(policy, [1000, 500, 600, 200])
+    assert policy.aim == FIRST_AIM_SECONDS
+
+
+@pytest.mark.parametrize("limit", [0.001, 0.3, 60])
+def test_the_aim_and_the_backlog_stay_within_the_limit(limit):
+    policy = ConvergencePolicy(limit)
+    for number, left in enumerate([9000, 5000, 100, 0, 0, 7, 400, 400, 400, 400, 400], 1):
+        policy.decide(rounds(number, left))
+        assert 0 < policy.aim <= policy.downtime <= limit
+        assert 0 < policy.backlog_seconds(rounds(number, left)) <= limit / 4
 
 
 def test_a_guest_that_writes_as_fast_as_the_link_is_given_more_time_then_slowed_then_left():

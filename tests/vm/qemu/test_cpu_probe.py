@@ -67,6 +67,22 @@ async def test_a_probe_that_hangs_is_killed(launcher, launcher_data, monkeypatch
     await until(lambda: not any(is_running(*one) for one in running), "the end of the probe")
 
 
+async def test_a_model_is_probed_again_only_after_a_while(launcher, launcher_data, monkeypatch):
+    qemu = await QemuLocator(kvm_qemu(launcher_data.root, ["avx2"])).get()
+    remembering, forgetting = CpuProbe(launcher), CpuProbe(launcher)
+
+    async def features(cpu, model="host"):
+        return (await cpu.probe(qemu, "kvm", qemu.machine_type, model)).features
+
+    monkeypatch.setattr(cpu_probe, "REMEMBERED_SECONDS", 3600)
+    assert await features(remembering) == {"avx2"}
+    monkeypatch.setattr(cpu_probe, "REMEMBERED_SECONDS", 0)
+    assert await features(forgetting) == {"avx2"}
+    kvm_qemu(launcher_data.root, ["md-clear"])
+    assert await features(remembering) == {"avx2"}
+    assert await features(remembering, "max") == await features(forgetting) == {"md-clear"}
+
+
 async def test_a_host_is_probed_again_after_a_failure(launcher, launcher_data):
     cpu = CpuProbe(launcher)
     qemu = await QemuLocator(stand_in(launcher_data.root, "*-accel*) echo no KVM; exit 1 ;;")).get()
