@@ -66,6 +66,7 @@ PEER_TIMEOUT_SECONDS = 20.0
 """An incoming migration is aborted when the source is unreachable for this long."""
 POLL_INTERVAL_SECONDS = 1.0
 REPORT_SECONDS = 2.0
+RELEASE_RETRY_SECONDS = 0.1
 EXIT_SECONDS = 0.5
 """After a failure, for QEMU to exit: its last words name the cause better."""
 PAGE_POLL_INTERVAL_SECONDS = 0.015
@@ -88,6 +89,7 @@ class _IncomingMigration:
         self.resumed_at = 0.0
         self.was_running = False
         """Whether the guest ran when it was handed over, rather than being paused or stopped."""
+        self.awaits_release = False
         self.task = ""
         self.lanes = 0
         self.memory: IncomingMemory | None = None
@@ -221,7 +223,7 @@ class MigrationDestination:
     async def take(self, key: str, request: TakeRequest) -> TakeResponse:
         requested_at = trio.current_time()
         arrival = self._get_incoming_migration(key, request.move)
-        arrival.was_running = request.goes_on
+        arrival.was_running, arrival.awaits_release = request.goes_on, request.awaits_release
         arrival.take_requested.set()
         await self._wait_for(arrival, arrival.taken)
         return TakeResponse(
@@ -342,6 +344,7 @@ class MigrationDestination:
                 shared=tuple(sorted(adaptation.shared_pools)),
                 images=tuple(arrival.images),
                 lanes=arrival.lanes,
+                can_await_release=True,
             )
             arrival.prepared.set()
             task.progress(f"migrating from {arrival.node_name}")
@@ -401,12 +404,12 @@ class MigrationDestination:
         async def secure_and_wait() -> None:
             nonlocal failure
             try:
-                await self._secure_copy(arrival, vm, guest)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._wait_for_release, arrival)
+                    await self._secure_copy(arrival, vm, guest)
             except VmError as exc:
                 failure = exc
                 await trio.sleep(EXIT_SECONDS)
-            else:
-                await arrival.take_requested.wait()
 
         await _race(secure_and_wait, guest.ended.wait)
         if guest.ended.is_set():
@@ -415,22 +418,36 @@ class MigrationDestination:
         if failure is not None:
             raise failure
 
+    async def _wait_for_release(self, arrival: _IncomingMigration) -> None:
+        """Wait until the source has given the VM up. :meth:`_wait_on_source` limits the wait."""
+        await arrival.take_requested.wait()
+        request = LeavingRequest(move=arrival.offer.move, awaits_release=True)
+        while arrival.awaits_release:
+            with contextlib.suppress(NovaCronError):
+                if (await LEAVING.call(arrival.origin.peers, arrival.node, request)).released:
+                    return
+            await trio.sleep(RELEASE_RETRY_SECONDS)
+
     async def _secure_copy(self, arrival: _IncomingMigration, vm: Vm, guest: Guest) -> None:
-        """Make the disks durable and close them to the source, once it has written its last."""
+        """Make the disks durable once the source has written its last, and await the memory."""
         assert vm.move is not None
         live, shared = arrival.offer.running, vm.move.shared
         async with mirroring.flushing(guest, exports_of(vm, shared, live=live)) as flush:
-            if not live:
-                await arrival.take_requested.wait()
-            # The source ends its mirrors before it lets QEMU send the last of the guest's state.
-            while live and not await migration.completes_within(guest, FLUSH_INTERVAL_SECONDS):
+            while not arrival.take_requested.is_set():
                 if guest.migration_status:
                     await flush()
+                with trio.move_on_after(FLUSH_INTERVAL_SECONDS):
+                    await arrival.take_requested.wait()
             # Once this node confirms, the source deletes its copy; its QEMU ignores a failed flush.
             await flush()
         await mirroring.close_exports(guest)
-        if live and vm.pool not in shared:
-            await state_files.flush(self._pools, vm)
+        if arrival.was_running:
+            # If the node crashes after saving the record, it resumes the guest on restart.
+            await trio.to_thread.run_sync((guest.directory / overlays.PAUSE_MARKER).touch)
+        if live:
+            await migration.wait_completed(guest)
+            if vm.pool not in shared:
+                await state_files.flush(self._pools, vm)
 
     async def _wait_on_source(
         self, arrival: _IncomingMigration, wait: Callable[[], Awaitable[object]]
@@ -469,9 +486,6 @@ class MigrationDestination:
         wanted = arrival.offer.machine.wanted
         arrived = {"wanted": wanted, "move": move.model_copy(update={"state": "arrived"})}
         vm = vm.with_hardware(arrival.origin.mapping(arrival.offer).next_hardware(vm))
-        if arrival.was_running:
-            # If the node crashes after saving the record, it resumes the guest on restart.
-            await trio.to_thread.run_sync((guest.directory / overlays.PAUSE_MARKER).touch)
         generation = arrival.origin.generation(arrival.offer)
         vm = vm.model_copy(update=arrived | {"generation": generation})
         receipt = arrival.origin.receipt(move.id, vm.id)
@@ -479,13 +493,13 @@ class MigrationDestination:
             vm.id, lambda _: vm, store=partial(self._receipts.store, receipt)
         )
         if arrival.was_running and arrival.offer.running:
+            # Until the announcement, the network sends the guest's traffic to the source.
             await overlays.resume_marked(guest, migration.ANNOUNCEMENT)
-            await self._announce(guest)
+            await self._follow_up_resume(guest)
         else:
             await self._resume_guest_or_stop_qemu(guest, running=arrival.offer.running)
 
-    async def _announce(self, guest: Guest) -> None:
-        """Until the announcement, the network sends the guest's traffic to the source."""
+    async def _follow_up_resume(self, guest: Guest) -> None:
         if (ports := self._hypervisor.ports) is not None:
             await ports.announce_trunks(self._inventory.vms[guest.id])
         await guest.refresh_disks()
@@ -495,7 +509,7 @@ class MigrationDestination:
             await overlays.recover_guest(guest, on_resume=migration.ANNOUNCEMENT)
             # Again, in case the guest had resumed before this node restarted.
             await migration.announce_self(guest)
-            await self._announce(guest)
+            await self._follow_up_resume(guest)
             if not (await guest.execute("query-status"))["running"]:
                 await guest.pause()
         else:

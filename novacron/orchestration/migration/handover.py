@@ -1,75 +1,105 @@
-"""The source's part of the downtime, up to its request that the destination take the VM."""
+"""The source's part of the downtime. ``docs/internals/migration-downtime.md`` has the order."""
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 
 import trio
 
+from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.migration.offer import Offer
+from novacron.orchestration.migration.destination_watch import DestinationWatch
+from novacron.orchestration.migration.messages import TAKE, TakeRequest
+from novacron.orchestration.peers import Peers
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live import migration, mirroring
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
 
+RELEASE_POLL_SECONDS = 5.0
+"""How long the destination's question waits for the release; it then asks again."""
+
 
 class Handover:
-    def __init__(self, inventory: Inventory, offer: Offer, move: Move) -> None:
-        self._inventory = inventory
-        self._offered = offer.machine
-        self._move = move
-        self._earlier_move = inventory.find_vm(offer.machine.id).move
+    def __init__(
+        self,
+        inventory: Inventory,
+        peers: Peers,
+        watch: DestinationWatch,
+        offered: Vm,
+        move: Move,
+        request: TakeRequest,
+    ) -> None:
+        self._inventory, self._peers, self._watch = inventory, peers, watch
+        self._offered, self._move, self._request = offered, move, request
+        self._released = trio.Event()
+        """From then on the destination may run the VM, and only its response counts."""
+        self.resumed_at = 0.0
 
     async def switch_over(self, guest: Guest, mirrors: Sequence[Mirror]) -> None:
-        """Bring the rest of a guest that QEMU has paused to the destination. Raises VmError."""
+        """Bring the rest of a guest that QEMU has paused to the destination, and hand it over."""
         await mirroring.complete_mirrors(guest, mirrors)
         await migration.send_rest(guest)
-        await self.record()  # While QEMU is busy anyway.
-        # Until then, QEMU itself would resume the guest after a failure.
-        await migration.wait_completed(guest)
+        # Until its migration is complete, QEMU itself would resume the guest after a failure.
+        await self.hand_over(partial(migration.wait_completed, guest))
 
-    async def record(self) -> None:
-        """Record the VM as leaving, so that even a restarted source does not run it."""
+    async def hand_over(
+        self, wait_stopped: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+    ) -> None:
+        """Have the destination take a VM whose disks are complete there. Raises NovaCronError.
 
-        def mark_leaving(vm: Vm) -> Vm:
-            self.check_still_wanted()
-            return vm.model_copy(update={"move": self._move})
+        *wait_stopped* returns once nothing here can run the guest unasked.
+        """
+        failure: NovaCronError | None = None
 
-        await self._inventory.modify(self._offered.id, mark_leaving)
+        async def request_takeover() -> None:
+            nonlocal failure
+            if not self._request.awaits_release:
+                await self._released.wait()
+            requested_at = trio.current_time()
+            try:
+                taken = await TAKE.call(self._peers, self._move.node, self._request)
+            except NovaCronError as exc:
+                failure = exc  # If QEMU fails too, it knows more.
+            else:
+                self.resumed_at = taken.resumed_at(requested_at, trio.current_time())
 
-    def check_still_wanted(self) -> None:
-        """Raise VmConflictError if the VM was force-stopped since its offer."""
-        vm = self._inventory.find_vm(self._offered.id)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(request_takeover)
+            await self._release(wait_stopped)
+        if failure is not None:
+            raise failure
+
+    async def wait_released(self) -> bool:
+        """Return whether the destination may run the VM, as soon as it may."""
+        with trio.move_on_after(RELEASE_POLL_SECONDS):
+            await self._released.wait()
+        return self._released.is_set()
+
+    async def _release(self, wait_stopped: Callable[[], Awaitable[None]]) -> None:
+        id = self._offered.id
+        earlier_move = self._inventory.find_vm(id).move
+        try:
+            # Record the hand-over first, so that even a restarted source does not run the VM.
+            await self._inventory.modify(id, self._marked_leaving)
+            await wait_stopped()
+            await trio.lowlevel.checkpoint_if_cancelled()
+        except BaseException:
+            # The destination cannot have run the guest, which need not wait for it to say so.
+            vm = self._inventory.vms.get(id)
+            if vm is not None and vm.move == self._move:
+                with trio.CancelScope(shield=True), contained("revoke a hand-over", vm.name):
+                    await self._inventory.update(id, move=earlier_move)
+            raise
+        self._watch.stop_watching()
+        self._released.set()
+
+    def _marked_leaving(self, vm: Vm) -> Vm:
         if vm.wanted != self._offered.wanted:
             raise VmConflictError(
                 f"{vm.name} was stopped during its migration", remedy="retry the migration"
             )
-
-    async def revoke(self) -> None:
-        """Undo :meth:`record`. If that fails, the rollback asks the destination."""
-        vm = self._inventory.vms.get(self._offered.id)
-        if vm is not None and vm.move == self._move:
-            with trio.CancelScope(shield=True), contained("revoke a hand-over", vm.name):
-                await self._inventory.update(vm.id, move=self._earlier_move)
-
-
-@contextlib.asynccontextmanager
-async def preparing_handover(
-    inventory: Inventory, offer: Offer, move: Move
-) -> AsyncIterator[Handover]:
-    """Revoke the hand-over if the block fails, so that the guest need not wait for the other node.
-
-    That is safe because the destination runs nothing before ``vm.take``, which follows the block.
-    """
-    handover = Handover(inventory, offer, move)
-    try:
-        yield handover
-        await trio.lowlevel.checkpoint_if_cancelled()
-        handover.check_still_wanted()
-    except BaseException:
-        await handover.revoke()
-        raise
+        return vm.model_copy(update={"move": self._move})

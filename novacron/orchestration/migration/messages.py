@@ -56,11 +56,15 @@ class PrepareResponse(PeerMessage):
     """The requested images from which the destination can read pages."""
     lanes: int = 0
     """The lanes to open; 0 for a single stream."""
+    can_await_release: bool = False
+    """Whether the destination knows :attr:`TakeRequest.awaits_release`."""
 
 
 class TakeRequest(MigrationRef):
     goes_on: bool = False
     """Whether the guest was running, rather than paused or stopped."""
+    awaits_release: bool = False
+    """Only the disks are complete: the VM may run once ``vm.leaving`` responds ``released``."""
 
 
 class TakeResponse(PeerMessage):
@@ -105,10 +109,14 @@ class LeavingRequest(PeerMessage):
     why: str = ""
     no_space: str = ""
     """Names the destination's full file system, if it gives up because of that."""
+    awaits_release: bool = False
+    """Whether the response should wait a while for the VM's release."""
 
 
 class LeavingResponse(PeerMessage):
     under_way: bool
+    released: bool = False
+    """Whether the source has durably given the VM up, and its QEMU will not resume it."""
 
 
 OFFER = PeerCall("vm.offer", Offer, OfferResponse)

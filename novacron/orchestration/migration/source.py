@@ -29,13 +29,12 @@ from novacron.orchestration.migration.destination_watch import DestinationWatch,
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load
 from novacron.orchestration.migration.files import files_to_send, send_files
 from novacron.orchestration.migration.forecast import MigrationLoad
-from novacron.orchestration.migration.handover import preparing_handover
+from novacron.orchestration.migration.handover import Handover
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.memory_source import MemorySource
 from novacron.orchestration.migration.messages import (
     LEAVING,
     PREPARE,
-    TAKE,
     LeavingRequest,
     LeavingResponse,
     OfferResponse,
@@ -121,6 +120,7 @@ class MigrationSource:
         host.tasks.register_undo(Stay, self._roll_back_migration)
         self._migrations: dict[str, VmError | None] = {}
         """Active migrations by id, each with the error that its destination reported, if any."""
+        self._handovers: dict[str, Handover] = {}
         LEAVING.serve(context.peers, self.report_status)
 
     async def migrate(
@@ -300,7 +300,9 @@ class MigrationSource:
                 remedy="free space there, or migrate to another node",
             )
         under_way = request.move in self._migrations or request.move in self._storage.probing
-        return LeavingResponse(under_way=under_way)
+        handover = self._handovers.get(request.move) if request.awaits_release else None
+        released = handover is not None and await handover.wait_released()
+        return LeavingResponse(under_way=under_way, released=released)
 
     async def _run_migration_task(self, task: TaskContext, arguments: Migrate) -> None:
         move = new_id()
@@ -323,6 +325,7 @@ class MigrationSource:
             raise
         finally:
             del self._migrations[move]
+            self._handovers.pop(move, None)
         metrics.MIGRATIONS.inc("done")
         metrics.SECONDS.observe(result["seconds"])
         if "downtime_seconds" in result:
@@ -407,27 +410,24 @@ class MigrationSource:
             await mirroring.wait_ready(guest, mirrors, report_progress)
             await route.before_handover(task.task.id, offer, guest, move, mirrors)
             held = not stopped and await overlays.mark_paused(guest, leaving=True)
-            take = TakeRequest(move=move.id, id=vm.id, goes_on=held)
+            early = prepared.can_await_release and not stopped
+            take = TakeRequest(move=move.id, id=vm.id, goes_on=held, awaits_release=early)
+            handover = Handover(self._inventory, peers, watch, offer.machine, move, take)
+            self._handovers[move.id] = handover
             memory_began = trio.current_time()
-            async with preparing_handover(self._inventory, offer, move) as handover:
-                if stopped:
-                    await mirroring.complete_mirrors(guest, mirrors)
-                    # The destination may start the VM at once, and a disk allows only one writer.
-                    await self._power.stop(vm, force=True, timeout_seconds=0)
-                    await handover.record()
-                else:
-                    lanes = min(lanes, prepared.lanes)
-                    switch_over = partial(handover.switch_over, guest, mirrors)
-                    memory = self._memory(peers).sending(
-                        task, guest, node, move, terms, indexes, lanes, flow, switch_over
-                    )
-                    result = {**result, **await sending.enter_async_context(memory)}
-            # From here on the destination may own the VM, so only its response counts.
-            watch.stop_watching()
-            requested_at = trio.current_time()
-            taken = await TAKE.call(peers, node.id, take)
-            if not stopped:
-                resumed_at = taken.resumed_at(requested_at, trio.current_time())
+            if stopped:
+                await mirroring.complete_mirrors(guest, mirrors)
+                # The destination may start the VM at once, and a disk allows only one writer.
+                await self._power.stop(vm, force=True, timeout_seconds=0)
+                await handover.hand_over()
+            else:
+                lanes = min(lanes, prepared.lanes)
+                switch_over = partial(handover.switch_over, guest, mirrors)
+                memory = self._memory(peers).sending(
+                    task, guest, node, move, terms, indexes, lanes, flow, switch_over
+                )
+                result = {**result, **await sending.enter_async_context(memory)}
+                resumed_at = handover.resumed_at
                 downtime = resumed_at - max(guest.stopped_at, memory_began) if held else 0.0
                 result["downtime_seconds"] = round(downtime, 3)
                 result["memory_seconds"] = round(resumed_at - memory_began, 3)

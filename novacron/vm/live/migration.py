@@ -26,12 +26,12 @@ FIRST_POLL_SECONDS = 0.2  # for the first round, whose end QEMU signals with an 
 FAST_POLL_SECONDS = 0.005  # for when the VM may already be paused
 INITIAL_DOWNTIME_RATIO = 0.25  # most guests need less downtime than the operator allows
 DOWNTIME_GROWTH_FACTOR = 1.5
-FIRST_AIM_SECONDS = 0.006
+FIRST_AIM_SECONDS = 0.008
 """QEMU pauses the guest as soon as the rest fits its limit, so it gets this while rounds pay."""
 PAYING_RATIO = 0.75
 """A round pays if it leaves at most this fraction. Such rounds add four times the limit at most."""
 AIM_MARGIN = 1.25
-MIN_BACKLOG_SECONDS = 0.008
+MIN_BACKLOG_SECONDS = 0.01
 """About as long as QEMU takes from the pause to its last pages, so it adds no downtime."""
 BACKLOG_RATIO = 0.25
 """The share of the downtime limit for data in flight, which QEMU counts as sent."""
@@ -256,9 +256,9 @@ async def send(
     counter = RoundCounter()
     aim = 0.0
     while guest.migration_status != "pre-switchover":
-        next_event = guest.next_event
+        next_event, stopped_at = guest.next_event, guest.stopped_at
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
-        if found["status"] == "pre-switchover":
+        if "pre-switchover" in (found["status"], guest.migration_status):
             return
         _raise_if_migration_failed(guest, found)
         if memory := found.get("ram"):
@@ -289,6 +289,9 @@ async def send(
         )
         with trio.move_on_after(pause):
             await next_event.wait()
+            # After the pause, a query would only hold up QEMU's report of the next step.
+            while guest.stopped_at != stopped_at and guest.migration_status == "active":
+                await guest.next_event.wait()
 
 
 async def _set_downtime_limit(guest: Guest, downtime: float) -> None:
@@ -326,21 +329,17 @@ async def send_rest(guest: Guest) -> None:
 
 async def wait_completed(guest: Guest, poll_seconds: float = POLL_SECONDS) -> None:
     """Wait until QEMU, source or destination, reports the migration complete. Raises VmError."""
-    while not await completes_within(guest, poll_seconds):
-        pass
-
-
-async def completes_within(guest: Guest, seconds: float) -> bool:
-    """Return whether the migration is complete, after at most *seconds*. Raises VmError."""
-    with trio.move_on_after(seconds):
-        while guest.migration_status not in ("completed", *_FAILED):
-            await guest.next_event.wait()
-    if guest.migration_status == "completed":
-        return True
-    # Only this has a failure's reason, and events are lost while the monitor reconnects.
-    found = await guest.execute("query-migrate", within=STALL_SECONDS)
-    _raise_if_migration_failed(guest, found)
-    return bool(found.get("status") == "completed")
+    while True:
+        with trio.move_on_after(poll_seconds):
+            while guest.migration_status not in ("completed", *_FAILED):
+                await guest.next_event.wait()
+        if guest.migration_status == "completed":
+            return
+        # Only this has a failure's reason, and events are lost while the monitor reconnects.
+        found = await guest.execute("query-migrate", within=STALL_SECONDS)
+        if found.get("status") == "completed":
+            return
+        _raise_if_migration_failed(guest, found)
 
 
 # The first leaves at once. The repeats, 10 ms later and ever slower, span about a second.

@@ -6,7 +6,7 @@ import trio
 from novacron.errors import NetworkError
 from novacron.orchestration.migration import destination
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.vm.live import migration, mirroring
+from novacron.vm.live import migration, mirroring, overlays
 from novacron.vm.storage import block_nodes, nbd
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
 from tests.orchestration.qemu_host import create, failure, until
@@ -30,7 +30,7 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
 
     async def cut_the_link(guest, *poll_seconds):
         await wait_completed(guest, *poll_seconds)
-        if not poll_seconds:  # The source's call.
+        if guest in a.power.guests.values():
             assert a.inventory.find_vm("web").move.state == "leaving"
             board.broken = True
             raise NetworkError("the link is cut")
@@ -41,12 +41,12 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
         await complete_mirrors(guest, mirrors)
 
     async def fail_the_last_flush(export):
-        if any(guest.migration_status == "completed" for guest in b.power.guests.values()):
+        if any(guest.state == "paused" for guest in a.power.guests.values()):
             raise nbd.server_error("Input/output error")
 
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
-        # The VM is recorded as leaving, but the destination was not asked and need not answer.
+        # The VM is recorded as leaving, but was not released, so the destination need not answer.
         with monkeypatch.context() as patched:
             patched.setattr(migration, "wait_completed", cut_the_link)
             assert (await failure(a, await migrate(a)))["what"] == "the link is cut"
@@ -84,13 +84,18 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
 async def test_a_node_that_dies_while_the_last_pages_travel(hosts, monkeypatch, dies):
     monkeypatch.setattr(destination, "PEER_TIMEOUT_SECONDS", 1.0)
     wait_completed = migration.wait_completed
-    reached, go_on = trio.Event(), trio.Event()
+    reached, go_on, session = trio.Event(), trio.Event(), trio.CancelScope()
 
     async def hold_the_source(guest, *poll_seconds):
         await wait_completed(guest, *poll_seconds)
-        if not poll_seconds:
+        if guest in a.power.guests.values():
             reached.set()
             await go_on.wait()
+
+    async def take_until_the_session_ends(node, body):
+        with session:
+            return await take(node, body)
+        raise NetworkError("the session has ended")
 
     monkeypatch.setattr(migration, "wait_completed", hold_the_source)
     dying, surviving = hosts[:2] if dies == "source" else hosts[1::-1]
@@ -98,12 +103,39 @@ async def test_a_node_that_dies_while_the_last_pages_travel(hosts, monkeypatch, 
         async with dying.running() as first:
             a, b = (first, survivor) if dies == "source" else (survivor, first)
             await create(a, "web")
+            take = hosts[1].peers.methods["vm.take"]
+            hosts[1].peers.register_handler("vm.take", take_until_the_session_ends)
             await migrate(a)
             with trio.fail_after(60):
                 await reached.wait()
+            # The destination has all of the VM and was asked to take it, but lacks the release.
+            [waiting] = b.power.guests.values()
+            await until((waiting.directory / overlays.PAUSE_MARKER).exists, "the last flush")
+            await trio.sleep(0.2)
             assert (await runs(a), await runs(b)) == (False, False)
+        session.cancel()
         go_on.set()
         async with dying.running() as second:
             a, b = (second, survivor) if dies == "source" else (survivor, second)
             await until(lambda: a.inventory.find_vm("web").move is None, "the decision")
             assert await is_back_on(a, b)
+
+
+async def test_a_destination_of_an_earlier_release_is_asked_only_after_the_release(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        serve, seen = dict(hosts[1].peers.methods), []
+
+        async def prepare(node, body):
+            return await serve["vm.prepare"](node, body) | {"can_await_release": False}
+
+        async def take(node, body):
+            [guest] = a.power.guests.values()
+            move = a.inventory.find_vm("web").move
+            seen.append((body.pop("awaits_release"), move.state, guest.migration_status))
+            return await serve["vm.take"](node, body)
+
+        hosts[1].peers.methods |= {"vm.prepare": prepare, "vm.take": take}
+        await create(a, "web")
+        await move(a, "b")
+        assert seen == [(False, "leaving", "completed")]
+        assert await runs(b)
