@@ -348,9 +348,7 @@ class MigrationDestination:
             )
             arrival.prepared.set()
             task.progress(f"migrating from {arrival.node_name}")
-            handover = partial(self._wait_for_handover, arrival, vm, guest)
-            await self._wait_on_source(arrival, handover)
-            await self._take_over(arrival, vm, guest)
+            await self._take_over_when_released(arrival, vm, guest)
             arrival.resumed_at = guest.resumed_at
             arrival.taken.set()
             await self._release_directory_claims(vm, move)
@@ -397,26 +395,42 @@ class MigrationDestination:
                 found |= {id: node} if node else {}
         return found
 
-    async def _wait_for_handover(self, arrival: _IncomingMigration, vm: Vm, guest: Guest) -> None:
-        """Wait until all of the VM is safely here and the source has given it up."""
+    async def _take_over_when_released(
+        self, arrival: _IncomingMigration, vm: Vm, guest: Guest
+    ) -> None:
+        """Take the VM over once all of it is safely here and the source has given it up."""
         failure: VmError | None = None
+        edited = vm.with_hardware(arrival.origin.mapping(arrival.offer).next_hardware(vm))
+        waiting = trio.CancelScope()
 
-        async def secure_and_wait() -> None:
+        async def end_the_wait_on_failure() -> None:
             nonlocal failure
             try:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._wait_for_release, arrival)
-                    await self._secure_copy(arrival, vm, guest)
+                await self._wait_on_source(arrival, guest.ended.wait)
             except VmError as exc:
-                failure = exc
-                await trio.sleep(EXIT_SECONDS)
+                failure = failure or exc
+            waiting.cancel()
 
-        await _race(secure_and_wait, guest.ended.wait)
-        if guest.ended.is_set():
+        # The watch ends after the takeover, since its cancellation would add to the downtime.
+        async with trio.open_nursery() as watch:
+            watch.start_soon(end_the_wait_on_failure)
+            with waiting:
+                try:
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(self._wait_for_release, arrival)
+                        await self._secure_copy(arrival, vm, guest)
+                except VmError as exc:
+                    failure = exc
+                    await trio.sleep(EXIT_SECONDS)
+            if is_ready := failure is None and not waiting.cancel_called:
+                await self._take_over(arrival, edited, guest)
+            watch.cancel_scope.cancel()
+        if is_ready:
+            return
+        if failure is None or guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.last_error, guest.id)
             raise VmError(f"QEMU exited while waiting to receive {guest.name}", why=why)
-        if failure is not None:
-            raise failure
+        raise failure
 
     async def _wait_for_release(self, arrival: _IncomingMigration) -> None:
         """Wait until the source has given the VM up. :meth:`_wait_on_source` limits the wait."""
@@ -485,7 +499,6 @@ class MigrationDestination:
         assert move is not None
         wanted = arrival.offer.machine.wanted
         arrived = {"wanted": wanted, "move": move.model_copy(update={"state": "arrived"})}
-        vm = vm.with_hardware(arrival.origin.mapping(arrival.offer).next_hardware(vm))
         generation = arrival.origin.generation(arrival.offer)
         vm = vm.model_copy(update=arrived | {"generation": generation})
         receipt = arrival.origin.receipt(move.id, vm.id)

@@ -426,7 +426,8 @@ class MigrationSource:
                 memory = self._memory(peers).sending(
                     task, guest, node, move, terms, indexes, lanes, flow, switch_over
                 )
-                result = {**result, **await sending.enter_async_context(memory)}
+                figures = await sending.enter_async_context(memory)
+                result = {**result, **figures}
                 resumed_at = handover.resumed_at
                 downtime = resumed_at - max(guest.stopped_at, memory_began) if held else 0.0
                 result["downtime_seconds"] = round(downtime, 3)
