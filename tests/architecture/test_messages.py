@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from docs.generate.messages import PAGE, Message, messages, messages_in, rendered
+import re
+
+import pytest
+
+from docs.generate.messages import NAMES_OF_WORDS, PAGE, Message, messages, messages_in, rendered
 
 SOURCE = """
 LIMIT = 16
 def listen(port, path, exc):
-    why = f"pid {port.owner} holds it"
+    why = f"pid {port.owner_pid} holds it"
     if port:
         raise PortTakenError(
             f"cannot listen on {port}", why=why, remedy="stop it " "or set api.port", key="api.port"
@@ -24,12 +28,38 @@ def test_a_message_is_read_from_the_call_that_makes_it() -> None:
         Message(
             "api",
             "cannot listen on ‹port›",
-            "pid ‹owner› holds it",
+            "pid ‹pid› holds it",
             "stop it or set api.port",
             "api.port",
         ),
-        Message("api", "cannot read ‹directory of path›", "…", "16", ""),
+        Message("api", "cannot read ‹directory›", "…", "16", ""),
     }
+
+
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [
+        ("args.name", "‹name›"),
+        ("args.vm", "‹VM›"),
+        ("machine.name", "‹VM›"),
+        ("view['id']", "‹id›"),
+        ("self._node_name", "‹node›"),
+        ("format_size(free)", "‹size›"),
+        ("', '.join(sorted(names))", "‹names›"),
+        ("len(vms)", "‹number›"),
+        ("MAX_SNAPSHOTS", "‹limit›"),
+        ("args.words", "…"),
+        ("describe_holders(locks)", "…"),
+    ],
+)
+def test_a_value_is_shown_as_a_word_and_never_as_its_variable(value: str, shown: str) -> None:
+    [message] = messages_in(f'def f():\n raise E(f"cannot use {{{value}}}", remedy="wait")', "api")
+    assert message.what == f"cannot use {shown}"
+
+
+def test_the_page_has_only_the_chosen_words_as_placeholders() -> None:
+    entries = PAGE.read_text().partition("\n## ")[2]
+    assert {"VM", "node"} <= set(re.findall("‹(.*?)›", entries)) <= NAMES_OF_WORDS.keys()
 
 
 def test_the_page_lists_every_message() -> None:
