@@ -24,7 +24,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs lock wheel deb repository clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs manual lock wheel deb repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -133,14 +133,18 @@ docs: develop ## Regenerate the references and the schema snapshot from the code
 	@$(BIN)/python -m novacron.cli.man_page
 	@for generator in docs/generate/*.py; do $(BIN)/python "$$generator" || exit 1; done
 
-# The development lock is resolved first and constrains the other: one version of everything.
+manual: $(VENV)/.stamp-manual ## Build the manual as searchable pages, which a node then serves at /manual/.
+	@$(BIN)/python -m mkdocs build --config-file docs/html/mkdocs.yml
+
+# The development lock is resolved first and constrains the others: one version of everything.
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 \
   --no-emit-index-url --no-emit-find-links --no-header
 lock: develop ## Resolve the lock files again after pyproject.toml changed; ARGS="--upgrade" upgrades versions.
-	@$(COMPILE) $(ARGS) --extra dev pyproject.toml -o requirements-dev.lock
+	@$(COMPILE) $(ARGS) --extra dev --group manual pyproject.toml -o requirements-dev.lock
 	@$(COMPILE) --extra build -c requirements-dev.lock --no-annotate pyproject.toml -o requirements.lock
+	@$(COMPILE) --group manual -c requirements-dev.lock --no-annotate -o requirements-manual.lock
 
-wheel: install ## Build a wheel into dist/.
+wheel: install manual ## Build a wheel, with the manual, into dist/.
 	@$(PIP) wheel --quiet --no-deps --wheel-dir dist .
 
 deb: ## Build the Debian package for this system's release into dist/.
@@ -154,7 +158,7 @@ repository: ## Build the packages for Debian 12 and 13 into a signed apt reposit
 
 clean: ## Remove .venv and everything that was built.
 	@rm -rf $(VENV) .guest .lab build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
-	@rm -rf $(WEB)/page/vendor novacron/_native/*.so novacron/vm/novacron-launcher novacron/vm/*.so native/_nc.c native/*.o native/tests/build native/fuzz/build
+	@rm -rf $(WEB)/page/vendor $(WEB)/manual novacron/_native/*.so novacron/vm/novacron-launcher novacron/vm/*.so native/_nc.c native/*.o native/tests/build native/fuzz/build
 	@find novacron native tests bench guest docs -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A system upgrade can remove the environment's interpreter. In that case, recreate the environment
@@ -184,6 +188,10 @@ $(VENV)/.stamp-runtime: requirements.lock $(VENV)/.stamp-python
 $(VENV)/.stamp-develop: requirements-dev.lock $(VENV)/.stamp-runtime
 	@echo 'Installing the locked development tools'
 	@$(call locked,requirements-dev.lock)
+	@touch $@
+
+$(VENV)/.stamp-manual: requirements-manual.lock $(VENV)/.stamp-runtime
+	@$(call locked,requirements-manual.lock)
 	@touch $@
 
 # npm may have been installed since the package was built without the web console libraries.

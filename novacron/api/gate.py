@@ -162,7 +162,7 @@ class ApiGate:
             await self._report_internal_error(call, exc)
 
     async def _serve_public(self, call: ApiCall) -> bool:
-        """Serve the web page and session status, which need no login; return whether it did."""
+        """Serve the web page, manual and session status, which are public; return if it did."""
         path = call.scope["path"]
         if call.method == "GET" and path == SESSION_PATH:
             await self._browser_sessions.send_status(call.scope, call.send)
@@ -170,6 +170,10 @@ class ApiGate:
             from novacron.api.web.files import serve_file
 
             await serve_file(call.scope, call.send)
+        elif call.method == "GET" and (path == "/manual" or path.startswith("/manual/")):
+            from novacron.api.web.manual_pages import serve_manual
+
+            await serve_manual(call.scope, call.send)
         return call.status is not None
 
     async def _authorize_and_dispatch(self, call: ApiCall, receive: Receive) -> None:

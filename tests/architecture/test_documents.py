@@ -8,6 +8,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.architecture.tree import ROOT, files
 
@@ -87,6 +88,14 @@ def test_every_page_can_be_reached_from_the_index() -> None:
                 folder = (ROOT / page.parent / name).resolve().relative_to(ROOT)
                 waiting += [other for other in DOCUMENTS if other.parent == folder]
     assert not {page for page in DOCUMENTS if page.parts[0] == "docs"} - reached
+
+
+def test_every_page_is_in_the_navigation_of_the_built_manual_once() -> None:
+    sections = yaml.safe_load((ROOT / "docs/html/mkdocs.yml").read_text())["nav"]
+    entries = [entry for section in sections for pages in section.values() for entry in pages]
+    listed = [f"docs/{entry}" for entry in entries if entry != {"Overview": "index.md"}]
+    pages = [str(page) for page in DOCUMENTS if page.parts[0] == "docs"]
+    assert sorted(listed) == sorted(pages), "correct `nav` in docs/html/mkdocs.yml"
 
 
 def hand_written(page: Path) -> str:

@@ -12,7 +12,9 @@ from packaging.version import Version
 
 from tests.architecture.tree import ROOT
 
-PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+PROJECT = PYPROJECT["project"]
+MANUAL = [Requirement(line) for line in PYPROJECT["dependency-groups"]["manual"]]
 ENTRY = re.compile(r"^([A-Za-z0-9._-]+)==([^\s;\\]+)(.*?)(?=^\S|\Z)", re.MULTILINE | re.DOTALL)
 
 
@@ -38,12 +40,18 @@ def wanted(*extras: str) -> list[Requirement]:
 
 
 @pytest.mark.parametrize(
-    ("lock", "extras"),
-    [("requirements.lock", ("build",)), ("requirements-dev.lock", ("dev",))],
+    ("lock", "requirements"),
+    [
+        ("requirements.lock", wanted("build")),
+        ("requirements-dev.lock", wanted("dev") + MANUAL),
+        ("requirements-manual.lock", MANUAL),
+    ],
 )
-def test_the_lock_meets_every_requirement_with_a_hash(lock: str, extras: tuple[str, ...]) -> None:
+def test_the_lock_meets_every_requirement_with_a_hash(
+    lock: str, requirements: list[Requirement]
+) -> None:
     pins = locked(lock)
-    for requirement in wanted(*extras):
+    for requirement in requirements:
         name = canonicalize_name(requirement.name)
         assert name in pins, f"{name} is not in {lock}: make lock"
         version, rest = pins[name]
@@ -52,11 +60,12 @@ def test_the_lock_meets_every_requirement_with_a_hash(lock: str, extras: tuple[s
     assert all("--hash=sha256:" in rest for _, rest in pins.values())
 
 
-def test_a_node_is_tested_with_exactly_the_versions_it_runs_on() -> None:
+@pytest.mark.parametrize("lock", ["requirements.lock", "requirements-manual.lock"])
+def test_the_tests_use_exactly_the_versions_of_the_other_locks(lock: str) -> None:
     develop = locked("requirements-dev.lock")
     differing = {
         name: (str(version), str(develop[name][0]) if name in develop else None)
-        for name, (version, _) in locked("requirements.lock").items()
+        for name, (version, _) in locked(lock).items()
         if name not in develop or develop[name][0] != version
     }
     assert not differing
@@ -66,14 +75,16 @@ def test_every_requirement_has_a_lower_bound() -> None:
     stubs = re.compile(r"types-")
     without = [
         str(requirement)
-        for requirement in wanted("dev")
+        for requirement in wanted("dev") + MANUAL
         if not stubs.match(requirement.name)
         and not any(bound.operator in {">=", "~=", "=="} for bound in requirement.specifier)
     ]
     assert not without
 
 
-@pytest.mark.parametrize("lock", ["requirements.lock", "requirements-dev.lock"])
+@pytest.mark.parametrize(
+    "lock", ["requirements.lock", "requirements-dev.lock", "requirements-manual.lock"]
+)
 def test_the_lock_names_no_address(lock: str) -> None:
     assert "://" not in (ROOT / lock).read_text()
     assert "--index-url" not in (ROOT / lock).read_text()

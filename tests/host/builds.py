@@ -31,11 +31,13 @@ DOWNLOADED_PACKAGES = (
 )
 """Left in apt's cache, so that a host without a network can install them."""
 PACKAGED = (
+    "README.md",
     "configs",
     "docs",
     "native",
     "novacron",
     "pyproject.toml",
+    "requirements-manual.lock",
     "requirements.lock",
     "setup.py",
 )

@@ -61,6 +61,14 @@ def test_the_wheel_holds_the_libraries_of_the_page_with_their_licences(wheel: Pa
     assert "://" not in (ROOT / "novacron/api/web/package-lock.json").read_text()
 
 
+def test_the_wheel_holds_the_pages_that_messages_name(wheel: Path) -> None:
+    with zipfile.ZipFile(wheel) as archive:
+        packed = {
+            name.partition(".data/data/share/doc/novacron/")[2] for name in archive.namelist()
+        }
+    assert {"docs/runbook/full-disk.md", "docs/guide/audit.md"} <= packed
+
+
 def test_the_wheel_declares_the_command_and_the_licence(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         [points] = [name for name in archive.namelist() if name.endswith("entry_points.txt")]

@@ -28,11 +28,12 @@ _TYPES = {
     ".css": b"text/css",
     ".js": b"text/javascript",
     ".mjs": b"text/javascript",
+    ".png": b"image/png",
     ".svg": b"image/svg+xml",
 }
 
 
-class _File(Record):
+class StaticFile(Record):
     plain: bytes
     gzipped: bytes
     etag: bytes
@@ -42,8 +43,13 @@ class _File(Record):
 async def serve_file(scope: Scope, send: Send) -> None:
     """Serve a GET of ``/`` or ``/web/…``, or raise RouteNotFoundError for an unknown file."""
     file = await trio.to_thread.run_sync(_load_static_web_file, scope["path"])
+    await send_file(scope, send, file, POLICY)
+
+
+async def send_file(scope: Scope, send: Send, file: StaticFile, policy: bytes) -> None:
+    """Send *file* under a content security *policy*, unless the browser has it."""
     headers = [
-        (b"content-security-policy", POLICY),
+        (b"content-security-policy", policy),
         # Always revalidate, so that no browser mixes two releases after an upgrade.
         (b"cache-control", b"no-cache"),
         (b"etag", file.etag),
@@ -70,11 +76,17 @@ def _list_files() -> dict[str, Path]:
 
 
 @cache
-def _load_static_web_file(name: str) -> _File:
+def _load_static_web_file(name: str) -> StaticFile:
     path = _list_files().get(name)
     if path is None:
         raise RouteNotFoundError(f"no route matches {name[:200]}", remedy="the web page is at /")
+    return read_file(path)
+
+
+def read_file(path: Path) -> StaticFile:
     plain = path.read_bytes()
     tag = f'W/"{hashlib.sha256(plain).hexdigest()[:24]}"'.encode()
-    type = _TYPES.get(path.suffix, b"text/plain") + b"; charset=utf-8"
-    return _File(plain, gzip.compress(plain, 6), tag, type)
+    type = _TYPES.get(path.suffix, b"text/plain")
+    if path.suffix != ".png":
+        type += b"; charset=utf-8"
+    return StaticFile(plain, gzip.compress(plain, 6), tag, type)

@@ -14,6 +14,7 @@ from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.current_project import Shorten, shortener
 from novacron.cli.options import TASK, argument, flag, option
 from novacron.cli.output.failure import print_error
+from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
@@ -63,7 +64,8 @@ def list_backups(args: argparse.Namespace) -> int:
             backups += listing["backups"]
             namesakes += listing.get("namesakes", 0)
             for warning in listing.get("warnings", ()):
-                warn(f"novacron: warning: {name}: {cell(warning)}")
+                lines = [f"novacron: warning: {name}: {cell(warning)}", *see_lines(warning)]
+                warn("\n".join(lines))
         except ApiError as error:
             if len(names) == 1:
                 raise

@@ -11,6 +11,7 @@ from novacron.cli.client import client_for
 from novacron.cli.cluster_wide import all_nodes_option, missing_notes, read_cluster
 from novacron.cli.command import CONNECTED_NODE, POLLED, Command, Group
 from novacron.cli.options import option
+from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.times import format_relative
@@ -51,7 +52,7 @@ def _format_alerts(
         if one["error"]
     ]
     if notes := dict.fromkeys([*missing_notes(response, "alerts"), *advice, *problems, *failures]):
-        yield from ("", *map(cell, notes))
+        yield from ("", *map(cell, notes), *see_lines(*advice, start="see: "))
 
 
 def _rule_row(one: responses.AlertRule) -> list[object]:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, client_for
 from novacron.cli.command import Command
 from novacron.cli.options import flag, option
+from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, terminal_width
 from novacron.cli.stored import parse_duration
@@ -68,6 +69,7 @@ def format_findings(response: responses.DoctorReport, width: int | None) -> str:
         if one["remedy"]:
             lines += _wrap_with_hanging_indent(f"{_INDENT}do: ", cell(one["remedy"]), width)
         lines += [f"{_INDENT}    {cell(command)}" for command in one["commands"]]
+        lines += see_lines(one["summary"], one["remedy"], start=f"{_INDENT}see: ")
     counts = Counter(one["status"] for one in findings)
     warnings = f"{counts['warning']} warning{'' if counts['warning'] == 1 else 's'}"
     total = f"{cell(response['node'])}: {counts['failed']} failed, {warnings}, {counts['ok']} ok."

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, table
 
@@ -21,6 +22,7 @@ def format_reasons(conditions: Sequence[tuple[str, responses.NodeCondition]]) ->
             lines.append(f"{cell(reason['severity'])}{where}: {cell(reason['text'])}")
             if reason["remedy"]:
                 lines.append(f"  do:  {cell(reason['remedy'])}")
+            lines += see_lines(reason["text"], reason["remedy"] or "")
     return "\n".join(lines)
 
 

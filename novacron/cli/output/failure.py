@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 
 from novacron.cli.manual import printable
+from novacron.cli.output.manual_pages import see_lines
 from novacron.errors import NovaCronError
 
 
@@ -19,7 +20,7 @@ def format_error(error: NovaCronError) -> str:
     for label, text in details:
         if text:
             lines.append(f"  {label + ':':<5}" + printable(text).replace("\n", "\n       "))
-    return "\n".join(lines)
+    return "\n".join([*lines, *see_lines(error.what, error.why, error.remedy)])
 
 
 def print_error(error: NovaCronError) -> None:

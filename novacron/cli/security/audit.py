@@ -17,6 +17,7 @@ from novacron.cli.cluster_wide import read_cluster, warn, warn_missing_nodes
 from novacron.cli.command import DATA_DIRECTORY, Command, Group
 from novacron.cli.follower import RetryingClient
 from novacron.cli.options import CONNECTION, flag, option, together
+from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import table
 from novacron.cli.security import audit_anchors
@@ -67,6 +68,7 @@ def _format_verification(result: AuditVerification) -> Iterator[str]:
     verdict = "No tampering found." if result.ok else audit_anchors.failure_summary(result)
     span = f" {result.first_seq} to {result.last_seq}" if result.records else ""
     yield f"{result.records} records{span} in {result.files} files. {verdict}"
+    yield from see_lines(verdict, start="see: ")
     if result.pruned_through:
         yield f"Records 1 to {result.pruned_through} were pruned by age, as recorded in the log; verified from record {result.first_seq}."
     yield from audit_anchors.anchor_summary(result)

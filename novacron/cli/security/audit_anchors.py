@@ -11,6 +11,7 @@ from urllib.parse import quote
 from novacron.cli.client import client_for
 from novacron.cli.command import POLLED, Command
 from novacron.cli.options import CONNECTION, option
+from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import table
 from novacron.cli.stored import ArgumentError, StoredNode
@@ -44,6 +45,7 @@ def _format_anchors(response: responses.AnchorList) -> Iterator[str]:
         yield f"{len(rows) - MAX_TABLE_ROWS} older anchors not shown; use --json to list all."
     if not response["append_only"]:
         yield "The database allows nodes to modify and delete anchors; see docs/guide/audit.md for the privileges that prevent this."
+        yield from see_lines("docs/guide/audit.md", start="see: ")
 
 
 def _fetch_audit_anchors(args: argparse.Namespace, node_id: str) -> responses.AnchorList:

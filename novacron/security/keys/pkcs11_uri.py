@@ -158,6 +158,6 @@ def _raise_invalid_uri(why: str, remedy: str = "") -> NoReturn:
         "cannot use a pkcs11: reference",
         why=why,
         remedy=remedy
-        or "use pkcs11:token=TOKEN;object=LABEL; see the security guide on hardware modules",
+        or "use pkcs11:token=TOKEN;object=LABEL; see docs/guide/security.md#hardware-modules",
         key="security.master_key",
     )

@@ -4,6 +4,7 @@ import { poolUsageBar } from "./capacity.js";
 import { selectNode } from "./cluster.js";
 import { h } from "./dom.js";
 import { bytes } from "./format.js";
+import { withManualLinks } from "./manual.js";
 import { badge, link, note } from "./widgets.js";
 
 export const conditionBadge = (node) => badge(node.condition.state);
@@ -15,7 +16,7 @@ export function conditionBanner({ name, node_id, condition: { state, reasons } }
   const componentLink = (text) => h("a", { href: "#/components", onclick: () => selectNode(node_id) }, text);
   const item = ({ code, text, remedy }) => {
     const component = code.startsWith("component.") && text.match(/^component (\S+)(.*)/s);
-    return h("li", {}, component ? ["component ", componentLink(component[1]), component[2]] : text, note(remedy));
+    return h("li", {}, component ? ["component ", componentLink(component[1]), withManualLinks(component[2])] : withManualLinks(text), note(withManualLinks(remedy)));
   };
   return (
     reasons.length > 0 &&

@@ -3,6 +3,7 @@
 import { call, user } from "./api.js";
 import { h, update } from "./dom.js";
 import { formatRoles } from "./format.js";
+import { manualLink } from "./manual.js";
 import { runRequest } from "./notices.js";
 import { chooseProject, chosenProject, isMember, projectNames } from "./projects.js";
 import { button, dropdown, note } from "./widgets.js";
@@ -88,6 +89,7 @@ function navigation(current) {
     h(
       "footer",
       {},
+      manualLink("", h("svg", { viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: "M8 4C6 2.5 4 2.5 2 3v10c2-.5 4-.5 6 1 2-1.5 4-1.5 6-1V3c-2-.5-4-.5-6 1v10" })), "Manual"),
       note(`Logged in as ${user.kind === "user" ? `${user.name}\n${formatRoles(user)}` : formatRoles(user)}\non ${user.node}`),
       dropdown("Theme", THEMES, root.dataset.theme, useTheme),
       button("Log out", () => runRequest(logOut)),

@@ -1,6 +1,7 @@
 // Small widgets shared by the views.
 
 import { h } from "./dom.js";
+import { withManualLinks } from "./manual.js";
 
 const TONES = {
   good: ["running", "up", "ready", "healthy", "done", "success", "sending", "connected",
@@ -36,7 +37,7 @@ export const note = (text) => text && h("small", {}, text);
 export const heading = (title, ...more) => h("header", {}, h("h1", {}, title), row(more));
 export const grid = (...cards) => h("div", { class: "grid" }, cards);
 export const empty = (...text) => h("p", { class: "empty" }, text);
-export const warning = (...text) => h("p", { class: "banner warn" }, text);
+export const warning = (...text) => h("p", { class: "banner warn" }, text.map(withManualLinks));
 
 export const card = (title, ...children) =>
   h("section", { class: "card", key: title }, h("h2", {}, title), children);
@@ -57,9 +58,9 @@ export function usageBar(used, limit, what, format = String) {
 
 /** Render a failure reported by a task or component. */
 export const failure = ({ what, why, remedy, key, node }) => [
-  why ? `${what}: ${why}` : what,
+  withManualLinks(why ? `${what}: ${why}` : what),
   note(node && `On ${node}`),
-  note(remedy),
+  note(withManualLinks(remedy)),
   note(key && `Configuration key: ${key}`),
 ];
 

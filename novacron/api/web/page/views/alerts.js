@@ -4,6 +4,7 @@ import { get } from "../parts/api.js";
 import { filterByNode, missingNodeWarnings, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
 import { redraw } from "../parts/dom.js";
 import { dateTime } from "../parts/format.js";
+import { withManualLinks } from "../parts/manual.js";
 import { isMember } from "../parts/projects.js";
 import { Listing } from "../parts/table.js";
 import { badge, heading, link, note, warning } from "../parts/widgets.js";
@@ -20,7 +21,7 @@ const COLUMNS = [
     title: "Summary",
     long: true,
     value: (alert) => alert.summary,
-    cell: (alert) => [alert.summary, note(alert.description), note(alert.runbook && `See ${alert.runbook}`), siteShortcut(alert)],
+    cell: (alert) => [alert.summary, note(alert.description), note(alert.runbook && ["See ", withManualLinks(alert.runbook)]), siteShortcut(alert)],
   },
 ];
 

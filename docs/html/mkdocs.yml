@@ -1,0 +1,166 @@
+# `make manual` builds the manual into the package, from where each node serves it.
+site_name: NovaCron manual
+docs_dir: ..
+site_dir: ../../novacron/api/web/manual
+exclude_docs: |
+  /html/
+  /generate/
+  *.py
+  __pycache__/
+  /reference/novacron.1
+
+# Links name files, so the pages also work from a directory.
+use_directory_urls: false
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+# The stock themes need inline scripts, which the node's content security policy forbids.
+theme:
+  name: null
+  custom_dir: theme
+  static_templates: [search.html]
+  search_index_only: true
+hooks: [hooks.py]
+plugins: [search]
+
+# By what an operator does, the most frequent first.
+nav:
+  - Start here:
+      - Overview: index.md
+      - guide/concepts.md
+      - guide/quick-start.md
+      - guide/install.md
+      - guide/from-proxmox.md
+      - guide/from-vmware.md
+  - Run VMs:
+      - guide/virtual-machines.md
+      - guide/command-line.md
+      - guide/images.md
+      - guide/snapshots.md
+      - guide/guest-networks.md
+      - guide/firewalls.md
+      - guide/hardware.md
+      - guide/importing.md
+      - guide/apply.md
+  - Back up and restore:
+      - guide/backups.md
+      - guide/backup-schedules.md
+      - guide/restoring.md
+      - guide/live-restore.md
+  - Maintain hosts:
+      - guide/monitoring.md
+      - guide/migration.md
+      - guide/maintenance.md
+      - guide/upgrade.md
+      - guide/shutdown.md
+      - guide/configuration.md
+  - Fix a problem:
+      - runbook/README.md
+      - runbook/alerts.md
+      - runbook/full-disk.md
+      - runbook/dead-node.md
+      - runbook/host-network.md
+      - runbook/backup-target.md
+      - runbook/component-down.md
+      - runbook/locked-out.md
+      - runbook/join-refused.md
+      - runbook/peer-refused.md
+      - runbook/ceph.md
+      - runbook/lost-pool.md
+      - runbook/site-copies.md
+      - runbook/site-unreachable.md
+      - runbook/site-lost.md
+      - runbook/cluster-state.md
+      - runbook/cluster-lost.md
+      - runbook/clock-set-back.md
+      - runbook/expired-certificate.md
+      - runbook/certificate-revoked.md
+      - runbook/authority-key.md
+      - runbook/lost-master-key.md
+      - runbook/hsm-away.md
+      - runbook/audit-broken.md
+      - runbook/transfer-refused.md
+      - runbook/transfer-stalled.md
+      - runbook/database-away.md
+      - runbook/database-corrupt.md
+      - runbook/restore-database.md
+      - runbook/cache-away.md
+      - guide/boot-analysis.md
+  - Give people access:
+      - guide/logins.md
+      - guide/projects.md
+      - guide/project-names.md
+      - guide/access.md
+      - guide/identity-provider.md
+      - guide/audit.md
+  - Build a cluster:
+      - guide/cluster.md
+      - guide/pools.md
+      - guide/shared-storage.md
+      - guide/ceph.md
+      - guide/availability.md
+      - guide/network.md
+  - Add a second site:
+      - guide/sites-pairing.md
+      - guide/sites-protection.md
+      - guide/sites-recovery.md
+      - guide/sites-apply.md
+  - Secure a cluster:
+      - guide/security.md
+      - guide/secrets.md
+      - guide/confinement.md
+  - Integrate and tune:
+      - guide/api.md
+      - guide/transfers.md
+      - guide/prediction.md
+      - guide/database.md
+  - Look up:
+      - reference/glossary.md
+      - reference/cli.md
+      - reference/messages.md
+      - reference/configuration.md
+      - reference/apply-file.md
+      - reference/rest.md
+      - reference/metrics.md
+      - reference/access.md
+      - reference/quick-reference.md
+      - reference/figures.md
+      - reference/environment.md
+      - reference/boot-report.md
+      - reference/peer-protocol.md
+      - reference/peer-requests.md
+      - reference/amst-protocol.md
+      - reference/amst-links.md
+  - Change NovaCron:
+      - internals/architecture.md
+      - internals/contributing.md
+      - internals/features.md
+      - internals/controllers.md
+      - internals/commands.md
+      - internals/vms.md
+      - internals/vm-location.md
+      - internals/pool-drivers.md
+      - internals/state.md
+      - internals/shutdown.md
+      - internals/projects.md
+      - internals/quotas.md
+      - internals/trust.md
+      - internals/secrets.md
+      - internals/transport.md
+      - internals/native.md
+      - internals/sites-transport.md
+      - internals/sites-protection.md
+      - internals/sites-rounds.md
+      - internals/sites-recovery.md
+      - internals/boot.md
+      - internals/boot-graph.md
+      - internals/faults.md
+      - adr/0001-component-based-architecture.md
+      - adr/0002-four-phases.md
+      - adr/0003-fail-fast.md
+      - adr/0004-graceful-degradation.md
+      - adr/0005-parallel-start.md
