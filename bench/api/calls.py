@@ -1,7 +1,20 @@
 """Benchmark a node's REST, gRPC, events and web page against the bare libraries.
 
-`login` compares a logged-in user's calls with a token's. `projects` lists the VMs of one project
-in a cluster of three nodes that holds those of many.
+h2load requests a node's version with a token and without TLS, 16 calls at once: over 16 connections
+for REST, over one for gRPC. `bare` is h11 or h2 alone, encoding the same answer. Both servers stay
+up, with one warm-up round. `cpu_ratio_to_bare` is less sensitive to load than `ratio_to_bare`.
+Other parts measure events and the web page.
+
+`login` alternates those REST calls between a logged-in administrator and the node's token
+(`admin_ratio`), and an empty list of VMs between a logged-in member and a project's token
+(`member_ratio`). Each ratio is the user's time for a call over the token's. The other figures are
+those of the worse pair, whose `ratio_to_token` should be at most 1.1.
+
+`projects` fills three nodes with 10,000 stopped VMs in 100 projects. `list_filtered_ms`, which
+should be at most 50, is the median time in which a member gets their 100 from all nodes, on a new
+TLS connection as with `vm list`. It alternates with `list_empty_ms`, for a project without VMs.
+`*_cpu_ms` is the CPU time of all nodes during a call, and `*_background_cpu_ms` is what idle nodes
+use in the same time.
 """
 
 from __future__ import annotations

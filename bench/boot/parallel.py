@@ -2,6 +2,9 @@
 
 The components sleep in the real engine. ``limit`` = total work / critical path is the highest
 possible speed-up over a sequential boot; ``efficiency`` = speed-up / limit.
+
+The graphs are the design's (times divided by 20), random ones, and a node's own (times multiplied
+by 10). Late wake-ups can lift efficiency above 1; `critical_path_over_dataflow` has no such bias.
 """
 
 from __future__ import annotations

@@ -1,4 +1,28 @@
-"""Benchmark node boot time to READY and to the first list of VMs, and the share of imports."""
+"""Benchmark node boot time to READY and to the first list of VMs, and the share of imports.
+
+Times a node from process start to READY, on a data directory with one stopped VM (`boot`) and an
+empty one (`first_boot`). `import_floor` only imports the same third-party modules. It is not a
+strict bound, because a node overlaps imports with I/O.
+
+- `ratio_p50`, `ratio_p99`: boot / the floor's median; p99 needs 100 runs
+- `ratio_to_trio_pydantic`: boot / all of `python -c "import trio, pydantic"`, medians
+- `serving`: from just before the fork to the last byte of the first response that lists the VM
+- `serving_to_trio_pydantic`, `serving_to_ready`: `serving` / that import, and / `boot`, medians
+- `cpu_ms.vm_list`: CPU time of that command, without the node's
+- `floor_modules`: differences between the imports; the lists should be empty
+- `boot_seen_from_outside`: cross-check, from fork to ready file
+- `rss_mib`, `stop_ms`: memory two seconds after READY; SIGTERM to exit
+- `peers.etcd`: etcd from start to healthy, including an election timeout unless `fresh`
+
+The client is the benchmark's own process. It sleeps until the node announces READY, so it takes no
+CPU time from the boot.
+
+`--profile member` restarts one of three voters, which has 20 running and 1,000 stopped VMs. It
+needs root, QEMU and etcd. `member.answer` ends with the first response that lists all of them in
+their states, and `member.lease` when another voter has the member's next heartbeat.
+`answer_to_serving` divides by `serving` of a single node, measured in turn.
+bench/boot/datacenter.py explains `--profile datacenter`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,27 @@
-"""Guest networks: throughput, connections across migrations, and the gateway's fail-over."""
+"""Guest networks: throughput, connections across migrations, and the gateway's fail-over.
+
+Needs root. Throughput is one iperf3 stream between two hosts, with namespaces as guests, because
+emulated guests would hide any cost. The network service builds one pair of hosts and loads
+anti-spoofing and four firewall rules for 1,000 VMs on each. The other pair has a bare bridge and
+VXLAN. Neither encrypts, and neither is the gateway. Each end is pinned to a CPU.
+
+Then a real guest migrates round three nodes, with firewalls that deny by default. It holds eight
+TCP connections: to and from another VM, inbound and outbound, each with either end speaking first
+after a migration.
+
+- `ratio_to_bare`: median of 100 ratios of adjacent runs; `throughput.ratio_interval_95` bounds it
+- `connections_lost`: connections that failed to carry a word each way within 60 s of a migration
+- `gap_over_downtime_ms`: median of gap minus downtime; `migration` has the percentiles and the
+  worst
+- `bare_gap_over_downtime_ms`: the control: the same for this guest between bare QEMUs on one bridge
+- `migration.reroute_ms`: the network's share of that: from RESUME until a probe reaches the new tap
+- `migration.gap_ms`: longest silence of a published UDP echo, probed every 2 ms
+- `migration.downtime_ms`: as for `migrate`
+- `gateway_failover_s`: from cutting the power of the gateway's host until the echo answers at the
+  outside address; worst of three, one with its node stopped first
+
+Without KVM the gap includes translating the guest's code again.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""Backups and restores of one disk, against restic alone on the same disk as a raw file."""
+"""Backups and restores of one disk, against restic alone on the same disk as a raw file.
+
+Needs root. A stopped VM's disk of 10 GiB holds 2 GiB of libraries; then noise overwrites 1 % of
+them in blocks of 64 KiB. restic alone gets the same disk as a sparse raw file, whose holes it reads
+and restores too. Only NovaCron flushes the restored disk.
+
+The disk's boot sector reads the first MiB and then prints a line. `live_to_full_restore` is the
+time from the request for a live restore until that line, less the same time for a start from a
+local disk, over the time of a whole restore. `live_copy_s` runs until the copy has ended. Both
+restored disks are compared with the original.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 An import also uploads, hashes and flushes the image. The goal is against a peer that does none of
 that; the second ratio is against one that then runs `openssl sha256` and `sync` on its result.
+
+It takes six kinds of file, and needs root. The command's start counts, so use `--data 1024` for
+images of a realistic size.
 """
 
 from __future__ import annotations
