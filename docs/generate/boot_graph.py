@@ -5,6 +5,7 @@ Run by ``make docs``; tests/architecture/test_boot_graph.py checks that the page
 
 from __future__ import annotations
 
+import sys
 import tempfile
 from pathlib import Path
 
@@ -22,13 +23,20 @@ def definitions() -> list[ComponentDefinition]:
         return resolve(load((), (), {}), DataDirectory(Path(directory)))
 
 
+def purpose(definition: ComponentDefinition) -> str:
+    """Return the file of a component, and the first line of its docstring."""
+    kind = type(definition.component)
+    summary = (kind.__doc__ or sys.modules[kind.__module__].__doc__ or "").partition("\n")[0]
+    return f"`{kind.__module__.removeprefix('novacron.').replace('.', '/')}.py`: {summary}"
+
+
 def rendered() -> str:
     """Return the boot graph page as Markdown."""
     found = definitions()
     rows = [
         f"| `{d.name}` | {d.phase} | {d.criticality} | {', '.join(d.requires) or '-'} "
         f"| {', '.join(d.wants) or '-'} | {d.component.start_timeout:g} s "
-        f"| {d.component.stop_timeout:g} s |"
+        f"| {d.component.stop_timeout:g} s | {purpose(d)} |"
         for d in found
     ]
     return "\n".join(
@@ -39,8 +47,8 @@ def rendered() -> str:
             "",
             "## Components",
             "",
-            "| component | phase | class | requires | wants | start timeout | stop timeout |",
-            "|---|---|---|---|---|---|---|",
+            "| component | phase | class | requires | wants | start timeout | stop timeout | what it is |",
+            "|---|---|---|---|---|---|---|---|",
             *rows,
             "",
             "## Dependencies",

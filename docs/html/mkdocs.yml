@@ -128,6 +128,7 @@ nav:
       - reference/metrics.md
       - reference/access.md
       - reference/quick-reference.md
+      - reference/data-directory.md
       - reference/figures.md
       - reference/environment.md
       - reference/boot-report.md
@@ -147,7 +148,6 @@ nav:
       - internals/state.md
       - internals/shutdown.md
       - internals/projects.md
-      - internals/quotas.md
       - internals/trust.md
       - internals/secrets.md
       - internals/transport.md

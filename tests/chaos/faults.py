@@ -1,6 +1,6 @@
 """Each way in which a server fails a node, and how it is mended: the rows of the fault matrix.
 
-``docs/internals/faults.md`` lists them with what a node does; a test holds the page to this table.
+``docs/internals/faults.md`` is generated from them.
 """
 
 from __future__ import annotations
