@@ -5,6 +5,7 @@ Run by ``make docs``; tests/architecture/test_boot_graph.py checks that the page
 
 from __future__ import annotations
 
+import re
 import sys
 import tempfile
 from pathlib import Path
@@ -27,6 +28,7 @@ def purpose(definition: ComponentDefinition) -> str:
     """Return the file of a component, and the first line of its docstring."""
     kind = type(definition.component)
     summary = (kind.__doc__ or sys.modules[kind.__module__].__doc__ or "").partition("\n")[0]
+    summary = re.sub(r":\w+:`", "`", summary).replace("``", "`")
     return f"`{kind.__module__.removeprefix('novacron.').replace('.', '/')}.py`: {summary}"
 
 

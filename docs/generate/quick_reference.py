@@ -14,6 +14,7 @@ from novacron.cli.parser import build_parser
 from novacron.component import Criticality, Phase
 from novacron.config import load
 from novacron.node.composition import component_classes
+from novacron.system import exits
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/quick-reference.md"
 
@@ -62,6 +63,7 @@ def rendered() -> str:
         f"After a transient failure, a start gets up to {boot.retry.attempts} attempts in all.",
         "## Exit codes",
         table(("code", "meaning"), epilog_sections(parser)["exit codes"]),
+        f"A degraded node exits with {exits.DEGRADED} under `--exit-when-ready`. After {exits.FAILED} a restart may help; after {exits.CONFIG} it will not.",
         "## Commands",
         "The [command reference](cli.md) and `man novacron` have all actions and options.",
         *(

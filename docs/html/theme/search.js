@@ -33,13 +33,14 @@ function rate(section, pageTitle, typed) {
   const [title, text] = [plain(`${pageTitle} ${section.title}`), plain(section.text)];
   const words = [...new Set(typed.map(stem))];
   const found = words.filter((word) => title.includes(word) || text.includes(word));
-  const run = longestRun(text, typed);
+  const run = longestRun(`${title} ${text}`, typed);
   // A message holds names and numbers that the manual lacks, so three words in a row suffice.
   if (found.length < words.length && run.length < 3) return null;
   const density = (word) => count(text, word) / (count(text, word) + 1 + text.length / 1000);
   const weight = found.reduce((sum, word) => sum + 2 * title.includes(word) + density(word), 0) / words.length;
   const forOperators = /^(guide|runbook)\//.test(section.location);
-  const score = Math.max(run.length, 1) + weight + forOperators;
+  const isHeading = plain(section.title).includes(typed.join(" "));
+  const score = Math.max(run.length, 1) + weight + forOperators + isHeading;
   return { section, pageTitle, score, marked: run.join(" ") || found[0] };
 }
 
