@@ -89,7 +89,10 @@ def on_post_build(config: MkDocsConfig) -> None:
     """Turn the search index into a script, which a browser also loads from a directory."""
     built = Path(config.site_dir)
     index = built / "search/search_index.json"
-    sections = json.dumps(json.loads(index.read_text("utf-8"))["docs"], separators=(",", ":"))
+    entries = json.loads(index.read_text("utf-8"))["docs"]
+    # A page's own entry repeats the text of all its sections.
+    entries = [one if "#" in one["location"] else one | {"text": ""} for one in entries]
+    sections = json.dumps(entries, separators=(",", ":"))
     (built / "sections.js").write_text(f"const SECTIONS = {sections};\n", "utf-8")
     index.unlink()
     index.parent.rmdir()

@@ -67,7 +67,7 @@ function search(query) {
     .filter(Boolean)
     .slice(0, MAX_WORDS);
   if (!typed.length) return [];
-  // The index has each page whole, and once more by section.
+  // The index has an entry for each page, and one for each of its sections.
   const titles = new Map(SECTIONS.filter((one) => one.location === pageOf(one)).map((one) => [one.location, one.title]));
   return SECTIONS.filter((one) => one.location !== pageOf(one))
     .map((one) => rate(one, titles.get(pageOf(one)), typed))
