@@ -68,6 +68,7 @@ def main() -> None:
         *units,
         *leftovers(ENVIRONMENT / "bin", packaged),
         *leftovers(ENVIRONMENT / "lib", packaged),
+        *ENVIRONMENT.glob("share/doc/novacron"),  # Messages would point to these outdated pages.
     ]
     if not replaced:
         return

@@ -15,6 +15,7 @@ def test_the_package_takes_over_a_wheel_with_its_vms_and_settings(site: Site) ->
     host.novacron("vm create old --image counter --memory 64M")
     guests.wait_for_counting(host, "old")
     pids = host.qemu_pids()
+    assert host.path("/opt/novacron/share/doc/novacron/docs/runbook/full-disk.md").exists()
     unit = host.path("/etc/systemd/system/novacron.service")
     unit.write_text(unit.read_text().replace("TasksMax=4096", "TasksMax=5000"))
     host.run("sudo systemctl daemon-reload; sudo touch /opt/novacron/notes")
@@ -24,6 +25,7 @@ def test_the_package_takes_over_a_wheel_with_its_vms_and_settings(site: Site) ->
     assert host.run("systemctl show --value --property TasksMax novacron") == "5000"
     assert host.run("systemctl is-enabled novacron novacron-launcher").split() == ["enabled"] * 2
     assert not list(host.path("/opt/novacron").glob("lib/*/site-packages/pip"))
+    assert not host.path("/opt/novacron/share/doc/novacron").exists()
     assert host.path("/opt/novacron/notes").exists()
     guests.wait_for_counting(host, "old")
     assert host.qemu_pids() == pids
