@@ -143,6 +143,7 @@ nav:
       - internals/controllers.md
       - internals/commands.md
       - internals/vms.md
+      - internals/migration-downtime.md
       - internals/vm-location.md
       - internals/pool-drivers.md
       - internals/state.md
