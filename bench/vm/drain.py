@@ -42,7 +42,8 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
         vms = []
         for number in range(args.guests):
             spec = {"name": f"web-{number}", "memory_bytes": args.memory * MIB, "disk_bytes": MIB}
-            vms.append(vm := NodeVm(hosts, spec))
+            # Placement would otherwise spread them over both nodes.
+            vms.append(vm := NodeVm(hosts, spec | {"near": ["web-0"] if number else []}))
             vm.wait_booted()
             vm.run_workload(f"fill {args.filled}")
         cells = [_measure_link(hosts, vms, gbps, args.runs) for gbps in args.links]
