@@ -66,7 +66,12 @@ PEER_TIMEOUT_SECONDS = 20.0
 """An incoming migration is aborted when the source is unreachable for this long."""
 POLL_INTERVAL_SECONDS = 1.0
 REPORT_SECONDS = 2.0
+RELEASE_RETRY_SECONDS = 0.1
+EXIT_SECONDS = 0.5
+"""After a failure, for QEMU to exit: its last words name the cause better."""
 PAGE_POLL_INTERVAL_SECONDS = 0.015
+FLUSH_INTERVAL_SECONDS = 0.5
+"""While memory arrives, so that the flush in the downtime finds little to write."""
 
 
 class _IncomingMigration:
@@ -84,6 +89,7 @@ class _IncomingMigration:
         self.resumed_at = 0.0
         self.was_running = False
         """Whether the guest ran when it was handed over, rather than being paused or stopped."""
+        self.awaits_release = False
         self.task = ""
         self.lanes = 0
         self.memory: IncomingMemory | None = None
@@ -217,7 +223,7 @@ class MigrationDestination:
     async def take(self, key: str, request: TakeRequest) -> TakeResponse:
         requested_at = trio.current_time()
         arrival = self._get_incoming_migration(key, request.move)
-        arrival.was_running = request.goes_on
+        arrival.was_running, arrival.awaits_release = request.goes_on, request.awaits_release
         arrival.take_requested.set()
         await self._wait_for(arrival, arrival.taken)
         return TakeResponse(
@@ -312,6 +318,7 @@ class MigrationDestination:
             if offer.running:
                 guest = await self._power.start(vm, incoming=True)
                 offer.check_cpu(await query_guest_cpu(guest, vm.cpu_model))
+                await migration.enable_events(guest)
             else:
                 guest = await self._power.open_disks(vm, incoming=True)
             nodes = exports_of(vm, move.shared, live=offer.running)
@@ -337,11 +344,11 @@ class MigrationDestination:
                 shared=tuple(sorted(adaptation.shared_pools)),
                 images=tuple(arrival.images),
                 lanes=arrival.lanes,
+                can_await_release=True,
             )
             arrival.prepared.set()
             task.progress(f"migrating from {arrival.node_name}")
-            await self._wait_on_source(arrival, partial(self._wait_for_handover, arrival, guest))
-            await self._take_over(arrival, vm, guest)
+            await self._take_over_when_released(arrival, vm, guest)
             arrival.resumed_at = guest.resumed_at
             arrival.taken.set()
             await self._release_directory_claims(vm, move)
@@ -388,11 +395,73 @@ class MigrationDestination:
                 found |= {id: node} if node else {}
         return found
 
-    async def _wait_for_handover(self, arrival: _IncomingMigration, guest: Guest) -> None:
-        await _race(arrival.take_requested.wait, guest.ended.wait)
-        if guest.ended.is_set():
+    async def _take_over_when_released(
+        self, arrival: _IncomingMigration, vm: Vm, guest: Guest
+    ) -> None:
+        """Take the VM over once all of it is safely here and the source has given it up."""
+        failure: VmError | None = None
+        edited = vm.with_hardware(arrival.origin.mapping(arrival.offer).next_hardware(vm))
+        waiting = trio.CancelScope()
+
+        async def end_the_wait_on_failure() -> None:
+            nonlocal failure
+            try:
+                await self._wait_on_source(arrival, guest.ended.wait)
+            except VmError as exc:
+                failure = failure or exc
+            waiting.cancel()
+
+        # The watch ends after the takeover, since its cancellation would add to the downtime.
+        async with trio.open_nursery() as watch:
+            watch.start_soon(end_the_wait_on_failure)
+            with waiting:
+                try:
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(self._wait_for_release, arrival)
+                        await self._secure_copy(arrival, vm, guest)
+                except VmError as exc:
+                    failure = exc
+                    await trio.sleep(EXIT_SECONDS)
+            if is_ready := failure is None and not waiting.cancel_called:
+                await self._take_over(arrival, edited, guest)
+            watch.cancel_scope.cancel()
+        if is_ready:
+            return
+        if failure is None or guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.last_error, guest.id)
             raise VmError(f"QEMU exited while waiting to receive {guest.name}", why=why)
+        raise failure
+
+    async def _wait_for_release(self, arrival: _IncomingMigration) -> None:
+        """Wait until the source has given the VM up. :meth:`_wait_on_source` limits the wait."""
+        await arrival.take_requested.wait()
+        request = LeavingRequest(move=arrival.offer.move, awaits_release=True)
+        while arrival.awaits_release:
+            with contextlib.suppress(NovaCronError):
+                if (await LEAVING.call(arrival.origin.peers, arrival.node, request)).released:
+                    return
+            await trio.sleep(RELEASE_RETRY_SECONDS)
+
+    async def _secure_copy(self, arrival: _IncomingMigration, vm: Vm, guest: Guest) -> None:
+        """Make the disks durable once the source has written its last, and await the memory."""
+        assert vm.move is not None
+        live, shared = arrival.offer.running, vm.move.shared
+        async with mirroring.flushing(guest, exports_of(vm, shared, live=live)) as flush:
+            while not arrival.take_requested.is_set():
+                if guest.migration_status:
+                    await flush()
+                with trio.move_on_after(FLUSH_INTERVAL_SECONDS):
+                    await arrival.take_requested.wait()
+            # Once this node confirms, the source deletes its copy; its QEMU ignores a failed flush.
+            await flush()
+        await mirroring.close_exports(guest)
+        if arrival.was_running:
+            # If the node crashes after saving the record, it resumes the guest on restart.
+            await trio.to_thread.run_sync((guest.directory / overlays.PAUSE_MARKER).touch)
+        if live:
+            await migration.wait_completed(guest)
+            if vm.pool not in shared:
+                await state_files.flush(self._pools, vm)
 
     async def _wait_on_source(
         self, arrival: _IncomingMigration, wait: Callable[[], Awaitable[object]]
@@ -428,38 +497,32 @@ class MigrationDestination:
         """Take over the migrated VM and resume it. Saving its record is the commit point."""
         move = vm.move
         assert move is not None
-        # Once this node confirms, the source deletes its copy; its QEMU ignores a failed flush.
-        await mirroring.flush_exports(
-            guest, exports_of(vm, move.shared, live=arrival.offer.running)
-        )
-        await mirroring.close_exports(guest)
-        if arrival.offer.running:
-            await migration.wait_completed(guest)
-            if vm.pool not in move.shared:
-                await state_files.flush(self._pools, vm)
         wanted = arrival.offer.machine.wanted
         arrived = {"wanted": wanted, "move": move.model_copy(update={"state": "arrived"})}
-        vm = vm.with_hardware(arrival.origin.mapping(arrival.offer).next_hardware(vm))
-        if arrival.was_running:
-            # If the node crashes after saving the record, it resumes the guest on restart.
-            await trio.to_thread.run_sync((guest.directory / overlays.PAUSE_MARKER).touch)
         generation = arrival.origin.generation(arrival.offer)
         vm = vm.model_copy(update=arrived | {"generation": generation})
         receipt = arrival.origin.receipt(move.id, vm.id)
         await self._inventory.modify(
             vm.id, lambda _: vm, store=partial(self._receipts.store, receipt)
         )
-        await self._resume_guest_or_stop_qemu(guest, running=arrival.offer.running)
+        if arrival.was_running and arrival.offer.running:
+            # Until the announcement, the network sends the guest's traffic to the source.
+            await overlays.resume_marked(guest, migration.ANNOUNCEMENT)
+            await self._follow_up_resume(guest)
+        else:
+            await self._resume_guest_or_stop_qemu(guest, running=arrival.offer.running)
+
+    async def _follow_up_resume(self, guest: Guest) -> None:
+        if (ports := self._hypervisor.ports) is not None:
+            await ports.announce_trunks(self._inventory.vms[guest.id])
+        await guest.refresh_disks()
 
     async def _resume_guest_or_stop_qemu(self, guest: Guest, *, running: bool) -> None:
         if running:
-            # Until the announcement, the network sends the guest's traffic to the source.
             await overlays.recover_guest(guest, on_resume=migration.ANNOUNCEMENT)
             # Again, in case the guest had resumed before this node restarted.
             await migration.announce_self(guest)
-            if (ports := self._hypervisor.ports) is not None:
-                await ports.announce_trunks(self._inventory.vms[guest.id])
-            await guest.refresh_disks()
+            await self._follow_up_resume(guest)
             if not (await guest.execute("query-status"))["running"]:
                 await guest.pause()
         else:
