@@ -7,7 +7,7 @@ from functools import partial
 
 import trio
 
-from novacron.errors import NovaCronError
+from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.migration.destination_watch import DestinationWatch
@@ -57,15 +57,12 @@ class Handover:
 
         async def request_takeover() -> None:
             nonlocal failure
-            if not self._request.awaits_release:
-                await self._released.wait()
-            requested_at = trio.current_time()
             try:
-                taken = await TAKE.call(self._peers, self._move.node, self._request)
+                if not (self._request.awaits_release and await self._request_early()):
+                    await self._released.wait()
+                    await self._request_takeover()
             except NovaCronError as exc:
                 failure = exc  # If QEMU fails too, it knows more.
-            else:
-                self.resumed_at = taken.resumed_at(requested_at, trio.current_time())
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(request_takeover)
@@ -78,6 +75,21 @@ class Handover:
         with trio.move_on_after(RELEASE_POLL_SECONDS):
             await self._released.wait()
         return self._released.is_set()
+
+    async def _request_early(self) -> bool:
+        """Return False if the request must be repeated, as when the last pages outlast it."""
+        try:
+            await self._request_takeover()
+        except NetworkError:
+            if self._released.is_set():
+                raise
+            return False
+        return True
+
+    async def _request_takeover(self) -> None:
+        requested_at = trio.current_time()
+        taken = await TAKE.call(self._peers, self._move.node, self._request)
+        self.resumed_at = taken.resumed_at(requested_at, trio.current_time())
 
     async def _release(self, wait_stopped: Callable[[], Awaitable[None]]) -> None:
         id = self._offered.id

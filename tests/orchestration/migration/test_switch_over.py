@@ -93,8 +93,9 @@ async def test_a_node_that_dies_while_the_last_pages_travel(hosts, monkeypatch, 
             await go_on.wait()
 
     async def take_until_the_session_ends(node, body):
-        with session:
-            return await take(node, body)
+        if not session.cancel_called:
+            with session:
+                return await take(node, body)
         raise NetworkError("the session has ended")
 
     monkeypatch.setattr(migration, "wait_completed", hold_the_source)
@@ -138,4 +139,19 @@ async def test_a_destination_of_an_earlier_release_is_asked_only_after_the_relea
         await create(a, "web")
         await move(a, "b")
         assert seen == [(False, "leaving", "completed")]
+        assert await runs(b)
+
+
+async def test_a_request_that_times_out_before_the_release_is_repeated(hosts):
+    errors = [NetworkError("timed out")]
+
+    def time_out_once(*place):
+        if place == ("vm.take", "request") and errors:
+            raise errors.pop()
+
+    hosts[0].peers.board.passing = time_out_once
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web")
+        await move(a, "b")
+        assert not errors
         assert await runs(b)
