@@ -144,6 +144,7 @@ nav:
       - internals/commands.md
       - internals/vms.md
       - internals/migration-downtime.md
+      - internals/large-clusters.md
       - internals/vm-location.md
       - internals/pool-drivers.md
       - internals/state.md
