@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
-from novacron.cluster.state.store import Delete, Entry, Listing, Put, Revision
+from novacron.cluster.state.store import Delete, Entry, Listing, Put, Revision, StateStore
 from novacron.orchestration.fence.engine import Failover
 from novacron.vm.errors import VmUnavailableError
 
@@ -77,6 +77,8 @@ class Line:
 
     async def delete(self, key, *, within=15.0):
         return await self.commit((), [Delete(key)], within=within)
+
+    list_unchanged = StateStore.list_unchanged
 
 
 class SimulatedNode:
