@@ -121,7 +121,7 @@ class VmAdmission:
         self._hypervisor = hypervisor
         self._hooks = hooks
         self.names = VmNameGuard(inventory, hooks)
-        self._migration_bytes = 0
+        self.migration_bytes = 0
         self._starting: dict[str, Vm] = {}
         host = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         self.memory_bytes = host
@@ -472,16 +472,16 @@ class VmAdmission:
     @contextlib.contextmanager
     def reserving_migration_memory(self, memory_bytes: int) -> Iterator[None]:
         """Reserve host memory for a migration's page cache, so that no VM is given it."""
-        self._migration_bytes += memory_bytes
+        self.migration_bytes += memory_bytes
         try:
             yield
         finally:
-            self._migration_bytes -= memory_bytes
+            self.migration_bytes -= memory_bytes
 
     def _committed_bytes(self, running: Iterable[Vm]) -> int:
         """Return the memory committed to VMs and migrations; the latter never exceed the limit."""
         vm_bytes = sum(vm.memory_bytes for vm in running)
-        return max(vm_bytes, min(vm_bytes + self._migration_bytes, self.memory_limit_bytes))
+        return max(vm_bytes, min(vm_bytes + self.migration_bytes, self.memory_limit_bytes))
 
     def check_free_capacity(self, vm: Vm, running: Iterable[Vm]) -> None:
         """Raise VmCapacityError if the *running* VMs leave too little memory or vCPUs for *vm*."""
@@ -493,8 +493,8 @@ class VmAdmission:
                 f"not enough memory for {vm.name}",
                 why=f"the VM needs {format_size(vm.memory_bytes)}, but only {format_size(self.memory_limit_bytes - memory)} of {format_size(self.memory_limit_bytes)} is free after {len(others)} running VMs"
                 + (
-                    f" and {format_size(self._migration_bytes)} for migrations"
-                    if self._migration_bytes
+                    f" and {format_size(self.migration_bytes)} for migrations"
+                    if self.migration_bytes
                     else ""
                 ),
                 remedy="stop a VM, reduce --memory, or raise the overcommit ratio",

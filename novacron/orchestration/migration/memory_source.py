@@ -89,7 +89,8 @@ class MemorySource:
 
         free = (await trio.to_thread.run_sync(ask_memory, Host()))["available_bytes"]
         size = self._inventory.find_vm(guest.id).memory_bytes
-        budget = min(size, int((free or 0) * CACHE_SHARE))
+        # The caches of other migrations fill slowly, so their memory may still seem free.
+        budget = min(size, int(max(0, (free or 0) - self._admission.migration_bytes) * CACHE_SHARE))
         sending = guest_memory.SendTerms(
             cache_bytes=budget,
             limit_bps=terms.limit_bps,
