@@ -31,6 +31,8 @@ class Placement(Record):
     """Whether an unreachable node might accept the VM later."""
     need: Need | None = None
     """What is reserved on the node."""
+    stored_bytes: int = 0
+    """What the VM takes in the node's pools."""
 
 
 class DrainDestinations:
@@ -74,13 +76,13 @@ class DrainDestinations:
         for candidate in sorted(decision.candidates, key=lambda one: one.host.id in far):
             host = candidate.host
             try:
-                await self._migration.plan(MigrateVm(vm=vm.id, to=host.id))
+                size = await self._migration.plan(MigrateVm(vm=vm.id, to=host.id))
             except NovaCronError as exc:
                 refusals.append(f"{host.name}: {exc}")
                 may_change |= exc.retryable or isinstance(exc, NetworkError)
                 continue
             fleet.add_vm(need, fleet.host_index(host.id))
-            return Placement(Node(host.id, host.name), beside, need=need)
+            return Placement(Node(host.id, host.name), beside, need=need, stored_bytes=size)
         names = {host.id: host.name for host in fleet.hosts}
         refusals += [f"{names[id]}: {why}" for id, why in decision.excluded.items()]
         return Placement(None, "; ".join(refusals) or "the cluster has no other node", may_change)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -18,17 +19,22 @@ from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
 from novacron.orchestration.storage.temporary_snapshots import cancel_backups
+from novacron.placement.hosts import disk
 from novacron.record import Record
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import TaskContext
 from novacron.vm.devices.registry import required_images
 from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.volumes import owned_pools
 
 if TYPE_CHECKING:
     from novacron.placement.core import Fleet
 
 FLEET_SECONDS: Final = 30.0
 """While migrations overlap, the other nodes are queried again after this time."""
+POOL_SHARE: Final = 0.5
+"""Of a pool's free space, what overlapping migrations may take. The figure may be seconds old."""
 
 
 class Outcome(Record):
@@ -70,12 +76,15 @@ class Evacuation:
         """The ids of the VMs that stayed while others migrated, which may have been the cause."""
         self._fleet: Fleet | None = None
         self._fleet_expires_at = 0.0
+        self._stored_bytes: Counter[str] = Counter()
+        """By node: what has been sent its way, and is not in the fleet's free space."""
 
     async def run(self, vms: Sequence[Vm]) -> list[Outcome]:
         """Return the outcome for each of *vms*, which begin in their order."""
         cpus = (await self._nodes.own.status()).cpus or self._limit
         await self._migrate_all(vms, min(self._limit, cpus))
-        await self._migrate_all([vm for vm in vms if vm.id in self._crowded], 1)
+        again = self._crowded & self._host.inventory.vms.keys()
+        await self._migrate_all([vm for vm in vms if vm.id in again], 1)
         return [self._outcomes[vm.id] for vm in vms]
 
     async def _migrate_all(self, vms: Sequence[Vm], limit: int) -> None:
@@ -87,6 +96,10 @@ class Evacuation:
                 is_crowded = bool(self._under_way)
                 try:
                     placement, paced = await self._place(vm)
+                    if is_crowded and self._may_fill_pool(vm, placement):
+                        await pace.wait_until_idle()
+                        is_crowded = False
+                        placement, paced = await self._place(vm)
                 except NovaCronError as exc:
                     placement, paced = Placement(None, str(exc), exc.retryable), None
                 if placement.node is None or paced is None:
@@ -95,9 +108,21 @@ class Evacuation:
                         self._crowded.add(vm.id)
                     self._report_progress()
                     continue
+                # The wait can be long, and the node may refuse the VM by then.
+                paced.overlapped = is_crowded
                 await pace.begin(paced)
+                self._stored_bytes[placement.node.id] += placement.stored_bytes
                 self._under_way[vm.name] = placement
                 nursery.start_soon(self._evacuate, vm, placement.node, pace, paced)
+
+    def _may_fill_pool(self, vm: Vm, placement: Placement) -> bool:
+        """A node checks its space for each arrival alone, and pauses its guests once it is full."""
+        node, fleet = placement.node, self._fleet
+        if not (node and fleet and placement.stored_bytes and self._stored_bytes[node.id]):
+            return False
+        free = fleet.hosts[fleet.host_index(node.id)].free
+        least = min(free.get(disk(pool), free.get(disk(LOCAL), 0)) for pool in owned_pools(vm))
+        return self._stored_bytes[node.id] + placement.stored_bytes > POOL_SHARE * least
 
     def _is_link_full(self, node: str) -> bool:
         return self._peers.pba is not None and self._peers.pba.is_link_full(node)
@@ -131,9 +156,11 @@ class Evacuation:
         self._fleet_expires_at = trio.current_time() + FLEET_SECONDS
         fleet = self._fleet = await self._destinations.build_fleet(self._to)
         ids = {host.id for host in fleet.hosts}
+        self._stored_bytes.clear()
         for one in placements:
             if one.node and one.need and one.node.id in ids:
                 fleet.add_vm(one.need, fleet.host_index(one.node.id))
+                self._stored_bytes[one.node.id] += one.stored_bytes
         return fleet
 
     async def _evacuate(self, vm: Vm, node: Node, pace: DrainPace, paced: PacedMigration) -> None:

@@ -32,7 +32,7 @@ class PacedMigration:
     """The SHA-256 of those that the destination lacks."""
     is_sending: Callable[[], bool] = lambda: False
     overlapped: bool = field(default=False, init=False)
-    """Whether another migration of the drain ran at the same time."""
+    """Whether another migration of the drain ran since this one was placed."""
     sending_since: float = field(default=math.inf, init=False)
 
 
@@ -49,6 +49,9 @@ class DrainPace:
     async def wait_for_room(self) -> None:
         """Wait until this host and its links allow one more migration."""
         await self._wait_until(self._has_room)
+
+    async def wait_until_idle(self) -> None:
+        await self._wait_until(lambda: False)
 
     async def begin(self, migration: PacedMigration) -> None:
         """Wait until the destination allows *migration* too, and count it as running."""
@@ -84,8 +87,11 @@ class DrainPace:
 
     def _destination_allows(self, migration: PacedMigration) -> bool:
         beside = [one for one in self.running if one.node == migration.node]
-        lacking = {one for one in migration.images if (migration.node, one) not in self._brought}
-        # Each migration would send the image again.
-        return len(beside) < migration.node_cpus and all(
-            lacking.isdisjoint(one.images) for one in beside
+        # Each migration would send an image again. And on an earlier release, arrivals can take
+        # all the turns that the imports of their images need.
+        return len(beside) < migration.node_cpus and not (
+            self._brings_image(migration) and any(map(self._brings_image, beside))
         )
+
+    def _brings_image(self, migration: PacedMigration) -> bool:
+        return any((migration.node, image) not in self._brought for image in migration.images)

@@ -46,6 +46,13 @@ def files_to_send(offer: Offer, response: OfferResponse, node: str) -> list[Snap
     return [file for file in offer.files if (file.pool, file.file) in requested]
 
 
+def bytes_to_store(offer: Offer, response: OfferResponse, node: str) -> int:
+    """Return the space that the VM's disks, snapshots and missing images take on *node*."""
+    images = [image for image in offer.images if image.id in response.missing]
+    files = files_to_send(offer, response, node)
+    return response.disk_bytes + sum(map(offer.bytes_of, images)) + sum(map(offer.bytes_of, files))
+
+
 async def send_files(
     peers: Peers, node: Node, pools: Pools, offer: Offer, response: OfferResponse, task: TaskContext
 ) -> None:

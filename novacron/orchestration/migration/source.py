@@ -27,7 +27,7 @@ from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load
-from novacron.orchestration.migration.files import files_to_send, send_files
+from novacron.orchestration.migration.files import bytes_to_store, files_to_send, send_files
 from novacron.orchestration.migration.forecast import MigrationLoad
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.memory_source import MemorySource
@@ -174,12 +174,12 @@ class MigrationSource:
                 f"{vm.name} cannot migrate to {node.name}", why=why, remedy=exc.remedy
             ) from exc
 
-    async def plan(self, params: MigrateVm) -> Node:
-        """Return the destination node if it would accept the VM now; otherwise raise its error."""
+    async def plan(self, params: MigrateVm) -> int:
+        """Return the bytes that the destination would store, or raise its refusal of the VM."""
         route = self.routes.to(None)
         _, node, offer = await self._offer_for_request(route, params)
-        await _send_offer(route, node, offer, dry_run=True)
-        return node
+        response = await _send_offer(route, node, offer, dry_run=True)
+        return bytes_to_store(offer, response, node.name)
 
     async def dry_run(
         self, params: MigrateVm, *, patient: bool = True, site: SiteTarget | None = None

@@ -8,11 +8,15 @@ import pytest
 import trio
 
 from novacron.orchestration.drains import evacuation
+from novacron.orchestration.drains.pace import DrainPace
 from novacron.orchestration.drains.requests import DrainNode
+from novacron.orchestration.migration import source
 from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import MIB, Host, bring, create, ended, failure, until
 
-pytestmark = pytest.mark.skipif(os.cpu_count() == 1, reason="one CPU migrates one VM at a time")
+pytestmark = pytest.mark.skipif(
+    len(os.sched_getaffinity(0)) == 1, reason="one CPU migrates one VM at a time"
+)
 
 
 def hold_preparations(host):
@@ -57,6 +61,38 @@ async def test_a_vm_that_lost_the_last_room_to_another_stays(hosts):
         error = await failure(a, await a.drains.drain(DrainNode(), "test"))
         assert error["why"].startswith("web: b: ")
         assert [[vm.name for vm in one.power.running()] for one in (a, b)] == [["web"], ["db"]]
+
+
+async def test_vms_that_might_fill_a_pool_together_migrate_in_turn(hosts, monkeypatch):
+    monkeypatch.setattr(source, "bytes_to_store", lambda *_: 1 << 60)
+    async with hosts[0].running() as a, hosts[1].running():
+        for name in ("db", "web"):
+            await create(a, name, start=False)
+        assert await ended(a, await a.drains.drain(DrainNode(), "test")) == {"moved": ["db", "web"]}
+        web, db = (one for one in a.tasks.list() if one["kind"] == "vm.migrate")
+        assert db["finished_at"] <= web["created_at"]
+
+
+async def test_a_vm_whose_node_was_cordoned_while_it_waited_is_placed_again(
+    hosts, new_data_directory, monkeypatch
+):
+    hosts.append(third := Host(new_data_directory().root))
+    third.peers = hosts[0].peers.board.node("c")
+    begin, begun = DrainPace.begin, []
+    async with hosts[0].running() as a, hosts[1].running() as b, third.running() as c:
+
+        async def cordon_before_the_second(pace, migration):
+            begun.append(migration.node)
+            if len(begun) == 2:
+                await pace.wait_until_idle()
+                await {"b": b, "c": c}[migration.node].admission.cordon.set("new disks")
+            await begin(pace, migration)
+
+        monkeypatch.setattr(DrainPace, "begin", cordon_before_the_second)
+        for name in ("db", "web"):
+            await create(a, name, start=False)
+        assert await ended(a, await a.drains.drain(DrainNode(), "test")) == {"moved": ["db", "web"]}
+        assert begun[1] != begun[2]
 
 
 @pytest.mark.parametrize("cancelled", [False, True])

@@ -62,6 +62,12 @@ async def test_a_destination_gets_no_more_migrations_than_it_has_cpus(autojump_c
     assert await begins(pace, migration("c", cpus=1))
 
 
+async def test_a_node_imports_the_images_of_one_migration_at_a_time(autojump_clock, pace):
+    await pace.begin(migration(images={"debian"}))
+    assert not await begins(pace, migration(images={"alpine"}))
+    assert await begins(pace, migration())
+
+
 @pytest.mark.parametrize("arrived", [True, False])
 async def test_an_image_is_sent_to_a_node_by_one_migration_at_a_time(autojump_clock, pace, arrived):
     first, second, third = (migration(images={"debian"}) for _ in range(3))
