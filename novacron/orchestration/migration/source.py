@@ -29,12 +29,12 @@ from novacron.orchestration.migration.destination_watch import DestinationWatch,
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load
 from novacron.orchestration.migration.files import bytes_to_store, files_to_send, send_files
 from novacron.orchestration.migration.forecast import MigrationLoad
+from novacron.orchestration.migration.handover import Handover
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.memory_source import MemorySource
 from novacron.orchestration.migration.messages import (
     LEAVING,
     PREPARE,
-    TAKE,
     LeavingRequest,
     LeavingResponse,
     OfferResponse,
@@ -120,6 +120,7 @@ class MigrationSource:
         host.tasks.register_undo(Stay, self._roll_back_migration)
         self._migrations: dict[str, VmError | None] = {}
         """Active migrations by id, each with the error that its destination reported, if any."""
+        self._handovers: dict[str, Handover] = {}
         LEAVING.serve(context.peers, self.report_status)
 
     async def migrate(
@@ -299,7 +300,9 @@ class MigrationSource:
                 remedy="free space there, or migrate to another node",
             )
         under_way = request.move in self._migrations or request.move in self._storage.probing
-        return LeavingResponse(under_way=under_way)
+        handover = self._handovers.get(request.move) if request.awaits_release else None
+        released = handover is not None and await handover.wait_released()
+        return LeavingResponse(under_way=under_way, released=released)
 
     async def _run_migration_task(self, task: TaskContext, arguments: Migrate) -> None:
         move = new_id()
@@ -322,6 +325,7 @@ class MigrationSource:
             raise
         finally:
             del self._migrations[move]
+            self._handovers.pop(move, None)
         metrics.MIGRATIONS.inc("done")
         metrics.SECONDS.observe(result["seconds"])
         if "downtime_seconds" in result:
@@ -405,28 +409,26 @@ class MigrationSource:
 
             await mirroring.wait_ready(guest, mirrors, report_progress)
             await route.before_handover(task.task.id, offer, guest, move, mirrors)
-            held = False
+            held = not stopped and await overlays.mark_paused(guest, leaving=True)
+            early = prepared.can_await_release and not stopped
+            take = TakeRequest(move=move.id, id=vm.id, goes_on=held, awaits_release=early)
+            handover = Handover(self._inventory, peers, watch, offer.machine, move, take)
+            self._handovers[move.id] = handover
             memory_began = trio.current_time()
             if stopped:
-                await mirroring.complete_mirrors(guest)
+                await mirroring.complete_mirrors(guest, mirrors)
                 # The destination may start the VM at once, and a disk allows only one writer.
                 await self._power.stop(vm, force=True, timeout_seconds=0)
+                await handover.hand_over()
             else:
-                held = await overlays.mark_paused(guest, leaving=True)
+                lanes = min(lanes, prepared.lanes)
+                switch_over = partial(handover.switch_over, guest, mirrors)
                 memory = self._memory(peers).sending(
-                    task, guest, node, move, terms, indexes, min(lanes, prepared.lanes), flow
+                    task, guest, node, move, terms, indexes, lanes, flow, switch_over
                 )
                 figures = await sending.enter_async_context(memory)
                 result = {**result, **figures}
-            # From here on the destination may own the VM, so only its response counts.
-            watch.stop_watching()
-            # Record the handover first, so that even a restarted source does not run the VM.
-            await self._inventory.modify(vm.id, partial(_mark_handed_over, offer, move))
-            requested_at = trio.current_time()
-            take = TakeRequest(move=move.id, id=vm.id, goes_on=held)
-            taken = await TAKE.call(peers, node.id, take)
-            if not stopped:
-                resumed_at = taken.resumed_at(requested_at, trio.current_time())
+                resumed_at = handover.resumed_at
                 downtime = resumed_at - max(guest.stopped_at, memory_began) if held else 0.0
                 result["downtime_seconds"] = round(downtime, 3)
                 result["memory_seconds"] = round(resumed_at - memory_began, 3)
@@ -583,12 +585,3 @@ async def _send_offer(
     response = await route.send_offer(node, request)
     files_to_send(offer, response, node.name)  # Raises if the node would lose them.
     return response
-
-
-def _mark_handed_over(offer: Offer, move: Move, vm: Vm) -> Vm:
-    """Return the VM marked as leaving. Raises VmConflictError if it was force-stopped meanwhile."""
-    if vm.wanted != offer.machine.wanted:
-        raise VmConflictError(
-            f"{vm.name} was stopped during its migration", remedy="retry the migration"
-        )
-    return vm.model_copy(update={"move": move})
