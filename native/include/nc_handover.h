@@ -34,6 +34,9 @@ size_t nc_handover_queued_bytes(struct nc_handover *handover);
  * the end has arrived, everything counts as consumed. Without a pipe: submitted, and consumed. */
 void nc_handover_progress(struct nc_handover *handover, uint64_t *ret_arrived_bytes,
                           uint64_t *ret_consumed_bytes);
+/* Return whether the pipe's link had little to send at the peer's last acknowledgement: buffers
+ * that wait then wait for a CPU. 0 without a pipe, and where the engine cannot tell. */
+int nc_handover_link_keeps_up(struct nc_handover *handover);
 /* Discard what is queued, and fail all waiting and later calls with CLOSED. Idempotent. */
 void nc_handover_abort(struct nc_handover *handover);
 

@@ -77,6 +77,8 @@ struct nc_pages_terms {
     uint64_t budget; /* maximum bytes of pages cached as delta bases */
     uint64_t limit;  /* rate limit in bytes per second; 0: none */
     uint64_t round_trip_ns;
+    /* The source guest's RAM, of which samples are read through the descriptor; size 0: none. */
+    struct nc_guest_ram ram;
     /* Other threads may change the following. */
     uint64_t backlog_ns; /* how long the data in flight may take after the first pass */
     int cancelled;

@@ -18,7 +18,8 @@
 #define LONGEST ((size_t)4 << 20)
 #endif
 #define MEMORY (PAGES * PAGE)
-#define OTHER 2u /* pages of a block that is not shared */
+#define SLOW_LINK 20000000u /* a rate limit at which everything that saves bytes pays */
+#define OTHER 2u            /* pages of a block that is not shared */
 
 /* A stream as QEMU writes it, and what the waiting QEMU is to make of it. */
 struct stream {

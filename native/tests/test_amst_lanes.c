@@ -112,6 +112,36 @@ static void lost_and_retired_streams_lose_nothing(int encrypt, struct nc_amst_co
     close_engines(&pair);
 }
 
+static bool link_keeps_up(struct engines *pair, const struct lane *lane)
+{
+    bool keeps_up;
+
+    (void)pthread_mutex_lock(&pair->a.link->lock);
+    keeps_up = nc_lane_link_keeps_up(lane->sent);
+    (void)pthread_mutex_unlock(&pair->a.link->lock);
+    return keeps_up;
+}
+
+static void a_slow_consumer_is_not_taken_for_a_slow_link(void)
+{
+    struct engines pair;
+    struct lane lanes[LANES];
+    int sockets[LANES];
+    bool kept_up = false;
+
+    open_streams(&pair, 1, sockets);
+    start_lanes(&pair, lanes, PLAIN);
+    for (int waited = 0; !kept_up && waited < PATIENCE_MS; waited++) {
+        (void)usleep(1000);
+        kept_up = link_keeps_up(&pair, lanes);
+    }
+    CHECK(kept_up);
+    nc_amst_link_limit(pair.a.link, 1000000000);
+    CHECK(!link_keeps_up(&pair, lanes));
+    finish_lanes(&pair, lanes, 1);
+    close_engines(&pair);
+}
+
 enum cause { PRODUCER, CONSUMER, LINK };
 
 static void an_abort_is_an_error_at_both_ends(enum cause cause)
@@ -191,6 +221,7 @@ int main(void)
     lost_and_retired_streams_lose_nothing(1, adaptive, 0.75);
     for (int cause = PRODUCER; cause <= LINK; cause++)
         an_abort_is_an_error_at_both_ends((enum cause)cause);
+    a_slow_consumer_is_not_taken_for_a_slow_link();
     an_object_trickles_while_a_pipe_has_precedence();
     return CHECK_RESULT;
 }

@@ -4,6 +4,7 @@
 
 #include "../src/pages/nc_pages_cache.h"
 #include "../src/pages/nc_pages_pace.h"
+#include "../src/pages/nc_pages_survey.h"
 
 /* A guest that writes on while it moves: every page ends up as it was sent last. */
 static void memory_arrives_as_it_was_last(size_t step, uint64_t budget)
@@ -12,7 +13,8 @@ static void memory_arrives_as_it_was_last(size_t step, uint64_t budget)
     uint8_t *memory = shared_memory();
     uint8_t *wanted = calloc(1, MEMORY);
     uint8_t content[PAGE];
-    struct side sender = {.terms.budget = budget}, receiver = {.memory = memory};
+    struct side sender = {.terms = {.budget = budget, .limit = SLOW_LINK}};
+    struct side receiver = {.memory = memory};
 
     if (wanted == NULL || expected.bytes == NULL)
         abort();
@@ -198,7 +200,7 @@ static double simulate(double link_bytes_per_ns, double cores, double *ret_bytes
         struct windows windows = nc_pages_pace_windows(&pace, 0);
         double window = (double)windows.wire_bytes;
         double fill = queued / (double)windows.full_bytes, ns, left;
-        const struct rung *rung = nc_pages_pace_choose(&pace, fill, false);
+        const struct rung *rung = nc_pages_pace_choose(&pace, fill, false, false).rung;
 
         ns = batch * (rung->cost_ns + other_ns) / cores;
         ns = fmax(ns, (queued - window) / link_bytes_per_ns);
@@ -230,6 +232,50 @@ static void the_codec_follows_what_holds_the_move_up(void)
     }
     CHECK(simulate(12, 2, &rate) < 0.2);    /* the CPUs are the limit: hardly any compression */
     CHECK(simulate(0.0125, 2, &rate) > 15); /* the link is */
+}
+
+/* Return the plan after a while at this rate, in bytes per second, and with this queue. */
+static struct plan plan_at(uint64_t rate, double fill, bool recurs)
+{
+    struct pace pace;
+
+    nc_pages_pace_open(&pace, 2, 2, &(struct nc_pages_terms){0}, 0);
+    nc_pages_pace_observe(&pace, rate, rate, 1000000000);
+    nc_pages_pace_learn(&pace, fill, 100 << 20);
+    return nc_pages_pace_choose(&pace, fill, false, recurs);
+}
+
+static void images_and_the_cache_are_used_only_for_a_full_link(void)
+{
+    const struct plan busy_cpus = plan_at(200000000, 0, true);
+
+    CHECK(busy_cpus.rung->cost_ns == 0 && !busy_cpus.looks_up && !busy_cpus.caches);
+    CHECK(plan_at(125000000, 1, true).looks_up && plan_at(125000000, 1, true).caches);
+    CHECK(!plan_at(125000000, 1, false).caches);
+    CHECK(!plan_at(1250000000, 1, true).looks_up && plan_at(1250000000, 1, true).caches);
+    /* On a slow link they cost next to nothing. */
+    CHECK(plan_at(12500000, 0, false).looks_up && plan_at(12500000, 0, false).caches);
+}
+
+static void samples_tell_a_writing_guest_from_an_idle_one(void)
+{
+    FILE *file = tmpfile();
+    struct nc_guest_ram ram = {.descriptor = fileno(file), .size = 4 * SURVEY_SAMPLES * PAGE};
+    struct survey survey = {.ram = &ram};
+    const uint64_t second = 1000000000;
+
+    CHECK(ftruncate(ram.descriptor, (off_t)ram.size) == 0);
+    CHECK(!nc_pages_survey_writes(&survey, second));
+    CHECK(pwrite(ram.descriptor, "x", 1, 5) == 1);
+    CHECK(!nc_pages_survey_writes(&survey, 2 * second));
+    CHECK(nc_pages_survey_is_used(&survey, 0) && !nc_pages_survey_is_used(&survey, 1));
+    for (off_t page = 100; page < 140; page++)
+        CHECK(pwrite(ram.descriptor, "x", 1, page * PAGE) == 1);
+    CHECK(nc_pages_survey_writes(&survey, 3 * second));
+    (void)fclose(file);
+    /* Of RAM that cannot be read, nothing is known. */
+    survey = (struct survey){.ram = &(struct nc_guest_ram){0}};
+    CHECK(nc_pages_survey_writes(&survey, second) && !nc_pages_survey_is_used(&survey, 0));
 }
 
 static void the_backlog_is_a_time(void)
@@ -275,6 +321,8 @@ static void the_cache_keeps_what_is_sent_again(void)
 int main(void)
 {
     the_codec_follows_what_holds_the_move_up();
+    images_and_the_cache_are_used_only_for_a_full_link();
+    samples_tell_a_writing_guest_from_an_idle_one();
     the_backlog_is_a_time();
     the_cache_keeps_what_is_sent_again();
     for (lanes_in_use = 0; lanes_in_use <= 2; lanes_in_use += 2) {

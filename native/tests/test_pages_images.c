@@ -190,7 +190,8 @@ static void move_guest(enum manner manner, int index, struct side *sender, struc
     if (wanted == NULL)
         abort();
     *receiver = (struct side){.memory = shared_memory(), .images.count = 1};
-    *sender = (struct side){.terms.budget = MEMORY, .images.count = 1, .images.files = {index}};
+    *sender = (struct side){.terms = {.budget = MEMORY, .limit = SLOW_LINK},
+                            .images = {.count = 1, .files = {index}}};
     put_guest(&stream, image, wanted);
     if (manner == DAMAGED)
         image[37 * PAGE + 5] ^= 1;

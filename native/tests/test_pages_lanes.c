@@ -152,7 +152,7 @@ static void migrate(unsigned int seed)
     sender.qemu = source[1];
     receiver.qemu = target[0];
     sender.terms.budget = budgets[below(&seed, 4)];
-    sender.terms.limit = below(&seed, 4) == 0 ? 20000000 : 0;
+    sender.terms.limit = below(&seed, 4) == 0 ? SLOW_LINK : 0;
     sender.terms.backlog_ns = below(&seed, 2) * UINT64_C(500000000);
     sender.wires = (struct nc_pages_wires){.socket = wire[0], .lanes = lanes};
     receiver.wires.socket = wire[1];
@@ -202,8 +202,75 @@ static void migrate(unsigned int seed)
     free(g);
 }
 
+static bool is_allocated(uint8_t *memory, size_t page)
+{
+    unsigned char resident = 0;
+
+    return mincore(memory + page * PAGE, PAGE, &resident) == 0 && (resident & 1) != 0;
+}
+
+/* QEMU pauses after its first bytes. `understood`: they are those of a stream that is parsed. */
+static void used_memory_is_allocated_before_the_first_page(bool understood)
+{
+    static const size_t used[] = {256, 512 + 256, 17 * 512 + 256};
+    uint8_t *memory = mmap(NULL, MEMORY, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    struct side sender = {0}, receiver = {.memory = memory, .peer = &sender};
+    FILE *ram = tmpfile();
+    uint8_t content[PAGE], first[8];
+    int source[2], target[2];
+    pthread_t threads[2];
+    struct stream stream;
+
+    if (memory == MAP_FAILED || ram == NULL || ftruncate(fileno(ram), MEMORY) != 0 ||
+        socketpair(AF_UNIX, SOCK_STREAM, 0, source) != 0 ||
+        socketpair(AF_UNIX, SOCK_STREAM, 0, target) != 0)
+        abort();
+    fill(content, 1);
+    begin(&stream);
+    part(&stream);
+    for (size_t i = 0; i < 3; i++) {
+        CHECK(pwrite(fileno(ram), content, PAGE, (off_t)(used[i] * PAGE)) == PAGE);
+        page(&stream, "pc.ram", used[i], content);
+    }
+    end(&stream);
+    stream.bytes[0] ^= !understood;
+    sender.terms.ram = (struct nc_guest_ram){.descriptor = fileno(ram), .size = MEMORY};
+    sender.qemu = source[1];
+    receiver.qemu = target[0];
+    open_lanes(&sender, 2, NC_HANDOVER_MAX_BYTES);
+    receiver.wires = sender.wires;
+    CHECK(write(source[0], stream.bytes, sizeof first) == sizeof first);
+    if (pthread_create(&threads[0], NULL, send_side, &sender) != 0 ||
+        pthread_create(&threads[1], NULL, receive_side, &receiver) != 0)
+        abort();
+    CHECK(recv(target[1], first, sizeof first, MSG_WAITALL) == sizeof first);
+    for (int waited = 0; waited < (understood ? 60000 : 50) && !is_allocated(memory, used[2]);
+         waited++)
+        (void)usleep(1000);
+    CHECK(is_allocated(memory, used[2]) == understood);
+    (void)feed(&(struct feed){
+        source[0], &(struct stream){stream.bytes + sizeof first, stream.size - sizeof first},
+        PAGE});
+    for (int i = 0; i < 2; i++)
+        (void)pthread_join(threads[i], NULL);
+    CHECK(sender.code == NC_ERR_OK && receiver.code == NC_ERR_OK);
+    CHECK(receiver.counts.zero_pages == (understood ? 3 : 0));
+    for (size_t i = 0; understood && i < 3; i++)
+        CHECK(memcmp(memory + used[i] * PAGE, content, PAGE) == 0);
+    close_lanes(&sender);
+    for (int i = 0; i < 2; i++) {
+        (void)close(source[i]);
+        (void)close(target[i]);
+    }
+    (void)fclose(ram);
+    (void)munmap(memory, MEMORY);
+    free(stream.bytes);
+}
+
 int main(int argc, char **argv)
 {
+    used_memory_is_allocated_before_the_first_page(true);
+    used_memory_is_allocated_before_the_first_page(false);
     for (unsigned int seed = 0; seed < (argc > 1 ? strtoul(argv[1], NULL, 10) : 10); seed++) {
         migrate(seed);
         if (check_failures > 0) {

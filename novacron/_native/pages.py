@@ -27,6 +27,8 @@ class SendTerms(Record):
     round_trip_seconds: float
     coders: int
     """Threads that encode for a single stream; lanes have one each."""
+    ram: GuestRam | None = None
+    """The guest's RAM, whose samples tell what is worth preparing and caching."""
 
 
 class PageCounts(Record):
@@ -129,6 +131,12 @@ class PageStream:
         """
         self._terms.budget, self._terms.limit = terms.cache_bytes, terms.limit_bps
         self._terms.round_trip_ns = round(terms.round_trip_seconds * 1e9)
+        if (ram := terms.ram) is not None:
+            self._terms.ram = {
+                "descriptor": ram.descriptor,
+                "address": ram.address,
+                "size": ram.size_bytes,
+            }
         self._wires.lanes = self._wires.lanes or terms.coders
         self._native.call(
             "cannot send the VM's memory",

@@ -432,6 +432,15 @@ class Hypervisor:
                 )
             yield found
 
+    @contextlib.asynccontextmanager
+    async def sample_memory(self, guest: Guest) -> AsyncIterator[GuestRam | None]:
+        """Open a running guest's RAM for reading samples; None where that is not possible."""
+        async with contextlib.AsyncExitStack() as stack:
+            found = None
+            with contextlib.suppress(VmError, OSError):
+                found, _ = await stack.enter_async_context(ram.open_ram(self._launcher, guest))
+            yield found
+
     async def estimate_memory(
         self, guest: Guest, compressed_size: Callable[[GuestRam], int]
     ) -> tuple[int, int]:

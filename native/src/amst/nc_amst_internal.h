@@ -506,6 +506,8 @@ struct nc_stream *nc_lane_home(const struct nc_amst_object *object);
 bool nc_lane_may_send(const struct nc_amst_object *object, const struct nc_stream *stream);
 /* Wake an idle stream that may. */
 void nc_lane_wake(const struct nc_amst_object *object);
+/* Return whether the link takes the data as fast as the threads bring it; false if unknown. */
+bool nc_lane_link_keeps_up(const struct nc_amst_object *object);
 
 /* --- Pipes --- */
 void nc_segment_free(struct nc_segment *segment); /* takes NULL */

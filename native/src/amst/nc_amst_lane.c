@@ -4,10 +4,15 @@
  * both ends agree and the lanes spread over streams and threads. A pipe spills over to the
  * following streams only when those before are loaded: ordered data waits for the slowest stream,
  * so a short path is best served by a single one. Call everything here with the link lock held. */
+#include <linux/sockios.h>
+#include <sys/ioctl.h>
+
 #include "nc_amst_internal.h"
 
 /* Bytes in flight on one stream before the next is used. */
 #define SPILLOVER_BYTES ((uint64_t)1 << 20)
+/* More than a delayed acknowledgement leaves in a socket. */
+#define BACKED_UP_BYTES (96 * 1024)
 
 static bool is_usable(const struct nc_stream *stream)
 {
@@ -80,4 +85,36 @@ void nc_lane_wake(const struct nc_amst_object *object)
         nc_link_mark_busy(stream, 0);
         nc_link_kick(stream);
     }
+}
+
+static bool has_rate_limit(struct nc_amst *engine)
+{
+    bool limited;
+
+    (void)pthread_mutex_lock(&engine->lock);
+    limited = engine->bucket.rate != 0;
+    (void)pthread_mutex_unlock(&engine->lock);
+    return limited;
+}
+
+bool nc_lane_link_keeps_up(const struct nc_amst_object *object)
+{
+    const struct nc_amst_link *link = object->link;
+    int64_t total = 0;
+
+    /* A rate limit holds data back before it reaches a socket. */
+    if (object->bucket.rate != 0 || link->bucket.rate != 0 || has_rate_limit(link->engine))
+        return false;
+    /* The kernel empties the sockets at the link's rate, however long the threads wait for a CPU.
+     */
+    for (const struct nc_stream *stream = link->streams; stream != NULL;
+         stream = stream->next_in_link) {
+        int queued = 0;
+
+        if (stream->channel != NULL ||
+            (stream->in_flight_bytes > 0 && ioctl(stream->fd, SIOCOUTQ, &queued) != 0))
+            return false;
+        total += queued;
+    }
+    return total < BACKED_UP_BYTES;
 }

@@ -36,6 +36,7 @@ struct nc_handover {
     int signal_fd; /* of the attached pipe, or -1 */
     bool pipe_awaits_data;
     bool pipe_awaits_consumer;
+    bool link_keeps_up;
     bool finished;
     bool aborted;
 };
@@ -173,6 +174,16 @@ void nc_handover_progress(struct nc_handover *handover, uint64_t *ret_arrived_by
     *ret_arrived_bytes = handover->arrived_bytes;
     *ret_consumed_bytes = handover->consumed_bytes;
     (void)pthread_mutex_unlock(&handover->lock);
+}
+
+int nc_handover_link_keeps_up(struct nc_handover *handover)
+{
+    bool keeps_up;
+
+    (void)pthread_mutex_lock(&handover->lock);
+    keeps_up = handover->link_keeps_up;
+    (void)pthread_mutex_unlock(&handover->lock);
+    return keeps_up;
 }
 
 void nc_handover_abort(struct nc_handover *handover)
@@ -329,9 +340,10 @@ int nc_handover_pull(struct nc_handover *handover, struct nc_buffer *ret_buffer)
 }
 
 void nc_handover_report(struct nc_handover *handover, uint64_t arrived_bytes,
-                        uint64_t consumed_bytes)
+                        uint64_t consumed_bytes, bool link_keeps_up)
 {
     (void)pthread_mutex_lock(&handover->lock);
+    handover->link_keeps_up = link_keeps_up;
     handover->arrived_bytes = arrived_bytes;
     handover->consumed_bytes = consumed_bytes;
     (void)pthread_mutex_unlock(&handover->lock);

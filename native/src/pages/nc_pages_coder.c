@@ -5,7 +5,7 @@
 
 /* A delta must save a third; otherwise the full page compresses better. */
 #define MAX_DELTA_BYTES ((size_t)NC_PAGES_PAGE * 2 / 3)
-/* Where CPU time is the limit, look up only every so many pages after as many misses. */
+/* Unless the link is slow, look up only every so many pages after as many misses. */
 #define PROBE_PAGES 16
 
 /* Append a page's instruction with `size` further bytes, and return their place. */
@@ -31,9 +31,9 @@ static void write_image_refs(struct coder *c)
     c->found_count = 0;
 }
 
-static bool try_image_ref(struct coder *c, uint32_t page, const uint8_t *content, bool thrifty)
+static bool try_image_ref(struct coder *c, uint32_t page, const uint8_t *content, bool persists)
 {
-    if (++c->misses > PROBE_PAGES && c->misses % PROBE_PAGES != 0 && !thrifty)
+    if (++c->misses > PROBE_PAGES && c->misses % PROBE_PAGES != 0 && !persists)
         return false;
     for (int i = 0; i < NC_PAGES_IMAGES; i++) {
         uint8_t tag[FOUND_TAG_BYTES];
@@ -85,13 +85,13 @@ static void encode_again(struct coder *c, uint32_t page, const uint8_t *content)
 }
 
 static void encode_page(struct coder *c, uint32_t page, const uint8_t *content, uint32_t round,
-                        bool thrifty)
+                        const struct plan *plan)
 {
-    bool admit = thrifty || round > 0;
+    bool admit = plan->caches;
 
     if (c->sent[page])
         encode_again(c, page, content);
-    else if (try_image_ref(c, page, content, thrifty))
+    else if (plan->looks_up && try_image_ref(c, page, content, plan->persists))
         admit = false; /* a cached file, which the guest rarely changes */
     else
         encode_whole(c, page, content);
@@ -111,7 +111,7 @@ static void encode_zero(struct coder *c, uint32_t page)
 }
 
 size_t nc_pages_encode(struct coder *c, const struct page_record *records, size_t count,
-                       uint32_t round, bool thrifty, uint8_t *ret_plain)
+                       uint32_t round, const struct plan *plan, uint8_t *ret_plain)
 {
     c->end = ret_plain;
     c->counts = (struct nc_pages_counts){0};
@@ -119,10 +119,9 @@ size_t nc_pages_encode(struct coder *c, const struct page_record *records, size_
         uint8_t filled[NC_PAGES_PAGE];
 
         if (record->content != NULL)
-            encode_page(c, record->page, record->content, round, thrifty);
+            encode_page(c, record->page, record->content, round, plan);
         else if (record->fill != 0)
-            encode_page(c, record->page, memset(filled, record->fill, sizeof filled), round,
-                        thrifty);
+            encode_page(c, record->page, memset(filled, record->fill, sizeof filled), round, plan);
         else
             encode_zero(c, record->page);
     }

@@ -4,6 +4,7 @@
 
 #include "nc_pages_cache.h"
 #include "nc_pages_images.h"
+#include "nc_pages_pace.h"
 
 /* A third of a region. */
 #define MAX_JOB_PAGES 171
@@ -31,9 +32,9 @@ struct coder {
     struct nc_pages_counts counts;
 };
 
-/* Write the instructions for `count` pages to `ret_plain`, and return their size. `thrifty`: wire
- * bytes are dearer than CPU time. c->counts has these pages' counts afterwards. */
+/* Write the instructions for `count` pages to `ret_plain`, and return their size. c->counts has
+ * these pages' counts afterwards. */
 size_t nc_pages_encode(struct coder *c, const struct page_record *records, size_t count,
-                       uint32_t round, bool thrifty, uint8_t *ret_plain);
+                       uint32_t round, const struct plan *plan, uint8_t *ret_plain);
 
 #endif

@@ -263,7 +263,11 @@ int nc_landing_put(struct nc_landing *l, uint32_t page, const uint8_t *data, str
 
 int nc_landing_zero(struct nc_landing *l, uint32_t page, struct nc_err *err)
 {
-    return nc_landing_put(l, page, zeros, err);
+    if (l->ram.memory == NULL || page >= l->ram.size / PAGE_BYTES)
+        return nc_landing_put(l, page, zeros, err);
+    /* Zeros may run ahead of the first pass, which collapse_if_used follows. */
+    memset(l->ram.memory + (uint64_t)page * PAGE_BYTES, 0, PAGE_BYTES);
+    return NC_ERR_OK;
 }
 
 int nc_landing_get(struct nc_landing *l, const uint32_t *pages, size_t count, uint8_t *ret_data,

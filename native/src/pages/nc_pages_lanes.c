@@ -21,10 +21,20 @@
 /* The first pass may fill this share of the cache, or all of a small one. */
 #define FIRST_PASS_DIVISOR 4
 #define FIRST_PASS_MIN_BYTES ((uint64_t)512 << 20)
+/* Regions that the destination allocates in one step: the first pages may have to wait for them. */
+#define ALLOCATION_STEP_REGIONS 6
 
 static uint64_t least(uint64_t a, uint64_t b)
 {
     return a < b ? a : b;
+}
+
+static unsigned int usable_cpus(void)
+{
+    cpu_set_t cpus;
+
+    return sched_getaffinity(0, sizeof cpus, &cpus) == 0 ? (unsigned int)CPU_COUNT(&cpus)
+                                                         : NC_PAGES_LANES;
 }
 
 /* --- Jobs ------------------------------------------------------------------------------------- */
@@ -36,7 +46,10 @@ static struct job *open_job(struct lane *lane, size_t size)
 
     lane->open = malloc(sizeof *lane->open + size);
     if (lane->open != NULL) {
-        *lane->open = (struct job){.round = all->round};
+        *lane->open = (struct job){
+            .round = all->round,
+            .recurs = all->round > 0 || nc_pages_survey_writes(&all->survey, now_ns()),
+        };
         return lane->open;
     }
     (void)nc_err_set(&err, NC_ERR_MEMORY, 0, "out of memory for a page batch");
@@ -259,11 +272,60 @@ int nc_pages_set_ram_size(struct lanes *all, uint64_t size, struct nc_err *err)
     return nc_pages_broadcast(all, plain, (size_t)(end - plain));
 }
 
+static int count_flights(struct lanes *all, unsigned int *ret_count)
+{
+    (void)pthread_mutex_lock(&all->lock);
+    (void)nc_pages_poll(all);
+    *ret_count = 0;
+    for (unsigned int i = 0; i < all->count; i++)
+        *ret_count += all->wires[i].flight_count;
+    return unlock(all);
+}
+
+/* The kernel's clearing of new memory can cost more than all copying, and QEMU takes a while to
+ * start its dirty log. Zeroing one page allocates its huge page, and changes no content. */
+bool nc_pages_allocate_ahead(struct lanes *all)
+{
+    const uint64_t size = all->terms->ram.size;
+    const unsigned int lane = (unsigned int)(all->allocation_steps % all->count);
+    uint64_t region = (all->allocation_steps - lane) * ALLOCATION_STEP_REGIONS + lane;
+    uint8_t plain[9 + 5 * ALLOCATION_STEP_REGIONS] = {SIZE};
+    uint8_t *end = plain + 9;
+    unsigned int flights;
+
+    if (all->socket >= 0 || region * REGION_PAGES >= size / NC_PAGES_PAGE ||
+        count_flights(all, &flights) != NC_ERR_OK)
+        return false;
+    if (flights > 0)
+        return true;
+    all->allocation_steps++;
+    store64(plain + 1, size);
+    for (int i = 0; i < ALLOCATION_STEP_REGIONS; i++, region += all->count) {
+        if (!nc_pages_survey_is_used(&all->survey, sample_of_region(region)))
+            continue;
+        *end = ZERO;
+        store32(end + 1, (uint32_t)sample_of_region(region));
+        end += 5;
+    }
+    return end == plain + 9 ||
+           nc_pages_announce(all, &all->wires[lane], plain, (size_t)(end - plain)) == NC_ERR_OK;
+}
+
+/* The time in which QEMU prepared says nothing about the link. */
+static void start_clock(struct lanes *all)
+{
+    (void)pthread_mutex_lock(&all->lock);
+    nc_pages_pace_open(&all->pace, all->count, usable_cpus(), all->terms, now_ns());
+    (void)pthread_mutex_unlock(&all->lock);
+}
+
 int nc_pages_put_page(struct lanes *all, struct page_record record)
 {
     struct lane *lane;
     struct job *job;
 
+    if (all->next_page == 0)
+        start_clock(all);
     all->round += record.page < all->next_page;
     all->next_page = (uint64_t)record.page + 1;
     if (all->round == 0 && record.content == NULL && record.fill == 0) {
@@ -286,14 +348,6 @@ int nc_pages_put_page(struct lanes *all, struct page_record record)
 }
 
 /* --- Open and close --------------------------------------------------------------------------- */
-
-static unsigned int usable_cpus(void)
-{
-    cpu_set_t cpus;
-
-    return sched_getaffinity(0, sizeof cpus, &cpus) == 0 ? (unsigned int)CPU_COUNT(&cpus)
-                                                         : NC_PAGES_LANES;
-}
 
 static void init_lanes(struct lanes *all, const struct nc_pages_wires *wires)
 {
@@ -363,6 +417,7 @@ int nc_pages_lanes_open(const struct nc_pages_wires *wires, const struct nc_page
     all->terms = terms;
     all->images = images;
     all->counts = counts;
+    all->survey.ram = &terms->ram;
     init_lanes(all, wires);
     if (all->batch_bytes < MIN_JOB_PAGES * MAX_PAGE_BYTES)
         return nc_err_set(err, NC_ERR_INVALID, 0, "the link's buffers are too small for pages");

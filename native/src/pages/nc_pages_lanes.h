@@ -8,6 +8,7 @@
 #include "nc_codec.h"
 #include "nc_pages_coder.h"
 #include "nc_pages_pace.h"
+#include "nc_pages_survey.h"
 
 /* An input buffer: large enough for any record of QEMU's stream. */
 #define INPUT_BYTES ((size_t)1 << 19)
@@ -22,6 +23,7 @@ struct job {
     uint64_t number; /* in the order in which the jobs of all lanes were queued */
     uint64_t inputs; /* a bit for each input buffer that `records` point into */
     uint32_t round;
+    bool recurs;  /* its pages may well be sent again */
     size_t count; /* of records, or of instruction bytes */
     struct page_record records[];
 };
@@ -84,6 +86,8 @@ struct lanes {
     size_t job_pages;
     size_t for_qemu; /* offset of the open state job's last instruction if FOR_QEMU, or SIZE_MAX */
     uint64_t state_since_ns;
+    struct survey survey;
+    uint64_t allocation_steps; /* see nc_pages_allocate_ahead */
 
     /* Guards what follows, the lanes' queues and the wires' totals. */
     pthread_mutex_t lock;
@@ -116,6 +120,9 @@ int nc_pages_lanes_close(struct lanes *all, struct nc_err *err);
 uint8_t *nc_pages_next_input(struct lanes *all);
 /* Wait until the windows allow more input. This is what holds QEMU back. */
 int nc_pages_wait_for_room(struct lanes *all);
+/* Have the destination allocate a little more of the RAM that is in use, if it has done the last
+ * step. Only before the first page. False: there is nothing left to allocate, or an error. */
+bool nc_pages_allocate_ahead(struct lanes *all);
 /* Queue all open jobs. */
 int nc_pages_flush(struct lanes *all);
 /* Forward stream bytes to the destination QEMU, once all earlier pages have landed. */
@@ -130,7 +137,8 @@ int nc_pages_replay(struct lanes *all, uint32_t page);
 /* --- nc_pages_outbox.c ------------------------------------------------------------------------ */
 
 void *nc_pages_run_lane(void *lane);
-/* Send a few instructions on every wire, from the parser's thread. */
+/* Send a few instructions from the parser's thread, before any page: on one wire, or on all. */
+int nc_pages_announce(struct lanes *all, struct wire *wire, const uint8_t *plain, size_t size);
 int nc_pages_broadcast(struct lanes *all, const uint8_t *plain, size_t size);
 /* The following need the lock. Record the first error and wake everyone; returns CLOSED. */
 int nc_pages_fail(struct lanes *all, const struct nc_err *err);

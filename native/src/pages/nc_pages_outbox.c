@@ -16,7 +16,7 @@
 
 /* A job's choices, and the batch that it became. */
 struct batch {
-    const struct rung *rung;
+    struct plan plan;
     double fill;
     uint64_t barrier[NC_PAGES_LANES];
     struct nc_buffer buffer;
@@ -91,7 +91,9 @@ bool nc_pages_poll(struct lanes *all)
         arrived += there;
         all->landed_bytes += wire->landed.content_bytes;
         all->travelling_bytes += travelling;
-        all->link_bytes += travelling > blocked ? travelling - blocked : 0;
+        if (travelling > blocked &&
+            (wire->handover == NULL || !nc_handover_link_keeps_up(wire->handover)))
+            all->link_bytes += travelling - blocked;
     }
     if (arrived > all->arrived_bytes)
         all->arrived_bytes = arrived;
@@ -133,20 +135,16 @@ static int submit(struct lanes *all, struct wire *wire, struct nc_buffer *buffer
     return code;
 }
 
-int nc_pages_broadcast(struct lanes *all, const uint8_t *plain, size_t size)
+int nc_pages_announce(struct lanes *all, struct wire *wire, const uint8_t *plain, size_t size)
 {
+    /* No page has been queued yet, so the first lane's buffer is free. */
+    struct nc_buffer buffer = {.data = all->lane[0].coded};
     struct nc_err err = {0};
     int code = NC_ERR_OK;
 
-    for (unsigned int i = 0; code == NC_ERR_OK && i < all->wire_count; i++) {
-        struct wire *wire = &all->wires[i];
-        /* No page has been queued yet, so the first lane's buffer is free. */
-        struct nc_buffer buffer = {.data = all->lane[0].coded};
-
-        if (wire->handover != NULL)
-            code = nc_handover_acquire(wire->handover, BATCH_HEADER_BYTES + size, &buffer, &err);
-        if (code != NC_ERR_OK)
-            break;
+    if (wire->handover != NULL)
+        code = nc_handover_acquire(wire->handover, BATCH_HEADER_BYTES + size, &buffer, &err);
+    if (code == NC_ERR_OK) {
         write_header(buffer.data, NC_CODEC_RAW, size, size);
         memcpy(buffer.data + BATCH_HEADER_BYTES, plain, size);
         code = submit(all, wire, &buffer, BATCH_HEADER_BYTES + size, 0, &err);
@@ -156,6 +154,15 @@ int nc_pages_broadcast(struct lanes *all, const uint8_t *plain, size_t size)
     (void)pthread_mutex_lock(&all->lock);
     code = nc_pages_fail(all, &err);
     (void)pthread_mutex_unlock(&all->lock);
+    return code;
+}
+
+int nc_pages_broadcast(struct lanes *all, const uint8_t *plain, size_t size)
+{
+    int code = NC_ERR_OK;
+
+    for (unsigned int i = 0; code == NC_ERR_OK && i < all->wire_count; i++)
+        code = nc_pages_announce(all, &all->wires[i], plain, size);
     return code;
 }
 
@@ -237,7 +244,7 @@ static int code_batch(struct lane *lane, const struct job *job, struct batch *ba
                       struct nc_err *err)
 {
     const bool state = lane == state_lane(lane->all);
-    int codec = batch->rung->codec;
+    int codec = batch->plan.rung->codec;
     size_t size = state ? MAX_BARRIER_BYTES + job->count : job->count * MAX_PAGE_BYTES;
     uint8_t *coded, *plain;
 
@@ -253,12 +260,13 @@ static int code_batch(struct lane *lane, const struct job *job, struct batch *ba
     plain = codec == NC_CODEC_RAW ? coded : lane->plain;
     size = batch->plain_bytes = state ? write_state(lane, job, batch, plain)
                                       : nc_pages_encode(&lane->coder, job->records, job->count,
-                                                        job->round, codec != NC_CODEC_RAW, plain);
+                                                        job->round, &batch->plan, plain);
     if (size == 0)
         return NC_ERR_OK;
-    if (codec != NC_CODEC_RAW && (nc_codec_encode(lane->codec, codec, batch->rung->level, plain,
-                                                  size, coded, size, &size, NULL) != NC_ERR_OK ||
-                                  size == 0)) {
+    if (codec != NC_CODEC_RAW &&
+        (nc_codec_encode(lane->codec, codec, batch->plan.rung->level, plain, size, coded, size,
+                         &size, NULL) != NC_ERR_OK ||
+         size == 0)) {
         /* Incompressible, or the library is missing. */
         codec = NC_CODEC_RAW;
         size = batch->plain_bytes;
@@ -304,7 +312,7 @@ static int send_job(struct lane *lane, struct nc_err *err)
         wait_for_link(lane, &batch);
     if (all->failure.code != NC_ERR_OK)
         return NC_ERR_CLOSED;
-    batch.rung = nc_pages_pace_choose(&all->pace, batch.fill, all->closing_in);
+    batch.plan = nc_pages_pace_choose(&all->pace, batch.fill, all->closing_in, job->recurs);
     (void)pthread_mutex_unlock(&all->lock);
     code = code_batch(lane, job, &batch, err);
     if (code == NC_ERR_OK && all->terms->limit > 0) {

@@ -40,6 +40,10 @@ static const struct rung ladder[] = {
  * with each MiB. */
 #define PROPORTIONAL_RUNGS 1.5
 #define INTEGRAL_RUNGS 0.4
+/* The queue from which images and the cache are used: they save more for their cost than codecs. */
+#define THRIFTY_FILL 0.25
+/* A link that carries more bytes per nanosecond is faster than the destination reads an image. */
+#define MAX_IMAGE_RATE 0.35
 
 static double rate(const struct meter *meter)
 {
@@ -107,9 +111,11 @@ struct windows nc_pages_pace_windows(const struct pace *pace, uint64_t backlog_n
     };
 }
 
-const struct rung *nc_pages_pace_choose(struct pace *pace, double fill, bool urgent)
+struct plan nc_pages_pace_choose(struct pace *pace, double fill, bool urgent, bool recurs)
 {
-    double wire = rate(&pace->wire), lowest = 0, highest = 0, wanted;
+    double wire = fmin(rate(&pace->wire), pace->limit), lowest = 0, highest = 0, wanted;
+    const struct rung *rung;
+    bool slow, thrifty;
 
     for (unsigned int i = 1; i < RUNGS; i++) {
         double cores = i > LAST_QUICK_RUNG ? fmin(pace->cores, SLOW_RUNG_CORES) : pace->cores;
@@ -121,7 +127,15 @@ const struct rung *nc_pages_pace_choose(struct pace *pace, double fill, bool urg
     }
     pace->effort = clamp(pace->effort, lowest, highest);
     wanted = pace->effort + PROPORTIONAL_RUNGS * (clamp(fill, 0, 1) - 0.5);
-    return &ladder[lround(clamp(wanted, lowest, highest))];
+    rung = &ladder[lround(clamp(wanted, lowest, highest))];
+    slow = lowest == FIRST_RUNG;
+    thrifty = fill > THRIFTY_FILL || rung->codec != NC_CODEC_RAW;
+    return (struct plan){
+        .rung = rung,
+        .looks_up = thrifty && wire <= MAX_IMAGE_RATE,
+        .persists = slow,
+        .caches = slow || (thrifty && recurs),
+    };
 }
 
 void nc_pages_pace_learn(struct pace *pace, double fill, size_t size)

@@ -2,7 +2,8 @@
  *
  * Whatever is in flight when QEMU stops the guest adds to the downtime, so both windows are a time,
  * multiplied by a measured rate. The codec follows the link's queue: a queue that fills leaves time
- * to compress harder, and one that runs dry means that the CPUs are the limit. */
+ * to compress harder, and one that runs dry means that the CPUs are the limit. Images and the cache
+ * cost CPU time too, and follow it likewise. */
 #ifndef NC_PAGES_PACE_H
 #define NC_PAGES_PACE_H
 
@@ -44,14 +45,23 @@ struct rung {
     double cost_ns; /* typical CPU time per byte */
 };
 
+/* What one batch is worth spending CPU time on. */
+struct plan {
+    const struct rung *rung;
+    bool looks_up; /* in the images */
+    bool persists; /* in that, although pages are not found */
+    bool caches;   /* pages that have no copy yet */
+};
+
 void nc_pages_pace_open(struct pace *pace, unsigned int lanes, unsigned int cpus,
                         const struct nc_pages_terms *terms, uint64_t now_ns);
 void nc_pages_pace_observe(struct pace *pace, uint64_t landed_bytes, uint64_t arrived_bytes,
                            uint64_t now_ns);
 /* Return the windows for a backlog of `backlog_ns`; 0 while QEMU cannot stop the guest yet. */
 struct windows nc_pages_pace_windows(const struct pace *pace, uint64_t backlog_ns);
-/* Choose a codec. `fill`: the link's queue in full_bytes. `urgent`: the guest may be stopped. */
-const struct rung *nc_pages_pace_choose(struct pace *pace, double fill, bool urgent);
+/* Plan a batch. `fill`: the link's queue in full_bytes. `urgent`: the guest may be stopped.
+ * `recurs`: its pages may well be sent again. */
+struct plan nc_pages_pace_choose(struct pace *pace, double fill, bool urgent, bool recurs);
 /* Record that a batch of `size` bytes was coded at that `fill`. */
 void nc_pages_pace_learn(struct pace *pace, double fill, size_t size);
 

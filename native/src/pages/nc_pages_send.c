@@ -10,6 +10,7 @@
 /* Flush a partial batch after QEMU is idle this long. QEMU writes small pieces, which would
  * compress badly one by one. */
 #define FLUSH_IDLE_MS 2
+#define ALLOCATION_POLL_MS 1
 
 /* Section types of QEMU's migration stream. */
 enum section { START = 1, PART = 2, END = 3, CONFIGURATION = 7, COMMAND = 8, FOOTER = 0x7e };
@@ -22,7 +23,7 @@ struct sender {
     size_t at;
     size_t end;
     bool ended;
-    int idle_ms;
+    bool passing; /* the rest of the stream is forwarded unparsed */
     struct lanes *lanes;
     uint64_t pages;    /* of the guest's RAM; 0: not known yet */
     int64_t memory_id; /* id of the RAM section; -1: not seen yet */
@@ -34,6 +35,20 @@ struct sender {
 };
 
 /* --- Input ----------------------------------------------------------------------------------- */
+
+/* Read from a QEMU that is idle. Until its first page, and only while the stream is understood,
+ * the destination's RAM is all zeros and can be allocated meanwhile. */
+static int wait_for_input(struct sender *s, size_t room, size_t *ret_size)
+{
+    while (s->block[0] == '\0' && !s->passing && nc_pages_allocate_ahead(s->lanes)) {
+        int code =
+            nc_pages_read(s->from, s->input + s->end, room, ALLOCATION_POLL_MS, ret_size, s->err);
+
+        if (code >= 0)
+            return code;
+    }
+    return nc_pages_read(s->from, s->input + s->end, room, -1, ret_size, s->err);
+}
 
 /* Return the next `size` (at most INPUT_BYTES) stream bytes, valid until the next call. NULL at EOF
  * or on a socket error; leftover bytes then stay in the input buffer. */
@@ -58,12 +73,13 @@ static const uint8_t *consume_input(struct sender *s, size_t size)
         if (nc_pages_wait_for_room(s->lanes) != NC_ERR_OK)
             return NULL;
         room = INPUT_BYTES - s->end < READ_BYTES ? INPUT_BYTES - s->end : READ_BYTES;
-        code = nc_pages_read(s->from, s->input + s->end, room, s->idle_ms, &got, s->err);
+        code = nc_pages_read(s->from, s->input + s->end, room, s->passing ? 0 : FLUSH_IDLE_MS, &got,
+                             s->err);
         if (code < 0) {
             /* QEMU is idle and may be waiting for a response. */
             if (nc_pages_flush(s->lanes) != NC_ERR_OK)
                 return NULL;
-            code = nc_pages_read(s->from, s->input + s->end, room, -1, &got, s->err);
+            code = wait_for_input(s, room, &got);
         }
         if (code != NC_ERR_OK)
             return NULL;
@@ -87,7 +103,7 @@ static const uint8_t *forward_input(struct sender *s, size_t size)
 static int forward_rest(struct sender *s)
 {
     /* Normally the state of the devices: the guest is stopped. */
-    s->idle_ms = 0;
+    s->passing = true;
     for (;;) {
         const uint8_t *data = s->input + s->at;
         size_t size = s->end - s->at;
@@ -330,7 +346,6 @@ int nc_pages_send(int from, const struct nc_pages_wires *wires, const struct nc_
         .from = from,
         .counts = counts,
         .err = err != NULL ? err : &own,
-        .idle_ms = FLUSH_IDLE_MS,
         .memory_id = -1,
     };
     int code = nc_pages_lanes_open(wires, terms, images, counts, &s.lanes, s.err);

@@ -12,11 +12,10 @@ import trio
 from novacron.dwcp import guest_memory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.dwcp.pba.flows import MigrationFlow
-from novacron.environment.host_files import HostFiles as Host
+from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.hardware import probe_memory as ask_memory
 from novacron.errors import NovaCronError
-from novacron.orchestration.host.admission import VmAdmission
-from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host import Host
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.messages import (
     FOUND,
@@ -41,9 +40,10 @@ CACHE_SHARE = 0.5
 
 
 class MemorySource:
-    def __init__(self, inventory: Inventory, admission: VmAdmission, peers: Peers) -> None:
-        self._inventory = inventory
-        self._admission = admission
+    def __init__(self, host: Host, peers: Peers) -> None:
+        self._inventory = host.inventory
+        self._admission = host.admission
+        self._hypervisor = host.hypervisor
         self._peers = peers
 
     async def lanes_to(self, node: Node) -> int:
@@ -87,7 +87,7 @@ class MemorySource:
             request = FoundRequest(move=move.id, read=read)
             return (await FOUND.call(self._peers, node.id, request)).read
 
-        free = (await trio.to_thread.run_sync(ask_memory, Host()))["available_bytes"]
+        free = (await trio.to_thread.run_sync(ask_memory, HostFiles()))["available_bytes"]
         size = self._inventory.find_vm(guest.id).memory_bytes
         budget = min(size, int((free or 0) * CACHE_SHARE))
         sending = guest_memory.SendTerms(
@@ -100,6 +100,8 @@ class MemorySource:
         wait_for_reads = poll_pages_read_from_images if indexes and not lanes else None
         with self._admission.reserving_migration_memory(budget):
             async with contextlib.AsyncExitStack() as stack:
+                ram = await stack.enter_async_context(self._hypervisor.sample_memory(guest))
+                sending = sending._replace(ram=ram)
                 stream, *page_lanes = await self._open_streams(stack, node, move, lanes)
                 memory_stream = await stack.enter_async_context(
                     guest_memory.send_memory(stream, page_lanes, sending, indexes, wait_for_reads)

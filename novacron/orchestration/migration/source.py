@@ -108,7 +108,7 @@ class MigrationSource:
         self._releases = host.admission.releases
         self._provisioner = provisioner
         self._restores = storage.restores
-        self._memory = partial(MemorySource, host.inventory, host.admission)
+        self._memory = partial(MemorySource, host)
         self.bitmaps = BitmapTransfer(host, context.peers)
         self._history = history
         self._snapshots = storage.temporary_snapshots

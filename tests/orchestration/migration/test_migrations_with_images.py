@@ -34,8 +34,13 @@ async def boot_on(disk, a, b):
     return await shell(a, f"mkdir -p /mnt; {FILES}; memory fill 16; memory dirty 500")
 
 
+async def start_migration(parts, to):
+    """Over a slow link: on a fast one, sending a page costs less than finding it."""
+    return await parts.migration.migrate(MigrateVm(vm="web", to=to, limit_bps=20 * MIB), "test")
+
+
 async def move(parts, to):
-    return await ended(parts, await parts.migration.migrate(MigrateVm(vm="web", to=to), "test"))
+    return await ended(parts, await start_migration(parts, to))
 
 
 def sent_pages(result):
@@ -67,7 +72,7 @@ async def test_memory_that_an_image_holds_is_not_sent(hosts, disk):
         with file.open("r+b") as opened:
             opened.seek(4 * MIB)
             opened.write(bytes(2 * MIB))
-        task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
+        task = await start_migration(a, "b")
         assert re.search(r"cannot read .*image files", str(await failure(a, task)))
         assert (await shell(a, "cat /mnt/*.so* | md5sum; memory check")).split()[::2] == [
             sums.split()[0],
