@@ -271,7 +271,7 @@ static void samples_tell_a_writing_guest_from_an_idle_one(void)
     CHECK(nc_pages_survey_is_used(&survey, 0) && !nc_pages_survey_is_used(&survey, 1));
     for (off_t page = 100; page < 140; page++)
         CHECK(pwrite(ram.descriptor, "x", 1, page * PAGE) == 1);
-    CHECK(nc_pages_survey_writes(&survey, 3 * second));
+    CHECK(nc_pages_survey_writes(&survey, 4 * second));
     (void)fclose(file);
     /* Of RAM that cannot be read, nothing is known. */
     survey = (struct survey){.ram = &(struct nc_guest_ram){0}};

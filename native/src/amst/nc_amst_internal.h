@@ -391,6 +391,9 @@ int nc_tcp_prepare(int fd, struct nc_err *err);
 /* Set the kernel pacing rate in bytes/s (0: unlimited) and the unsent low-water mark. */
 void nc_tcp_pace(int fd, uint64_t rate, uint32_t lowat);
 bool nc_tcp_can_send(const struct nc_stream *stream);
+/* Return the socket's bytes that travel or wait for the link, but not those that wait for the
+ * receiver to read. Any thread, with the link's lock. */
+size_t nc_tcp_link_backlog(const struct nc_stream *stream);
 /* Close the stream if its peer has stopped responding. */
 void nc_tcp_check_liveness(struct nc_stream *stream, uint64_t now_ns);
 struct tcp_info;

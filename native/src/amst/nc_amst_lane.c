@@ -4,9 +4,6 @@
  * both ends agree and the lanes spread over streams and threads. A pipe spills over to the
  * following streams only when those before are loaded: ordered data waits for the slowest stream,
  * so a short path is best served by a single one. Call everything here with the link lock held. */
-#include <linux/sockios.h>
-#include <sys/ioctl.h>
-
 #include "nc_amst_internal.h"
 
 /* Bytes in flight on one stream before the next is used. */
@@ -100,7 +97,7 @@ static bool has_rate_limit(struct nc_amst *engine)
 bool nc_lane_link_keeps_up(const struct nc_amst_object *object)
 {
     const struct nc_amst_link *link = object->link;
-    int64_t total = 0;
+    size_t total = 0;
 
     /* A rate limit holds data back before it reaches a socket. */
     if (object->bucket.rate != 0 || link->bucket.rate != 0 || has_rate_limit(link->engine))
@@ -109,12 +106,10 @@ bool nc_lane_link_keeps_up(const struct nc_amst_object *object)
      */
     for (const struct nc_stream *stream = link->streams; stream != NULL;
          stream = stream->next_in_link) {
-        int queued = 0;
-
-        if (stream->channel != NULL ||
-            (stream->in_flight_bytes > 0 && ioctl(stream->fd, SIOCOUTQ, &queued) != 0))
+        if (stream->channel != NULL || total >= BACKED_UP_BYTES)
             return false;
-        total += queued;
+        if (stream->in_flight_bytes > 0)
+            total += nc_tcp_link_backlog(stream);
     }
     return total < BACKED_UP_BYTES;
 }

@@ -8,6 +8,7 @@
 #include <linux/sockios.h>
 #include <linux/tcp.h>
 #include <netinet/in.h>
+#include <stddef.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
@@ -93,6 +94,25 @@ bool nc_tcp_can_send(const struct nc_stream *stream)
 
     return ioctl(stream->fd, SIOCOUTQNSD, &unsent) != 0 ||
            unsent < (int)atomic_load(&stream->lowat);
+}
+
+size_t nc_tcp_link_backlog(const struct nc_stream *stream)
+{
+    struct tcp_info info;
+    socklen_t size = sizeof info;
+    int queued = 0;
+    size_t sent;
+
+    if (ioctl(stream->fd, SIOCOUTQ, &queued) != 0 || queued <= 0)
+        return 0;
+    /* Linux before 5.4 does not tell the receiver's window. */
+    if (getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, &info, &size) != 0 ||
+        size < offsetof(struct tcp_info, tcpi_snd_wnd) + sizeof info.tcpi_snd_wnd)
+        return (size_t)queued;
+    sent = (size_t)info.tcpi_unacked * info.tcpi_snd_mss;
+    if (sent < (size_t)queued && sent + 2 * (size_t)info.tcpi_snd_mss >= info.tcpi_snd_wnd)
+        return sent;
+    return (size_t)queued;
 }
 
 void nc_tcp_pace(int fd, uint64_t rate, uint32_t lowat)

@@ -91,7 +91,7 @@ static void encode_page(struct coder *c, uint32_t page, const uint8_t *content, 
 
     if (c->sent[page])
         encode_again(c, page, content);
-    else if (plan->looks_up && try_image_ref(c, page, content, plan->persists))
+    else if (plan->looks_up && try_image_ref(c, page, content, plan->slow_link))
         admit = false; /* a cached file, which the guest rarely changes */
     else
         encode_whole(c, page, content);

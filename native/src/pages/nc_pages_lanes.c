@@ -46,10 +46,7 @@ static struct job *open_job(struct lane *lane, size_t size)
 
     lane->open = malloc(sizeof *lane->open + size);
     if (lane->open != NULL) {
-        *lane->open = (struct job){
-            .round = all->round,
-            .recurs = all->round > 0 || nc_pages_survey_writes(&all->survey, now_ns()),
-        };
+        *lane->open = (struct job){.round = all->round};
         return lane->open;
     }
     (void)nc_err_set(&err, NC_ERR_MEMORY, 0, "out of memory for a page batch");
@@ -336,6 +333,8 @@ int nc_pages_put_page(struct lanes *all, struct page_record record)
     job = lane->open != NULL ? lane->open : open_job(lane, MAX_JOB_PAGES * sizeof record);
     if (job == NULL)
         return NC_ERR_CLOSED;
+    if (job->count == 0)
+        job->recurs = all->round > 0 || nc_pages_survey_writes(&all->survey, now_ns());
     job->records[job->count++] = record;
     if (record.content != NULL)
         job->inputs |= (uint64_t)1 << all->current_input;

@@ -32,6 +32,7 @@ struct job {
 struct flight {
     uint64_t wire_bytes;
     uint64_t content_bytes;
+    uint64_t found_pages;
 };
 
 struct wire {
@@ -98,6 +99,7 @@ struct lanes {
     uint64_t arrived_bytes;
     uint64_t travelling_bytes; /* wire bytes that have not arrived */
     uint64_t link_bytes;       /* those of them that wait for the link rather than the receiver */
+    uint64_t unread_pages;     /* found in an image, and not landed */
     unsigned int input_users[MAX_INPUTS];
     struct pace pace;
     struct windows windows;

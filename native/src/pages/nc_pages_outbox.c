@@ -10,6 +10,9 @@
 
 /* Image pages that an older receiver may have outstanding: enough to keep it busy. */
 #define MAX_AHEAD_PAGES (3 * MAX_FOUND_PAGES)
+/* Batches wait at the receiver for the image pages before them. Beyond so many, the link would
+ * idle: reading a compressed image is slower than a link of 2 Gbit/s. */
+#define MAX_UNREAD_PAGES 2048
 #define MIN_BACKLOG_NS 10000000u
 /* Nothing wakes a thread for a cancellation. */
 #define MAX_NAP_NS 50000000u
@@ -82,7 +85,7 @@ bool nc_pages_poll(struct lanes *all)
         (void)nc_err_set(&err, NC_ERR_CLOSED, 0, "the migration was cancelled");
         (void)nc_pages_fail(all, &err);
     }
-    all->landed_bytes = all->travelling_bytes = all->link_bytes = 0;
+    all->landed_bytes = all->travelling_bytes = all->link_bytes = all->unread_pages = 0;
     for (struct wire *wire = all->wires; wire < all->wires + all->wire_count; wire++) {
         uint64_t there = poll_wire(all, wire), travelling = wire->sent.wire_bytes - there;
         /* A receiver that is behind also blocks its wire, but compressing harder would not help. */
@@ -91,6 +94,7 @@ bool nc_pages_poll(struct lanes *all)
         arrived += there;
         all->landed_bytes += wire->landed.content_bytes;
         all->travelling_bytes += travelling;
+        all->unread_pages += wire->sent.found_pages - wire->landed.found_pages;
         if (travelling > blocked &&
             (wire->handover == NULL || !nc_handover_link_keeps_up(wire->handover)))
             all->link_bytes += travelling - blocked;
@@ -113,10 +117,11 @@ static void write_header(uint8_t *place, int codec, size_t plain_bytes, size_t c
     store32(place + 8, (uint32_t)coded_bytes);
 }
 
-/* Send the first `size` bytes of `buffer`, which stand for `content` bytes; without the lock. */
-static int submit(struct lanes *all, struct wire *wire, struct nc_buffer *buffer, size_t size,
-                  uint64_t content, struct nc_err *err)
+/* Send the first `more.wire_bytes` of `buffer`; without the lock. */
+static int submit(struct lanes *all, struct wire *wire, struct nc_buffer *buffer,
+                  struct flight more, struct nc_err *err)
 {
+    const size_t size = (size_t)more.wire_bytes;
     int code = NC_ERR_OK;
 
     (void)pthread_mutex_lock(&wire->writing);
@@ -126,7 +131,8 @@ static int submit(struct lanes *all, struct wire *wire, struct nc_buffer *buffer
     (void)pthread_mutex_lock(&all->lock);
     wire->batches += size > 0;
     wire->sent.wire_bytes += size;
-    wire->sent.content_bytes += content;
+    wire->sent.content_bytes += more.content_bytes;
+    wire->sent.found_pages += more.found_pages;
     wire->flight_count += wire->flight_count < MAX_FLIGHTS;
     wire->flights[(wire->first_flight + wire->flight_count - 1) % MAX_FLIGHTS] = wire->sent;
     (void)pthread_mutex_unlock(&all->lock);
@@ -147,7 +153,8 @@ int nc_pages_announce(struct lanes *all, struct wire *wire, const uint8_t *plain
     if (code == NC_ERR_OK) {
         write_header(buffer.data, NC_CODEC_RAW, size, size);
         memcpy(buffer.data + BATCH_HEADER_BYTES, plain, size);
-        code = submit(all, wire, &buffer, BATCH_HEADER_BYTES + size, 0, &err);
+        code = submit(all, wire, &buffer, (struct flight){.wire_bytes = BATCH_HEADER_BYTES + size},
+                      &err);
     }
     if (code == NC_ERR_OK)
         return code;
@@ -313,6 +320,7 @@ static int send_job(struct lane *lane, struct nc_err *err)
     if (all->failure.code != NC_ERR_OK)
         return NC_ERR_CLOSED;
     batch.plan = nc_pages_pace_choose(&all->pace, batch.fill, all->closing_in, job->recurs);
+    batch.plan.looks_up &= batch.plan.slow_link || all->unread_pages < MAX_UNREAD_PAGES;
     (void)pthread_mutex_unlock(&all->lock);
     code = code_batch(lane, job, &batch, err);
     if (code == NC_ERR_OK && all->terms->limit > 0) {
@@ -322,8 +330,10 @@ static int send_job(struct lane *lane, struct nc_err *err)
     }
     if (code == NC_ERR_OK) {
         count_batch(all->counts, &lane->coder.counts, &batch);
-        code =
-            submit(all, lane->wire, &batch.buffer, batch.wire_bytes, content_bytes(lane, job), err);
+        code = submit(all, lane->wire, &batch.buffer,
+                      (struct flight){batch.wire_bytes, content_bytes(lane, job),
+                                      lane->coder.counts.found_pages},
+                      err);
     }
     if (lane->wire->handover != NULL)
         nc_handover_release(&batch.buffer);

@@ -14,7 +14,7 @@
 #define DEEP_MIN_BYTES (2 * MIB)
 #define LANE_WIRE_BYTES (3 * MIB)
 /* One lane's queue may be all there is: when it lags, the others run out of input. */
-#define FULL_BYTES (4 * MIB)
+#define FULL_BYTES (2.5 * MIB)
 #define ROUND_TRIPS 1.5
 /* Rates assumed at least, in bytes per nanosecond: a small window must not starve its own meter. */
 #define MIN_CONTENT_RATE 0.025
@@ -115,7 +115,7 @@ struct plan nc_pages_pace_choose(struct pace *pace, double fill, bool urgent, bo
 {
     double wire = fmin(rate(&pace->wire), pace->limit), lowest = 0, highest = 0, wanted;
     const struct rung *rung;
-    bool slow, thrifty;
+    bool slow;
 
     for (unsigned int i = 1; i < RUNGS; i++) {
         double cores = i > LAST_QUICK_RUNG ? fmin(pace->cores, SLOW_RUNG_CORES) : pace->cores;
@@ -129,12 +129,11 @@ struct plan nc_pages_pace_choose(struct pace *pace, double fill, bool urgent, bo
     wanted = pace->effort + PROPORTIONAL_RUNGS * (clamp(fill, 0, 1) - 0.5);
     rung = &ladder[lround(clamp(wanted, lowest, highest))];
     slow = lowest == FIRST_RUNG;
-    thrifty = fill > THRIFTY_FILL || rung->codec != NC_CODEC_RAW;
     return (struct plan){
         .rung = rung,
-        .looks_up = thrifty && wire <= MAX_IMAGE_RATE,
-        .persists = slow,
-        .caches = slow || (thrifty && recurs),
+        .looks_up = slow || (fill > THRIFTY_FILL && wire <= MAX_IMAGE_RATE),
+        .slow_link = slow,
+        .caches = slow || (recurs && (fill > THRIFTY_FILL || rung->codec != NC_CODEC_RAW)),
     };
 }
 

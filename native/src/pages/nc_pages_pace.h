@@ -48,9 +48,9 @@ struct rung {
 /* What one batch is worth spending CPU time on. */
 struct plan {
     const struct rung *rung;
-    bool looks_up; /* in the images */
-    bool persists; /* in that, although pages are not found */
-    bool caches;   /* pages that have no copy yet */
+    bool looks_up;  /* in the images */
+    bool caches;    /* pages that have no copy yet */
+    bool slow_link; /* any saving pays, whatever it costs */
 };
 
 void nc_pages_pace_open(struct pace *pace, unsigned int lanes, unsigned int cpus,

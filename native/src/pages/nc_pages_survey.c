@@ -5,7 +5,7 @@
 #include "nc_crc.h"
 #include "nc_zero.h"
 
-#define MIN_INTERVAL_NS 100000000u
+#define MIN_INTERVAL_NS 30000000u
 /* An idle guest writes to a few pages too. */
 #define MIN_CHANGED_SAMPLES 3
 
@@ -50,6 +50,6 @@ bool nc_pages_survey_writes(struct survey *survey, uint64_t now_ns)
     survey->writes = count_changes(survey) >= MIN_CHANGED_SAMPLES;
     if (survey->began_ns == 0)
         survey->began_ns = now_ns;
-    survey->next_ns = now_ns + MIN_INTERVAL_NS + (now_ns - survey->began_ns) / 2;
+    survey->next_ns = now_ns + MIN_INTERVAL_NS + (now_ns - survey->began_ns);
     return survey->writes;
 }

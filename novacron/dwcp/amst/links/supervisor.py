@@ -484,8 +484,7 @@ class NativeLinkSupervisor:
             await trio.sleep(pause)
             self._leave_dctcp(streams)
             after, now = self.link.counters(), trio.current_time()
-            # A round fills few connections, so a trial of more would only cost their handshakes.
-            is_tuned = self._initiator and not (self._between_sites and self.link.lanes <= 1)
+            is_tuned = self._initiator and self._could_use_more(streams)
             if is_tuned and self._stream_up_since and self.link.transport == "tcp":
                 target = self._controller.observe(
                     self._build_throughput_sample(before, after, now - at, self.link.streams())
@@ -494,6 +493,13 @@ class NativeLinkSupervisor:
                     self._wake.set()
             self._update_metrics()
             before, at = after, now
+
+    def _could_use_more(self, streams: list[StreamStatistics]) -> bool:
+        """Return whether a trial of more connections could gain more than it costs."""
+        if self.link.lanes <= 1:
+            return not self._between_sites  # A round fills few connections.
+        # On a short path one connection carries a lane, and what varies is the CPUs' speed.
+        return not any(0 < stream.min_rtt_us < NEAR_RTT_US for stream in streams)
 
     def _build_throughput_sample(
         self,
