@@ -33,7 +33,7 @@ ENGINE_PREFIX = "nc-"
 MIN_SHOWN_SHARE = 0.005
 REACHES = {
     "busiest_thread_share": 0.15,
-    "cpu_to_multifd": 1.3,
+    "cpu_to_multifd": 1.8,
     "cpu_to_multifd_tls": 0.35,
     "source_growth_mib": 256,
     "disk_python_to_engine": 0.3,
