@@ -23,6 +23,7 @@ from bench.harness import BenchError, Figures, print_progress, run_interleaved
 from bench.vm.migration import report
 from bench.vm.migration.bare_qemu import TIMEOUT_SECONDS
 from bench.vm.migration.contest import OURS, Contest
+from bench.vm.migration.free_memory import warm_free_memory
 from bench.vm.migration.hosts import Hosts, open_hosts
 from bench.vm.migration.node_vm import NodeVm
 from bench.vm.migration.qemu_vm import SETTINGS, QemuVm, resent_page_cost
@@ -177,6 +178,8 @@ def _measure_cell(
         hosts.cap_link(cell.link_gbps)
         if name == OURS and cell.guest == ON_IMAGE:
             ours.wait_indexed()
+        if args.warm_memory:
+            warm_free_memory(2 * (args.memory or MEMORY_MIB) * MIB)
         vm.set_paused(False)
         if cell.write_rate_pages:
             vm.run_workload(cell.write_request(cell.write_rate_pages))

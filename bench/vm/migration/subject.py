@@ -41,6 +41,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     group = parser.add_argument_group("cells: time and downtime by link and guest")
     group.add_argument(
+        "--warm-memory",
+        action="store_true",
+        help="touch free memory before each migration, if this host is a VM that gives it back",
+    )
+    group.add_argument(
         "--cells",
         choices=cells.CELLS,
         default="some",
@@ -81,6 +86,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
         "checkout": str(args.checkout),
         "settings": dict(args.set),
         "downtime_limit_ms": args.downtime_limit,
+        "warm_memory": args.warm_memory,
     }
 
     def save_unfinished(result: dict[str, Any]) -> None:

@@ -300,6 +300,18 @@ async def test_how_a_link_starts_follows_the_mode_of_its_path_and_what_is_agreed
         assert again.encrypted
 
 
+async def test_lanes_on_a_short_path_try_no_further_connections(make_side: MakeSide) -> None:
+    a, b = make_side(1), make_side(2)
+    async with sides(a, b):
+        link = await a.links.link_to(b.node.address)
+        [stream, *_] = await until(link.streams)
+        near, far = stream._replace(min_rtt_us=50), stream._replace(min_rtt_us=20_000)
+        assert a.supervisor()._could_use_more([near])
+        link.lanes = 2
+        assert not a.supervisor()._could_use_more([near])
+        assert a.supervisor()._could_use_more([far])
+
+
 # --- Keeping ---------------------------------------------------------------------------------
 
 
