@@ -196,8 +196,10 @@ static void an_object_trickles_while_a_pipe_has_precedence(void)
         (void)usleep(100);
     }
     CHECK(info.done_chunks >= 2 && most <= 1);
-    finish_lanes(&pair, lanes, 1);
+    /* First, or finish_lanes could count the object's end as that of a lane, and abort the lane. */
+    resume_lanes(lanes);
     CHECK(await(&pair.a, NC_AMST_OBJECT_DONE, LANES + 1));
+    finish_lanes(&pair, lanes, 1);
     end_object(&pair.a, sent);
     end_object(&pair.b, received);
     close_engines(&pair);
