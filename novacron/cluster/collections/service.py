@@ -22,6 +22,7 @@ from novacron.cluster.collections.collection import (
     prefix_of,
 )
 from novacron.cluster.collections.local_copy import ReplicaFile
+from novacron.cluster.collections.patience import BATCHED_PREFIXES, Patience
 from novacron.cluster.state.errors import (
     StateCompactedError,
     StateError,
@@ -43,14 +44,25 @@ logger = logging.getLogger("novacron.state")
 RETRY_SECONDS: Final = 1.0
 SAVE_DELAY_SECONDS: Final = 0.2
 """Changes come in bursts, which share one write to disk."""
+BATCH_SAVE_SECONDS: Final = 30.0
+"""The same for what a large cluster sends in batches, unless another change comes sooner."""
+REFRESH_SECONDS: Final = 1.0
+"""For changes that a voter has held back to arrive; without a voter, the views stay as they are."""
 MAX_CONCURRENT_PUBLISHES: Final = 16
 
 
 class Collections:
     """The cluster's typed records, with a local replica in the file *path*."""
 
-    def __init__(self, store: StateStore, path: Path, is_voter: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        store: StateStore,
+        path: Path,
+        is_voter: Callable[[], bool],
+        is_large: Callable[[], bool] = lambda: False,
+    ) -> None:
         self.is_voter = is_voter
+        self.patience = Patience(is_large)
         self.synchronized = trio.Event()
         """Set after the first full listing; until then the replica dates from the last run."""
         self.stopped = trio.Event()
@@ -72,6 +84,7 @@ class Collections:
         self._erase_requested = False
         self._save_failure = ""
         self._save_requested = trio.Event()
+        self._is_large = is_large
         self._publications: dict[str, Callable[[], Any]] = {}
         self._publish_requested = trio.Event()
         self._watch_scope = trio.CancelScope()
@@ -125,7 +138,15 @@ class Collections:
         """Wait until the views have every change up to *revisions*; the caller sets a deadline."""
         for revision in filter(None, revisions):
             while self._position is None or self._position < revision:
+                self.patience.suspend(REFRESH_SECONDS)
                 await self._advanced.wait()
+
+    async def refresh(self, seconds: float = REFRESH_SECONDS) -> None:
+        """Fetch the changes that a large cluster sends in batches, and keep up for *seconds*."""
+        self.patience.suspend(seconds)
+        if self.patience.is_waiting:
+            with trio.move_on_after(REFRESH_SECONDS):
+                await self.catch_up(await self.patience.wait_fetched())
 
     async def read_all(
         self, collection: Collection[T], *, within: float = DEFAULT_TIMEOUT_SECONDS
@@ -281,7 +302,8 @@ class Collections:
         else:
             self._values[key] = value
         self._unsaved.add(key)
-        self._save_requested.set()
+        if not (key.startswith(BATCHED_PREFIXES) and self._is_large()):
+            self._save_requested.set()
         prefix = prefix_of(key)
         if prefix in self._views:
             self._decode_record_into_view(key, value)
@@ -301,8 +323,9 @@ class Collections:
 
     async def _save_replica_on_change(self) -> None:
         while True:
-            await self._save_requested.wait()
-            await trio.sleep(SAVE_DELAY_SECONDS)
+            with trio.move_on_after(BATCH_SAVE_SECONDS):
+                await self._save_requested.wait()
+                await trio.sleep(SAVE_DELAY_SECONDS)
             self._save_requested = trio.Event()
             with trio.CancelScope(shield=True):
                 await self._save_replica()
