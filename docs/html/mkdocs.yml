@@ -143,6 +143,7 @@ nav:
       - internals/controllers.md
       - internals/commands.md
       - internals/vms.md
+      - internals/migration-speed.md
       - internals/migration-downtime.md
       - internals/large-clusters.md
       - internals/vm-location.md

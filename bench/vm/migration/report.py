@@ -31,7 +31,8 @@ FIGURES = (
 checks nothing and copies no disk, it lasts from the start of one process to the end of the other.
 The three parts of the downtime end with the mirrors, with QEMU's migration, and with the pause.
 """
-REACH_TO_TLS, REACH_TO_CLEAR, REACH_DOWNTIME_MS = 0.8, 0.95, 40
+REACH_TO_TLS, REACH_TO_CLEAR, REACH_DOWNTIME_MS = 0.8, 0.8, 40
+REACH_UNCAPPED_TO_CLEAR = 1.3
 
 
 def _medians(runs: Sequence[Figures]) -> dict[str, Any]:
@@ -116,9 +117,10 @@ def _verdicts(cell: dict[str, Any]) -> list[str]:
         return f" (goal {reach}{'' if value <= reach else ', MISSED'})" if applies else ""
 
     found = []
+    to_clear = REACH_TO_CLEAR if cell["link_gbps"] else REACH_UNCAPPED_TO_CLEAR
     for kind, words, reach, applies in (
         ("tls", "encrypted", REACH_TO_TLS, True),
-        ("clear", "in the clear", REACH_TO_CLEAR, 0 < cell["link_gbps"] <= 1),
+        ("clear", "in the clear", to_clear, cell["link_gbps"] in (0, 1)),
     ):
         if (ratio := cell[f"ratio_seconds_to_{kind}"]) is not None:
             bound = "" if cell[f"best_{kind}"] else "less than "
