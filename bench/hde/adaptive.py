@@ -7,12 +7,13 @@ import contextlib
 import math
 import os
 import tempfile
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 from bench.amst.pair import SHARED_MEMORY, default_threads, parse_size
-from bench.harness import BenchError, percentile, print_progress, run_interleaved
+from bench.harness import BenchError, percentile, print_progress
 from bench.hde import micro, zstd_adapt
 from bench.hde.data import MIB, NAMES, Dataset, DatasetGenerator
 from bench.hde.link import KINDS_BY_OPTION, LinkKind, emulate_link, parse_kinds
@@ -25,19 +26,13 @@ from bench.hde.pair import (
     WorkerPair,
     start_pair,
 )
+from bench.hde.rounds import find_losers, needs_round
 from bench.lab.netns import LabError
 from novacron._native import hde
 
 _BASELINE = "zstd_adapt"
 _TIMEOUT_SECONDS = 120.0
 """Per transfer; many times the duration of the slowest."""
-_CELL_SECONDS = 6.0
-"""Time budget that allows a cell extra rounds, because short transfers vary the most."""
-_MAX_ROUNDS = 15
-_MAX_CELL_SECONDS = 45.0
-"""Caps even a cell's minimum rounds; a busy host would otherwise need an hour."""
-_CONTENDER_FACTOR = 1.6
-"""With --brief, a fixed codec that took this much longer than the fastest is not repeated."""
 _FIXED_NAMES = tuple(way.name for way in FIXED)
 
 
@@ -47,13 +42,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--links", default=",".join(KINDS_BY_OPTION), help="links (default: %(default)s)"
     )
     parser.add_argument(
-        "--rounds", type=int, help="rounds per data set and link (default: by link and duration)"
+        "--rounds",
+        type=int,
+        help="rounds per data set and link (default: at least 3, and more of short transfers)",
     )
     parser.add_argument("--size", help="data set size in bytes, such as 64M (default: by link)")
     parser.add_argument(
         "--brief",
         action="store_true",
-        help="a quarter of the data, only the engine's codecs, and only close ones repeated",
+        help="a quarter of the data, and only the engine's codecs",
     )
     parser.add_argument("--seed", type=int, default=1, help="random seed for the data (default: 1)")
     parser.add_argument(
@@ -183,25 +180,26 @@ def measure_cell(
                 data, ends.place, target, ends.congestion, _TIMEOUT_SECONDS
             ),
         )
-    run_interleaved(list(subjects.values()), 1, warm_up=0)
-    if brief:
-        first = {name: moved[name][0].seconds for name in _FIXED_NAMES if name in moved}
-        for name, seconds in first.items():
-            if seconds > _CONTENDER_FACTOR * min(first.values()):
-                del subjects[name]
-    again = choose_rounds(kind, rounds, sum(runs[0].seconds for runs in moved.values())) - 1
-    if again:
-        run_interleaved(list(subjects.values()), again, warm_up=0)
+    for once in subjects.values():
+        once()
+    repeated = [name for name in (ADAPTIVE.name, *_FIXED_NAMES) if name in moved]
+    done = 1
+    extra_from = time.monotonic()
+    while ADAPTIVE.name in moved and (
+        needs_round(kind, moved[ADAPTIVE.name], time.monotonic() - extra_from)
+        if rounds is None
+        else done < rounds
+    ):
+        fixed = {name: moved[name] for name in _FIXED_NAMES if name in repeated and name in moved}
+        losers = find_losers(kind, fixed)
+        # The order reverses each round, so that drift affects all alike.
+        repeated = [name for name in reversed(repeated) if name not in losers]
+        for name in repeated:
+            subjects[name]()
+        done += 1
+        if done <= kind.rounds:
+            extra_from = time.monotonic()
     return {"data": data.name, "link": kind.name} | summarize_cell(data, moved, errors)
-
-
-def choose_rounds(kind: LinkKind, requested: int | None, round_seconds: float) -> int:
-    """Return how many rounds to measure, given that the first took *round_seconds*."""
-    if requested is not None:
-        return requested
-    seconds = max(round_seconds, 1e-3)
-    least = max(1, min(kind.rounds, int(_MAX_CELL_SECONDS / seconds)))
-    return max(least, min(_MAX_ROUNDS, int(_CELL_SECONDS / seconds)))
 
 
 def summarize_cell(
@@ -209,7 +207,8 @@ def summarize_cell(
 ) -> dict[str, Any]:
     """Return the results for one data set on one link."""
     seconds = {name: percentile([one.seconds for one in runs], 0.5) for name, runs in moved.items()}
-    fixed = {name: seconds[name] for name in _FIXED_NAMES if name in seconds}
+    runs_of = {name: len(moved[name]) for name in _FIXED_NAMES if name in moved}
+    fixed = {name: seconds[name] for name in runs_of if runs_of[name] == max(runs_of.values())}
     best = min(fixed, key=lambda name: fixed[name]) if fixed else None
     adaptive = seconds.get(ADAPTIVE.name)
 
@@ -242,6 +241,7 @@ def summarize_cell(
         },
         "size_bytes": data.size,
         "rounds": max((len(runs) for runs in moved.values()), default=0),
+        "rounds_by_way": {name: len(runs) for name, runs in moved.items()},
         "verified": not errors,
         "coding": moved[ADAPTIVE.name][-1].coding if ADAPTIVE.name in moved else None,
     }
@@ -300,13 +300,14 @@ def as_text(result: dict[str, Any]) -> str:
         "",
         f"{'data':<13}{'link':<12}{'MiB':>5} |"
         + "".join(f"{name:>11}" for name in names)
-        + f" |{'best':>7}{'/ best':>8}{'/ --adapt':>10}{'wire':>9}",
+        + f" |{'rounds':>7}{'best':>7}{'/ best':>8}{'/ --adapt':>10}{'wire':>9}",
     ]
     for row in result["cells"]:
         lines.append(
             f"{row['data']:<13}{row['link']:<12}{row['size_bytes'] / MIB:>5.0f} |"
             + "".join(f"{_format_number(row[f'{name}_s'], 3):>11}" for name in names)
-            + f" |{row['best_fixed'] or '-':>7}{_format_number(row['ratio_to_best'], 3):>8}"
+            + f" |{row['rounds']:>7}{row['best_fixed'] or '-':>7}"
+            f"{_format_number(row['ratio_to_best'], 3):>8}"
             f"{_format_number(row['ratio_to_zstd_adapt'], 2):>10}"
             f"{_format_number((row['wire_bytes'] or 0) / MIB, 2):>9}"
         )

@@ -29,14 +29,14 @@ class LinkKind:
     delay_ms: float = 0.0
     streams: int = 4
     """A node's initial stream count for this kind of link."""
-    rounds: int = 1
-    """Minimum rounds; rate-limited links vary little and need few."""
+    rounds: int = 3
+    """Minimum rounds."""
 
 
 KINDS = (
     LinkKind("10 Mbit/s", 10e6, 6 * MIB, 8 * MIB, delay_ms=_DELAY_MS),
     LinkKind("100 Mbit/s", 100e6, 48 * MIB, 64 * MIB, delay_ms=_DELAY_MS),
-    LinkKind("1 Gbit/s", 1e9, 256 * MIB, 1024 * MIB, rounds=3),
+    LinkKind("1 Gbit/s", 1e9, 256 * MIB, 1024 * MIB),
     LinkKind("loopback", None, 256 * MIB, 1024 * MIB, streams=1, rounds=5),
 )
 KINDS_BY_OPTION = {"10m": KINDS[0], "100m": KINDS[1], "1g": KINDS[2], "loopback": KINDS[3]}

@@ -1,15 +1,16 @@
 /* HDE (hybrid data encoding) selects a codec for each chunk. Pure: no clock, allocation or codec
- * calls; the caller reports timings and receives decisions.
+ * calls; the caller reports what it sees and receives decisions.
  *
- * Throughput is limited by the encoder threads and by the link, which carries fewer bytes at a
- * higher compression ratio. For each rung c of a ladder of codecs
+ * A byte on the wire has a price in CPU time, and each chunk takes the rung c of a ladder of codecs
+ * with the lowest
  *
- *     goodput(c) = min(cores / (encode_ns(c) + shrink * content_ns + wire_ns / ratio(c)),
- *                      link * ratio(c))
+ *     encode_ns(c) + price / ratio(c)
  *
- * is predicted from measurements, and the largest wins. Speed and ratio are tracked per content
- * class, determined by how well a small sample of the chunk compresses, so that a change of content
- * immediately uses the estimates for that kind of content. */
+ * The price rises while the threads wait for the link, and falls while the link waits for them. It
+ * settles where both are busy, which usually mixes two rungs. See docs/internals/encoding.md.
+ *
+ * Speed and ratio are tracked per content class, determined by how well a small sample of the chunk
+ * compresses, so that a change of content immediately uses the estimates for that kind. */
 #ifndef NC_HDE_H
 #define NC_HDE_H
 
@@ -45,52 +46,37 @@ enum nc_hde_why {
     NC_HDE_WHY_MAX
 };
 
-/* Whether data waits for the link as a chunk is decided. It settles the choice while the link's
- * rate is only guessed. */
-enum nc_hde_queue { NC_HDE_QUEUE_UNKNOWN, NC_HDE_QUEUE_EMPTY, NC_HDE_QUEUE_LONG };
-
-struct nc_hde_known {
-    double encode_ns; /* CPU time per content byte */
-    double ratio;     /* content bytes per wire byte */
-    double weight;    /* bytes behind both moving averages */
-    uint32_t count;   /* chunks measured; 0: initial estimate */
-    uint32_t age;     /* chunks of this class since the last measurement */
-    bool trying;      /* the first trial chunk is being encoded */
-};
-
-/* Exponentially weighted cost per byte. */
-struct nc_hde_cost {
-    double bytes;
-    double ns;
+/* What is known of a content class. Chunks differ more than neighbouring rungs do, so a measurement
+ * mostly corrects the whole class, and only slowly its own rung. */
+struct nc_hde_content {
+    double slowness; /* logarithm of the encoding time relative to the defaults */
+    double gain;     /* logarithm of the ratio of zstd 1 */
+    double weight;   /* bytes behind both averages; 0: not measured */
+    double rung_slowness[NC_HDE_RUNGS];
+    double rung_gain[NC_HDE_RUNGS]; /* relative to the class's */
+    uint32_t uncoded;               /* chunks since one was compressed */
+    uint8_t rung;                   /* of the last chunk, ignoring probes */
 };
 
 struct nc_hde_chooser {
     uint32_t allowed; /* bit per rung; RAW always */
-    double cores;     /* threads that encode for the link now */
-    double shrink;    /* content bytes per byte of the next codec input; above 1 for a delta */
-    double link;      /* estimated wire bytes per nanosecond */
-    bool link_known;
-    bool provisional;   /* `link` is a provisional estimate from nc_hde_glimpse */
-    bool encoder_bound; /* in the last window */
-    bool raised;        /* `link` was raised above the measured rate as a probe */
-    double raised_to;
-    double proven; /* while raised: the rate before, or the highest seen since */
-    enum nc_hde_queue queue;
-    double unqueued_bytes; /* sent since the threads last waited for the link, or it was raised */
-    uint64_t hold_ns;      /* back-off after a failed probe */
-    uint64_t hold_until_ns;
-    struct nc_hde_cost content;    /* per content byte: reading, checksum, delta */
-    struct nc_hde_cost wire;       /* per wire byte: sealing, sending */
-    struct nc_hde_cost contention; /* wall time per CPU time: contention */
-    double cpu_factor;             /* this host's encoding time relative to the defaults */
-    double calibration;            /* observed goodput / predicted goodput */
-    double window_bytes;
-    double window_queued_bytes; /* of these, decided behind a long queue */
-    double window_predicted_ns;
+    double price;     /* nanoseconds of CPU time that saving one wire byte may cost */
+    double min_price;
+    double max_price;
+    double fill;         /* of the link's queue, with the last chunk that became ready */
+    double run;          /* chunks in a row that found it full, or if negative, empty */
+    enum nc_hde_why why; /* what last moved the price */
+    bool was_full;       /* the queue, at any time */
+    double link;         /* wire bytes per nanosecond, or a lower bound; 0: not measured */
+    double slowness;     /* of this host, as in nc_hde_content */
+    double capacity;     /* `link` when a thread last waited for it; 0 if that is long ago */
+    double load;         /* the last window's rate as a share of that; 0: unknown */
+    uint32_t windows_since_wait;
+    bool cpu_bound;     /* in the last window, whatever the queue shows */
+    bool window_dry;    /* the queue was empty during this window */
+    bool window_waited; /* a thread waited for the link during it */
     uint32_t windows;
-    struct nc_hde_known known[NC_HDE_CLASSES][NC_HDE_RUNGS];
-    uint8_t best[NC_HDE_CLASSES];
-    uint32_t explored[NC_HDE_CLASSES]; /* chunks since another rung was tried */
+    struct nc_hde_content contents[NC_HDE_CLASSES];
 };
 
 /* Initialise a chooser. link: expected bytes per second; 0 if unknown. */
@@ -99,39 +85,48 @@ void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link);
 uint32_t nc_hde_ladder(unsigned codecs, int level_min, int level_max);
 /* Classify content whose `size`-byte sample compressed to `coded` bytes (0: incompressible). */
 int nc_hde_class(size_t size, size_t coded);
-/* Choose the rung for the next chunk of `size` bytes; sets `ret_why` if the class's rung
- * changed. */
-int nc_hde_decide(struct nc_hde_chooser *chooser, int content_class, size_t size,
-                  enum nc_hde_why *ret_why);
-/* Return the predicted goodput in content bytes per nanosecond. */
-double nc_hde_goodput(const struct nc_hde_chooser *chooser, int content_class, int rung);
-/* Record that `size` bytes compressed to `wire` in `encode_ns` of CPU time (0 for RAW) and
- * `took_ns` of wall time. */
+
+/* What a thread sees before it encodes a chunk, and again afterwards. */
+struct nc_hde_queue {
+    double fill;  /* data that waits for the link: 0 for none, 1 for plenty */
+    double idle;  /* share of the thread's time since its last chunk that it waited; 1 at first */
+    double burst; /* if idle with an empty queue: the delivery rate in bytes per nanosecond, or 0 */
+    size_t size;  /* of the codec's input */
+};
+/* Before: a thread that waited for the link raises the price. */
+void nc_hde_begin_chunk(struct nc_hde_chooser *chooser, const struct nc_hde_queue *queue);
+/* Afterwards: a queue that ran empty meanwhile lowers it. `wire`: the chunk's encoded size. */
+void nc_hde_end_chunk(struct nc_hde_chooser *chooser, const struct nc_hde_queue *queue,
+                      size_t wire);
+/* A thread with a smaller idle share has no time to spare. */
+#define NC_HDE_MIN_IDLE 0.1
+
+/* Return whether the CPUs are the limit: no codec pays, so chunks need not even be sampled. */
+bool nc_hde_is_off(const struct nc_hde_chooser *chooser);
+/* Choose the rung for the next chunk; sets `ret_why` if the class's rung changed. */
+int nc_hde_decide(struct nc_hde_chooser *chooser, int content_class, enum nc_hde_why *ret_why);
+
+struct nc_hde_estimate {
+    double encode_ns; /* CPU time per content byte */
+    double ratio;     /* content bytes per wire byte */
+};
+struct nc_hde_estimate nc_hde_estimate(const struct nc_hde_chooser *chooser, int content_class,
+                                       int rung);
+/* Record that `size` bytes compressed to `wire` in `encode_ns` of CPU time. */
 void nc_hde_learn(struct nc_hde_chooser *chooser, int content_class, int rung, size_t size,
-                  size_t wire, double encode_ns, double took_ns);
-/* Record a chunk's costs other than encoding. */
-void nc_hde_learn_rest(struct nc_hde_chooser *chooser, size_t size, double content_ns, size_t wire,
-                       double wire_ns);
+                  size_t wire, double encode_ns);
 
-/* Estimate the link rate from kernel counters: `wire` bytes delivered in `busy_ns` with data in
- * flight. For short transfers, which end before their first measurement window. */
-void nc_hde_glimpse(struct nc_hde_chooser *chooser, double wire, double busy_ns);
-
+/* A measurement of the link. It bounds the price, and tells whether an empty queue means an idle
+ * link. */
 struct nc_hde_window {
     double ns;
-    double wire;    /* wire bytes acknowledged */
-    double content; /* the same, before encoding */
-    double cores;   /* threads that serve the link */
-    double idle;    /* fraction of their time spent waiting, 0 to 1 */
-    double burst;   /* peak delivery rate of a stream in bytes per nanosecond; 0: unknown */
-    bool held;      /* limited by the source or flow control, not by link or encoder */
-    uint64_t now_ns;
+    double wire;         /* wire bytes acknowledged */
+    double threads;      /* that serve the link, within the CPU budget */
+    double stalled;      /* share of their time in which they had work but no CPU, 0 to 1 */
+    bool receiver_bound; /* TCP mostly waited for the receiver to read */
 };
 /* Return the next measurement window's length; early ones are short to correct estimates fast. */
 uint64_t nc_hde_window_ns(const struct nc_hde_chooser *chooser);
 void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *window);
-
-/* The encoder threads are the bottleneck if their idle fraction is below this. */
-#define NC_HDE_BUSY_IDLE 0.15
 
 #endif

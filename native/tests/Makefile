@@ -25,7 +25,7 @@ endif
 TESTS := $(BUILD)/test_amst_pace $(BUILD)/test_amst_faults $(MODULES:%=$(BUILD)/test_%) \
   $(BUILD)/test_amst_coding $(BUILD)/test_amst_lanes $(BUILD)/test_amst_disk $(BUILD)/test_amst_abort $(BUILD)/test_pages_images $(BUILD)/test_pages_lanes $(BUILD)/test_first_calls $(BUILD)/test_codec_missing \
   $(BUILD)/test_rdma_flow $(BUILD)/test_rdma_failure $(BUILD)/test_amst_rdma $(BUILD)/test_verbs_abi \
-  $(BUILD)/test_launcher
+  $(BUILD)/test_launcher $(BUILD)/test_amst_choice
 ifeq ($(VARIANT),thread)
 # These start no second thread, so there is no race to find in them.
 ONE_THREAD := err clock tcp crc crypto frame hde codec codec_missing copy delta zero cdc launcher verbs_abi

@@ -1,379 +1,278 @@
-/* The choice of codecs, held against a link and encoders that are simulated: no clock, no codec. */
-#include <math.h>
-#include <string.h>
-
+/* The choice of codecs, in simulated transfers with measured costs: no clock, no codec. */
 #include "check.h"
+#include "hde_world.h"
 #include "nc_codec.h"
-#include "nc_hde.h"
 
-#define MIB (1024.0 * 1024)
 #define EVERYTHING 0x106u /* lz4, zstd, delta */
-#define ALL ((1u << NC_HDE_RUNGS) - 1)
+#define COUNT(array) (sizeof(array) / sizeof *(array))
+#define ONLY(kind) ((const struct content *const[]){kind, NULL})
+#define MBIT 0.000125
+#define GBIT 0.125
 
-/* What content is: of which class samples are, and what each rung makes of it. */
-struct content {
-    int class;
-    double ns[NC_HDE_RUNGS];
-    double ratio[NC_HDE_RUNGS];
-};
-
-static const struct content LIBRARIES = {
-    .class = 5, .ns = {0, 1.2, 1.35, 1.9, 3.4, 9, 22}, .ratio = {1, 2.7, 2.75, 3.9, 4.3, 4.6, 4.7}};
-static const struct content LOGS = {
-    .class = 6, .ns = {0, 0.5, 0.7, 0.8, 1.1, 4, 10}, .ratio = {1, 5, 6, 9, 10, 11, 11.5}};
+static const struct content LIBRARIES = {3,
+                                         1,
+                                         {0, 2, 2.25, 3.2, 6.4, 16, 29},
+                                         {0, 0.5, 0.65, 1.1, 1.2, 1.1, 1.2},
+                                         {1, 2.12, 1.99, 2.87, 3.11, 3.27, 3.3}};
+static const struct content LOGS = {5,
+                                    1,
+                                    {0, 1.67, 2, 2.55, 4.3, 15, 26},
+                                    {0, 0.35, 0.7, 0.8, 0.8, 0.9, 0.8},
+                                    {1, 3.48, 3.3, 5.73, 5.51, 6.2, 6.57}};
 static const struct content NOISE = {
-    .class = 0, .ns = {0, 0.08, 0.2, 0.25, 0.9, 4, 9}, .ratio = {1, 1, 1, 1, 1, 1, 1}};
+    0, 1, {0, 0.1, 0.2, 0.25, 0.6, 2, 5}, {0}, {1, 1, 1, 1, 1, 1, 1}};
+/* A delta with 64 random words per page: only entropy coding gains anything. */
+static const struct content DIRTY = {0,
+                                     0.155,
+                                     {0, 0.15, 0.3, 1.5, 2, 6, 12},
+                                     {0, 0, 0, 1, 1, 1, 1},
+                                     {1, 1, 1, 1.05, 1.05, 1.05, 1.05}};
+/* The delta of a chunk that hardly changed. */
+static const struct content UNCHANGED = {
+    4, 0.001, {0, 5, 12, 20, 25, 40, 60}, {0, 1, 3, 6, 6, 6, 6}, {1, 2, 2, 2.5, 2.5, 2.5, 2.5}};
 
-struct world {
-    struct nc_hde_chooser chooser;
-    double link; /* bytes a nanosecond */
-    double cores;
-    double content_ns;
-    double wire_ns;
-    double crowd; /* nanoseconds that one of encoding takes; 0: one */
-    double now;
-    double at; /* of the window */
-    double wire;
-    double moved;
-    double busy;
-};
+static const struct content *const PHASES[] = {&LOGS, &NOISE, &LIBRARIES, NULL};
+static const struct content *const IMAGE[] = {&UNCHANGED, &UNCHANGED, &UNCHANGED,
+                                              &UNCHANGED, &UNCHANGED, &UNCHANGED,
+                                              &UNCHANGED, &LIBRARIES, NULL};
 
-static double cost(const struct world *world, const struct content *content, int rung)
+/* Both ends on two cores, as in the benchmark. */
+static struct setting one_host(double link)
 {
-    return (content->ns[rung] + world->content_ns + world->wire_ns / content->ratio[rung]) /
-           world->cores;
+    return (struct setting){.link = link, .threads = 2, .streams = 4, .cores = 2, .shared = true};
 }
 
-/* Nanoseconds a byte of content takes when always sent with that rung. */
-static double fixed(const struct world *world, const struct content *content, int rung)
+static struct setting two_hosts(double link, int threads)
 {
-    double encoders = cost(world, content, rung);
-    double link = 1 / (world->link * content->ratio[rung]);
-
-    return encoders > link ? encoders : link;
+    return (struct setting){.link = link, .threads = threads, .streams = 4, .cores = threads};
 }
 
-static double best_fixed(const struct world *world, const struct content *content)
+static double best_fixed_ns(struct setting setting, const struct content *const *contents, int run,
+                            int count)
 {
-    double best = fixed(world, content, 0);
+    static const int rungs[] = {NC_HDE_RAW, NC_HDE_LZ4, NC_HDE_ZSTD_1, NC_HDE_ZSTD_3};
+    double best = INFINITY;
 
-    for (int rung = 1; rung < NC_HDE_RUNGS; rung++)
-        best = fmin(best, fixed(world, content, rung));
+    for (size_t i = 0; i < COUNT(rungs); i++) {
+        struct world world = open_world(setting, rungs[i]);
+
+        best = fmin(best, transfer(&world, contents, run, count));
+    }
     return best;
 }
 
-/* Moves one chunk; the link and the encoders work at once, as fast as the slower of the two. */
-static int move(struct world *world, const struct content *content)
+/* Check the time of the best fixed codec as a share of the chooser's, and return it. */
+static double check_share(struct world *world, const struct content *const *contents, int run,
+                          int count, double least)
 {
-    enum nc_hde_why why;
-    int rung = nc_hde_decide(&world->chooser, content->class, (size_t)MIB, &why);
-    double wire = MIB / content->ratio[rung];
-    double encoders = cost(world, content, rung) * MIB;
-    double link = wire / world->link;
-    double took = fmax(encoders, link);
+    const struct setting *setting = &world->setting;
+    double share =
+        best_fixed_ns(*setting, contents, run, count) / transfer(world, contents, run, count);
 
-    nc_hde_learn(&world->chooser, content->class, rung, (size_t)MIB, (size_t)wire,
-                 content->ns[rung] * MIB, content->ns[rung] * MIB * fmax(1, world->crowd));
-    nc_hde_learn_rest(&world->chooser, (size_t)MIB, world->content_ns * MIB, (size_t)wire,
-                      world->wire_ns * wire);
-    world->now += took;
-    world->wire += wire;
-    world->moved += MIB;
-    world->busy += encoders;
-    if (world->now - world->at >= (double)nc_hde_window_ns(&world->chooser)) {
-        double ns = world->now - world->at;
-        struct nc_hde_window window = {.ns = ns,
-                                       .wire = world->wire,
-                                       .content = world->moved,
-                                       .cores = world->cores,
-                                       .idle = fmax(0, 1 - world->busy / ns),
-                                       .burst = world->link,
-                                       .now_ns = (uint64_t)world->now};
-
-        nc_hde_observe(&world->chooser, &window);
-        world->at = world->now;
-        world->wire = world->moved = world->busy = 0;
+    if (share < least) {
+        (void)fprintf(stderr, "class %d, %g Gbit/s, %d threads, %g cores, %d chunks: %.3f; by rung",
+                      contents[0]->class, setting->link / GBIT, setting->threads, setting->cores,
+                      count, share);
+        for (int rung = 0; rung < NC_HDE_RUNGS; rung++)
+            (void)fprintf(stderr, " %d", world->chunks[rung]);
+        (void)fprintf(stderr, "\n");
     }
-    return rung;
+    CHECK(share >= least);
+    return share;
 }
 
-static struct world open_world(double link, double cores, double hint)
+static double check_first_transfer(struct setting setting, const struct content *const *contents,
+                                   int run, int count, double least)
 {
-    struct world world = {.link = link, .cores = cores, .content_ns = 0.08, .wire_ns = 0.35};
+    struct world world = open_world(setting, ADAPTIVE);
 
-    nc_hde_open(&world.chooser, ALL, hint);
-    return world;
+    return check_share(&world, contents, run, count, least);
 }
 
-/* Time of the best fixed rung, as a share of what was taken. */
-static double against_best(struct world *world, const struct content *content, int chunks)
+static void it_reaches_the_best_fixed_codec_in_the_cells_of_the_benchmark(void)
 {
-    double began = world->now;
+    static const struct content *const contents[] = {&LIBRARIES, &LOGS, &NOISE, &DIRTY};
+    const struct {
+        struct setting setting;
+        int chunks;
+    } links[] = {
+        {one_host(10 * MBIT), 6},
+        {one_host(100 * MBIT), 48},
+        {one_host(GBIT), 256},
+        {{.link = 4, .threads = 1, .streams = 1, .cores = 2, .shared = true, .hint = 4e9}, 256},
+    };
+    double log_sum = 0;
 
-    for (int i = 0; i < chunks; i++)
-        (void)move(world, content);
-    return best_fixed(world, content) * MIB * chunks / (world->now - began);
+    for (size_t l = 0; l < COUNT(links); l++) {
+        int chunks = links[l].chunks;
+
+        for (size_t c = 0; c < COUNT(contents); c++)
+            log_sum +=
+                log(check_first_transfer(links[l].setting, ONLY(contents[c]), 1, chunks, 0.93));
+        log_sum += log(check_first_transfer(links[l].setting, PHASES, chunks / 3, chunks, 0.93));
+        log_sum +=
+            log(check_first_transfer(links[l].setting, IMAGE, 2, chunks < 16 ? 16 : chunks, 0.93));
+    }
+    CHECK(exp(log_sum / (double)(COUNT(links) * (COUNT(contents) + 2))) >= 0.99);
 }
 
-static void it_is_close_to_the_best_on_every_link(void)
+static void it_is_close_to_the_best_between_two_hosts(void)
 {
-    static const struct content *contents[] = {&LIBRARIES, &LOGS, &NOISE};
-    /* 10 Mbit/s to 40 Gbit/s */
-    static const double links[] = {0.00125, 0.0125, 0.0375, 0.125, 0.3, 1.25, 5};
+    static const double links[] = {300 * MBIT, GBIT, 2.5 * GBIT, 10 * GBIT, 40 * GBIT};
 
-    for (size_t c = 0; c < 3; c++) {
-        for (size_t l = 0; l < sizeof links / sizeof links[0]; l++) {
-            for (double which = 0; which < 8; which++) {
-                double cores = 1 + fmod(which, 4);
-                double hint = which < 4 ? 0 : links[l] * 1e9;
-                struct world world = open_world(links[l], cores, hint);
-                double share = against_best(&world, contents[c], 1000);
-                /* The gigabyte is over before the first guess of such a link is mended; it is known
-                 * from other measurements as a rule. */
-                double least = links[l] > 1 && hint == 0 ? 0.75 : 0.96;
-
-                if (share < least)
-                    (void)fprintf(stderr, "content %zu link %g cores %g: %.3f\n", c, links[l],
-                                  cores, share);
-                CHECK(share >= least);
-            }
+    for (size_t l = 0; l < COUNT(links); l++) {
+        for (int threads = 1; threads <= 4; threads *= 2) {
+            check_first_transfer(two_hosts(links[l], threads), ONLY(&LIBRARIES), 1, 400, 0.9);
+            check_first_transfer(two_hosts(links[l], threads), ONLY(&LOGS), 1, 400, 0.9);
         }
     }
 }
 
-/* Transfers that are over before much is known. On a machine with other work each thread has to
- * wait now and then, and one of the first few chunks that took ten times as long must not decide
- * for the rest. */
-static void a_short_transfer_is_not_at_the_mercy_of_its_first_chunks(void)
+static void it_is_close_to_the_best_on_a_busy_host(void)
 {
-    static const struct content *contents[] = {&LIBRARIES, &LOGS};
-    static const double links[] = {0.0125, 0.125};
+    for (double cores = 0.25; cores < 2; cores *= 2) {
+        /* On a quarter of a core, no codec wins, and the first chunks weigh more. */
+        double least = cores < 0.5 ? 0.8 : 0.9;
+        struct setting setting = one_host(GBIT);
 
-    for (size_t c = 0; c < 2; c++) {
-        for (size_t l = 0; l < 2; l++) {
-            for (int interrupted = 0; interrupted < 4; interrupted++) {
-                struct world world = open_world(links[l], 2, 0);
-                double share;
-
-                world.chooser.cores = 2;
-                for (int i = 0; i < 16; i++) {
-                    world.crowd = i == interrupted ? 10 : 1;
-                    (void)move(&world, contents[c]);
-                }
-                share = best_fixed(&world, contents[c]) * MIB * 16 / world.now;
-                if (share < 0.9)
-                    (void)fprintf(stderr, "content %zu link %g interrupted %d: %.3f\n", c, links[l],
-                                  interrupted, share);
-                CHECK(share >= 0.9);
-            }
-        }
+        setting.cores = cores;
+        check_first_transfer(setting, ONLY(&LIBRARIES), 1, 128, least);
+        check_first_transfer(setting, ONLY(&LOGS), 1, 128, least);
     }
 }
 
-static int first_rung(double hint, double wire, double busy_ns)
+static void one_stream_is_enough(void)
 {
-    struct world world = open_world(1, 2, hint);
+    static const double links[] = {10 * MBIT, 100 * MBIT, GBIT};
 
-    nc_hde_glimpse(&world.chooser, wire, busy_ns);
-    return move(&world, &LIBRARIES);
-}
+    for (size_t l = 0; l < COUNT(links); l++) {
+        struct setting setting = two_hosts(links[l], 1);
 
-static void a_glimpse_of_the_link_replaces_the_guess_and_nothing_better(void)
-{
-    int guessed = first_rung(0, 0, 0);
-
-    CHECK(first_rung(0, 250e3, 20e6) > guessed); /* 100 Mbit/s */
-    CHECK(first_rung(0, 25e6, 20e6) == guessed); /* 10 Gbit/s: left to the first window */
-    CHECK(first_rung(0, 1e3, 20e6) == guessed);  /* the greetings */
-    CHECK(first_rung(0, 1e6, 1e6) == guessed);   /* a token bucket's burst */
-    CHECK(first_rung(1.25e9, 250e3, 20e6) == first_rung(1.25e9, 0, 0));
-}
-
-static void the_dearest_rungs_are_not_taken_on_a_guess(void)
-{
-    for (int class = 0; class < NC_HDE_CLASSES; class++) {
-        struct world world = open_world(1, 4, 0);
-        enum nc_hde_why why;
-
-        world.chooser.cores = 4;
-        CHECK(nc_hde_decide(&world.chooser, class, (size_t)MIB, &why) <= NC_HDE_ZSTD_3);
+        setting.streams = 1;
+        check_first_transfer(setting, ONLY(&LIBRARIES), 1, 48, 0.9);
     }
 }
 
-/* The difference to a base may be a few hundred bytes, whose time is all overhead. */
-static void a_tiny_piece_does_not_make_the_machine_seem_slow(void)
+static void a_short_transfer_survives_the_first_guess(void)
 {
-    struct world world = open_world(0.125, 1, 0);
-    struct nc_hde_chooser *chooser = &world.chooser;
-
-    nc_hde_learn(chooser, 2, NC_HDE_ZSTD_3, 600, 400, 600 * 100, 600 * 100);
-    CHECK(move(&world, &LIBRARIES) == first_rung(0, 0, 0));
-    nc_hde_learn(chooser, 2, NC_HDE_ZSTD_3, 1000000, 500000, 3e6, 3e6);
-    CHECK(chooser->known[2][NC_HDE_ZSTD_3].encode_ns < 3.1);
+    check_first_transfer(one_host(GBIT), ONLY(&LIBRARIES), 1, 32, 0.9);
+    check_first_transfer(one_host(GBIT), ONLY(&LOGS), 1, 32, 0.9);
 }
 
-static void observe(struct world *world, double ns, double wire, double idle)
+/* Run a while, then check that `count` more chunks need neither a codec nor a sample. */
+static void check_that_it_stays_off(struct setting setting, int count)
 {
-    struct nc_hde_window window = {
-        .ns = ns, .wire = wire, .content = 4 * MIB, .cores = 2, .idle = idle, .burst = 5};
+    struct world world = open_world(setting, ADAPTIVE);
+    int samples;
 
-    nc_hde_observe(&world->chooser, &window);
+    (void)transfer(&world, ONLY(&LOGS), 1, 24);
+    samples = world.samples;
+    world.chunks[NC_HDE_RAW] = 0;
+    (void)transfer(&world, ONLY(&LOGS), 1, count);
+    CHECK(world.chunks[NC_HDE_RAW] == count);
+    CHECK(world.samples == samples);
 }
 
-/* The unchanged start of an image: four tiny deltas, while a thread has not woken yet. */
-static void a_few_small_chunks_do_not_make_the_link_seem_slow(void)
+static void nothing_runs_where_the_cpus_are_the_limit(void)
 {
-    struct world world = open_world(0.125, 2, 0);
+    struct setting setting = one_host(40 * GBIT);
 
-    observe(&world, 30e6, 3000, 0.3);
-    CHECK(move(&world, &LIBRARIES) == first_rung(0, 0, 0));
-    observe(&world, 100e6, 12000, 0.9); /* for so long, it is: 1 Mbit/s */
-    CHECK(move(&world, &LIBRARIES) >= NC_HDE_ZSTD_6);
+    check_that_it_stays_off(setting, 500);
+    setting.cores = 0.5; /* guests take the rest */
+    check_that_it_stays_off(setting, 500);
+    setting.source_ns = 10e6; /* and the source cannot keep up */
+    check_that_it_stays_off(setting, 100);
 }
 
-/* The better the content compresses, the fewer bytes a window has. */
-static void small_windows_without_a_queue_add_up_to_a_faster_link(void)
+static void a_slow_link_stays_compressed_while_the_source_trickles(void)
 {
-    struct world world = open_world(0.125, 2, 0);
-    double guess = world.chooser.link;
+    struct setting setting = two_hosts(100 * MBIT, 2);
+    struct world world;
 
-    observe(&world, 20e6, 0.6e6, 0);
-    CHECK(world.chooser.link <= guess);
-    observe(&world, 20e6, 0.6e6, 0);
-    CHECK(world.chooser.link > 2 * guess);
+    setting.source_ns = 200e6;
+    world = open_world(setting, ADAPTIVE);
+    (void)transfer(&world, ONLY(&LIBRARIES), 1, 50);
+    CHECK(world.chunks[NC_HDE_RAW] + world.chunks[NC_HDE_LZ4] + world.chunks[NC_HDE_ZSTD_FAST] ==
+          0);
 }
 
-/* Reading a chunk and its base takes longer than sending a small delta, unless the link is slow. */
-static void a_delta_carries_the_cost_of_its_whole_chunk(void)
+static void it_follows_a_link_that_changes(void)
 {
-    struct world fast = open_world(0.125, 2, 0.125e9);
-    struct world slow = open_world(0.00125, 2, 0.00125e9);
+    struct world world = open_world(two_hosts(10 * MBIT, 2), ADAPTIVE);
 
-    fast.chooser.cores = slow.chooser.cores = 2;
-    fast.chooser.shrink = slow.chooser.shrink = 150;
-    CHECK(move(&fast, &LIBRARIES) == NC_HDE_RAW);
-    CHECK(move(&slow, &LIBRARIES) >= NC_HDE_ZSTD_6);
+    (void)transfer(&world, ONLY(&LIBRARIES), 1, 30);
+    CHECK(world.chunks[NC_HDE_ZSTD_6] + world.chunks[NC_HDE_ZSTD_9] >= 20);
+    world.setting.link = 10 * GBIT;
+    (void)transfer(&world, ONLY(&LIBRARIES), 1, 20);
+    check_share(&world, ONLY(&LIBRARIES), 1, 300, 0.87);
+    world.setting.link = 100 * MBIT;
+    (void)transfer(&world, ONLY(&LIBRARIES), 1, 20);
+    check_share(&world, ONLY(&LIBRARIES), 1, 50, 0.95);
 }
 
-static void zeros_and_deltas_are_not_credited_to_the_codec(void)
+static void a_wrong_hint_costs_only_the_first_chunks(void)
 {
-    struct world world = open_world(0.125, 2, 0);
-    enum nc_hde_why why;
+    struct setting slow = two_hosts(100 * MBIT, 2);
+    struct setting fast = two_hosts(10 * GBIT, 2);
 
-    (void)nc_hde_decide(&world.chooser, LIBRARIES.class, 100000, &why);
-    observe(&world, 2e6, 30000, 0);
-    CHECK(world.chooser.calibration <= 1);
+    slow.hint = 4e9;
+    fast.hint = 1e5;
+    check_first_transfer(slow, ONLY(&LIBRARIES), 1, 200, 0.93);
+    check_first_transfer(fast, ONLY(&LIBRARIES), 1, 400, 0.9);
 }
 
-static void a_probe_of_the_link_ends_while_data_waits(void)
+static void content_that_did_not_compress_is_tried_only_now_and_then(void)
 {
-    struct world world = open_world(0.125, 2, 0);
-    enum nc_hde_why why;
+    struct world world = open_world(two_hosts(100 * MBIT, 2), ADAPTIVE);
 
-    for (int i = 0; i < 4; i++)
-        observe(&world, 20e6, 2e6, 0);
-    CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) == NC_HDE_RAW);
-    world.chooser.queue = NC_HDE_QUEUE_LONG;
-    CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) != NC_HDE_RAW);
-    for (int i = 0; i < 4; i++)
-        (void)nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why);
-    observe(&world, 20e6, 2.5e6, 0);
-    CHECK(!world.chooser.raised && fabs(world.chooser.link - 0.125) < 0.001);
+    (void)transfer(&world, ONLY(&NOISE), 1, 160);
+    CHECK(world.chunks[NC_HDE_RAW] >= 128);
+    check_share(&world, ONLY(&DIRTY), 1, 200, 0.99);
 }
 
-static void an_empty_queue_mends_the_first_guess(void)
+static void one_slow_chunk_does_not_exclude_its_rung(void)
 {
-    struct world world = open_world(0.125, 1, 0);
-    struct world drained = world;
+    struct world world = open_world(two_hosts(100 * MBIT, 2), ADAPTIVE);
 
-    world.chooser.cores = drained.chooser.cores = 0.75;
-    drained.chooser.queue = NC_HDE_QUEUE_EMPTY;
-    CHECK(move(&drained, &LIBRARIES) < move(&world, &LIBRARIES));
+    nc_hde_learn(&world.chooser, LOGS.class, NC_HDE_ZSTD_1, 600, 400, 600 * 100);
+    nc_hde_learn(&world.chooser, LOGS.class, NC_HDE_ZSTD_1, 1000000, 999000, 1e9);
+    world.setting = one_host(GBIT);
+    check_share(&world, ONLY(&LOGS), 1, 256, 0.95);
 }
 
-/* A slow moment of the host says nothing about the codec in use. */
-static void a_slow_host_does_not_change_the_order_of_the_rungs(void)
+static void a_change_names_its_reason(void)
 {
-    struct world world = open_world(0.5, 2, 0.5e9);
-    enum nc_hde_why why;
+    struct nc_hde_queue dry = {.size = (size_t)MIB};
+    struct nc_hde_queue full = {.fill = 1, .idle = 0.9, .size = (size_t)MIB};
+    struct nc_hde_chooser chooser;
+    enum nc_hde_why why = NC_HDE_WHY_CONTENT;
 
-    world.chooser.hold_until_ns = UINT64_MAX;
-    for (int i = 0; i < 4; i++)
-        CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) == NC_HDE_LZ4);
-    observe(&world, 100e6, 1.5e6, 0);
-    CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) == NC_HDE_LZ4);
-    CHECK(world.chooser.calibration < 0.9);
-    for (int i = 0; i < 10; i++)
-        observe(&world, 100e6, 50e6, 0.5);
-    CHECK(world.chooser.calibration > 0.95);
-}
-
-/* What sticks high on a link that became fast is the known fault of choosing by the queue alone. */
-static void it_comes_down_within_a_few_windows_when_the_link_gets_faster(void)
-{
-    struct world world = open_world(0.00125, 2, 0);
-    int rung = 0;
-    double share;
-
-    for (int i = 0; i < 30; i++)
-        rung = move(&world, &LIBRARIES);
-    CHECK(rung >= NC_HDE_ZSTD_6);
-    world.link = 1.25;
+    nc_hde_open(&chooser, ALL_RUNGS, 0);
+    CHECK(nc_hde_decide(&chooser, LOGS.class, &why) != NC_HDE_RAW && why == NC_HDE_WHY_START);
     for (int i = 0; i < 40; i++)
-        rung = move(&world, &LIBRARIES);
-    share = against_best(&world, &LIBRARIES, 300);
-    CHECK(share >= 0.9);
-    world.link = 0.00125;
-    for (int i = 0; i < 20; i++)
-        (void)move(&world, &LIBRARIES);
-    CHECK(against_best(&world, &LIBRARIES, 50) >= 0.95);
+        nc_hde_end_chunk(&chooser, &dry, dry.size);
+    CHECK(nc_hde_decide(&chooser, LOGS.class, &why) == NC_HDE_RAW && why == NC_HDE_WHY_ENCODER);
+    for (int i = 0; i < 40; i++)
+        nc_hde_begin_chunk(&chooser, &full);
+    CHECK(nc_hde_decide(&chooser, LOGS.class, &why) != NC_HDE_RAW && why == NC_HDE_WHY_LINK);
 }
 
-static void content_that_changes_is_met_with_what_is_known_of_it(void)
+static void only_what_is_allowed_is_chosen(void)
 {
-    static const struct content *phases[] = {&LOGS, &NOISE, &LIBRARIES};
-    static const double links[] = {0.0125, 0.125, 1.25};
+    struct world world = open_world(two_hosts(100 * MBIT, 2), ADAPTIVE);
 
-    for (size_t l = 0; l < 3; l++) {
-        struct world world = open_world(links[l], 2, 0);
-        double best = 0;
-
-        for (int round = 0; round < 12; round++) {
-            for (int i = 0; i < 64; i++)
-                (void)move(&world, phases[round % 3]);
-            best += best_fixed(&world, phases[round % 3]) * MIB * 64;
-        }
-        CHECK(best / world.now >= 0.95);
-    }
-}
-
-/* A burst that promises more than there is must not cost more than a moment, again and again. */
-static void a_promise_that_does_not_hold_is_not_believed_for_long(void)
-{
-    struct world world = open_world(0.02, 1, 0);
-
-    for (int i = 0; i < 200; i++)
-        (void)move(&world, &LIBRARIES);
-    for (int round = 0; round < 100; round++) {
-        struct nc_hde_window lie = {.ns = 1e8,
-                                    .wire = world.link * 1e8,
-                                    .content = world.link * 4e8,
-                                    .cores = 1,
-                                    .idle = 0,
-                                    .burst = 5,
-                                    .now_ns = (uint64_t)world.now};
-
-        nc_hde_observe(&world.chooser, &lie);
-        for (int i = 0; i < 20; i++)
-            (void)move(&world, &LIBRARIES);
-    }
-    CHECK(best_fixed(&world, &LIBRARIES) * MIB * 2200 / world.now >= 0.9);
+    nc_hde_open(&world.chooser, nc_hde_ladder(EVERYTHING, -5, 1), 0);
+    (void)transfer(&world, ONLY(&LIBRARIES), 1, 50);
+    CHECK(world.chunks[NC_HDE_ZSTD_1] == 50);
+    nc_hde_open(&world.chooser, 0, 0);
+    (void)transfer(&world, ONLY(&LIBRARIES), 1, 20);
+    CHECK(world.chunks[NC_HDE_RAW] == 20);
 }
 
 static void the_ladder_is_what_both_sides_can_and_may(void)
 {
     CHECK(nc_hde_ladder(1, -7, 19) == 1u << NC_HDE_RAW);
-    CHECK(nc_hde_ladder(EVERYTHING, -7, 19) == ALL);
+    CHECK(nc_hde_ladder(EVERYTHING, -7, 19) == ALL_RUNGS);
     CHECK(nc_hde_ladder(1u << NC_CODEC_LZ4, -7, 19) == (1u << NC_HDE_RAW | 1u << NC_HDE_LZ4));
     CHECK((nc_hde_ladder(EVERYTHING, -7, 3) & 1u << NC_HDE_ZSTD_6) == 0);
     CHECK((nc_hde_ladder(EVERYTHING, 1, 19) & 1u << NC_HDE_ZSTD_FAST) == 0);
@@ -381,18 +280,6 @@ static void the_ladder_is_what_both_sides_can_and_may(void)
         CHECK(nc_hde_level(rung) >= NC_CODEC_LEVEL_MIN && nc_hde_level(rung) <= 9);
         CHECK(nc_hde_codec(rung) < NC_CODEC_COUNT);
     }
-}
-
-static void only_what_is_allowed_is_chosen(void)
-{
-    struct world world = open_world(0.0125, 2, 0);
-
-    nc_hde_open(&world.chooser, nc_hde_ladder(EVERYTHING, -5, 1), 0);
-    for (int i = 0; i < 1000; i++)
-        CHECK(move(&world, &LIBRARIES) <= NC_HDE_ZSTD_1);
-    nc_hde_open(&world.chooser, 0, 0);
-    for (int i = 0; i < 100; i++)
-        CHECK(move(&world, &LIBRARIES) == NC_HDE_RAW);
 }
 
 static void samples_tell_classes_apart(void)
@@ -407,23 +294,20 @@ static void samples_tell_classes_apart(void)
 
 int main(void)
 {
-    samples_tell_classes_apart();
-    the_ladder_is_what_both_sides_can_and_may();
+    it_reaches_the_best_fixed_codec_in_the_cells_of_the_benchmark();
+    it_is_close_to_the_best_between_two_hosts();
+    it_is_close_to_the_best_on_a_busy_host();
+    one_stream_is_enough();
+    a_short_transfer_survives_the_first_guess();
+    nothing_runs_where_the_cpus_are_the_limit();
+    a_slow_link_stays_compressed_while_the_source_trickles();
+    it_follows_a_link_that_changes();
+    a_wrong_hint_costs_only_the_first_chunks();
+    content_that_did_not_compress_is_tried_only_now_and_then();
+    one_slow_chunk_does_not_exclude_its_rung();
+    a_change_names_its_reason();
     only_what_is_allowed_is_chosen();
-    it_is_close_to_the_best_on_every_link();
-    a_short_transfer_is_not_at_the_mercy_of_its_first_chunks();
-    a_glimpse_of_the_link_replaces_the_guess_and_nothing_better();
-    the_dearest_rungs_are_not_taken_on_a_guess();
-    a_tiny_piece_does_not_make_the_machine_seem_slow();
-    a_few_small_chunks_do_not_make_the_link_seem_slow();
-    small_windows_without_a_queue_add_up_to_a_faster_link();
-    a_delta_carries_the_cost_of_its_whole_chunk();
-    zeros_and_deltas_are_not_credited_to_the_codec();
-    a_probe_of_the_link_ends_while_data_waits();
-    an_empty_queue_mends_the_first_guess();
-    a_slow_host_does_not_change_the_order_of_the_rungs();
-    it_comes_down_within_a_few_windows_when_the_link_gets_faster();
-    content_that_changes_is_met_with_what_is_known_of_it();
-    a_promise_that_does_not_hold_is_not_believed_for_long();
+    the_ladder_is_what_both_sides_can_and_may();
+    samples_tell_classes_apart();
     return CHECK_RESULT;
 }

@@ -12,7 +12,7 @@ import pytest
 
 from bench import __main__ as entry
 from bench.harness import BenchError
-from bench.hde import adaptive, zstd_adapt
+from bench.hde import adaptive, rounds, zstd_adapt
 from bench.hde.data import MIB, Dataset, write_dirty
 from bench.hde.link import KINDS, KINDS_BY_OPTION, OpenLink, emulate_link, parse_kinds
 from bench.hde.pair import ADAPTIVE, FIXED, WITHOUT_BASE, TransferResult, start_pair
@@ -79,13 +79,37 @@ def test_the_summary_is_of_the_worst_cell_and_the_geometric_mean() -> None:
     assert adaptive.summarize([])["worst_ratio_to_best"] is None
 
 
-def test_short_transfers_are_measured_more_often() -> None:
-    assert adaptive.choose_rounds(LOOPBACK, None, 5.0) == LOOPBACK.rounds
-    assert adaptive.choose_rounds(LOOPBACK, None, 20.0) == 2
-    assert adaptive.choose_rounds(LOOPBACK, None, 100.0) == 1
-    assert adaptive.choose_rounds(LOOPBACK, None, 1e-6) == 15
-    assert adaptive.choose_rounds(KINDS_BY_OPTION["10m"], None, 2.0) == 3
-    assert adaptive.choose_rounds(LOOPBACK, 2, 1e-6) == 2
+def runs_of(*seconds: float, wire: int = 100) -> list[TransferResult]:
+    return [TransferResult(one, wire, 0.1) for one in seconds]
+
+
+def test_short_transfers_are_repeated_within_limits() -> None:
+    slow = KINDS_BY_OPTION["10m"]
+    assert rounds.needs_round(slow, runs_of(60, 60), 1000)
+    assert not rounds.needs_round(slow, runs_of(1, 1, 1), 0)
+    assert rounds.needs_round(slow, runs_of(0.5, 0.5, 0.5), 0)
+    assert not rounds.needs_round(slow, runs_of(0.5, 0.5, 0.5), rounds.MAX_EXTRA_SECONDS)
+    assert not rounds.needs_round(slow, runs_of(*[0.001] * rounds.MAX_ROUNDS), 0)
+
+
+def test_only_a_codec_that_cannot_win_is_dropped() -> None:
+    once = {"raw": runs_of(1.0), "lz4": runs_of(1.3), "zstd1": runs_of(2.0)}
+    assert rounds.find_losers(LOOPBACK, once) == {"zstd1"}
+    assert rounds.find_losers(LOOPBACK, {"raw": runs_of(0.002), "lz4": runs_of(0.01)}) == set()
+    thrice = {"raw": runs_of(1, 1, 1), "lz4": runs_of(1.2, 1.2, 1.2), "zstd1": runs_of(1, 2, 2)}
+    assert rounds.find_losers(LOOPBACK, thrice) == {"lz4"}
+    full = {
+        "raw": runs_of(1.06, wire=1_250_000),
+        "lz4": runs_of(1.05, wire=1_250_000),
+        "zstd1": runs_of(1.1, wire=1_000_000),
+    }
+    assert rounds.find_losers(KINDS_BY_OPTION["10m"], full) == {"raw"}
+
+
+def test_the_best_codec_is_one_of_those_that_ran_every_round() -> None:
+    ways = {"adaptive": runs_of(2, 2, 2), "raw": runs_of(1.01), "lz4": runs_of(1, 2, 2)}
+    row = adaptive.summarize_cell(Dataset("logs", MIB, Path("source")), ways, {})
+    assert (row["best_fixed"], row["rounds_by_way"]["raw"]) == ("lz4", 1)
 
 
 def test_links_are_named_shortly() -> None:
@@ -156,13 +180,13 @@ def test_a_way_that_fails_is_reported_and_the_others_are_measured(
     assert (row["data"], row["link"], row["rounds"]) == ("dirty-8", "loopback", 1)
 
 
-def test_a_brief_cell_repeats_only_the_contenders(data: Dataset, tmp_path: Path) -> None:
-    seconds = {"adaptive": 9.0, "raw": 5.0, "lz4": 1.0, "zstd1": 1.5, "zstd3": 2.0}
+def test_a_cell_repeats_only_the_contenders(data: Dataset, tmp_path: Path) -> None:
+    seconds = {"adaptive": 9.0, "raw": 5.0, "lz4": 1.0, "zstd1": 1.3, "zstd3": 2.0}
     ends = Mock(place=OpenLink(LOOPBACK))
     ends.transfer.side_effect = lambda _, way, *rest: TransferResult(seconds[way.name], 1, 1.0)
-    row = adaptive.measure_cell(ends, data, tmp_path / "target", 3, brief=True)
+    row = adaptive.measure_cell(ends, data, tmp_path / "target", None, brief=True)
     runs = Counter(call.args[1].name for call in ends.transfer.call_args_list)
-    assert runs == {"adaptive": 3, "raw": 1, "lz4": 3, "zstd1": 3, "zstd3": 1}
+    assert runs == {"adaptive": 5, "raw": 1, "lz4": 5, "zstd1": 3, "zstd3": 1}
     assert (row["best_fixed"], row["ratio_to_zstd_adapt"]) == ("lz4", None)
 
 

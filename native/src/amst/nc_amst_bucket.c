@@ -61,6 +61,17 @@ uint64_t nc_bucket_delay_ns(struct nc_bucket *bucket, uint64_t now_ns)
     return (uint64_t)(-bucket->tokens / (double)bucket->rate * 1e9) + 1000;
 }
 
+double nc_bucket_strain(struct nc_bucket *bucket, uint64_t now_ns)
+{
+    double strain;
+
+    if (bucket->rate == 0)
+        return 0;
+    refill(bucket, now_ns);
+    strain = 1 - 2 * bucket->tokens / burst_bytes(bucket);
+    return strain < 0 ? 0 : strain > 1 ? 1 : strain;
+}
+
 void nc_bucket_take(struct nc_bucket *bucket, int64_t bytes)
 {
     if (bucket->rate != 0)

@@ -58,8 +58,6 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
     struct nc_coded coded = {.data = NULL};
     const struct nc_segment *segment;
     uint8_t tail[NC_FRAME_CHECKSUM_BYTES];
-    uint64_t began = nc_now_ns();
-    uint64_t read_ns;
     uint8_t *area;
     bool wanted;
     int code;
@@ -67,7 +65,6 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
     if (flight->segment == NULL && !fill_flight(stream, flight))
         return true;
     segment = flight->segment;
-    read_ns = nc_now_ns() - began;
     area = nc_stream_get_buffer(stream);
     if (area == NULL) {
         nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
@@ -78,12 +75,8 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
     if (coded.data == NULL)
         coded = (struct nc_coded){.data = segment->data, .size = segment->size};
     (void)pthread_mutex_lock(&link->lock);
-    if (encodes) {
-        nc_hde_learn_rest(&link->chooser, segment->size, (double)read_ns, stream->spent_wire,
-                          (double)stream->spent_ns);
-        stream->spent_wire = stream->spent_ns = 0;
+    if (encodes)
         nc_flight_set_wire_size(stream, flight, coded.size);
-    }
     wanted = nc_flight_keep_or_drop(stream, flight);
     (void)pthread_mutex_unlock(&link->lock);
     if (!wanted) {
@@ -96,9 +89,7 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
     frame.flags = coded.flags;
     put32(tail,
           nc_stream_checksums(stream, &frame) ? nc_crc32(0, segment->data, segment->size) : 0);
-    began = nc_now_ns();
     code = nc_stream_seal(stream, &frame, area, coded.data, coded.size, tail, sizeof tail);
-    stream->spent_ns += nc_now_ns() - began;
     (void)pthread_mutex_lock(&link->lock);
     nc_flight_mark_built(stream, flight);
     (void)pthread_mutex_unlock(&link->lock);
@@ -209,13 +200,7 @@ void nc_stream_transmit(struct nc_stream *stream)
     if (stream->broken)
         return;
     if (stream->out.active) {
-        uint64_t began = nc_now_ns();
-        uint64_t before = atomic_load_explicit(&stream->wire_sent_bytes, memory_order_relaxed);
-
         sent = stream->channel != NULL ? nc_amst_rdma_send(stream) : nc_tcp_send(stream);
-        stream->spent_ns += nc_now_ns() - began;
-        stream->spent_wire +=
-            atomic_load_explicit(&stream->wire_sent_bytes, memory_order_relaxed) - before;
         if (sent < 0)
             return;
         if (sent == 0) {

@@ -122,8 +122,6 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
     struct nc_coded coded = {.data = NULL};
     uint64_t read_ns = 0;
     uint64_t seal_ns = 0;
-    uint64_t began = nc_now_ns();
-    uint64_t loaded;
     const uint8_t *content;
     uint8_t *area = NULL;
     uint8_t tail[NC_FRAME_CHECKSUM_BYTES];
@@ -150,7 +148,6 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
     if (content == NULL)
         return true;
     checksum = nc_crc32(0, content, size);
-    loaded = nc_now_ns();
     if (encodes) {
         read_ns = nc_cpu_ns() - read_ns;
         nc_encode(stream, flight, content, size, &coded);
@@ -161,12 +158,8 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
             return fail_out_of_memory(stream);
     }
     (void)pthread_mutex_lock(&link->lock);
-    if (encodes) {
+    if (encodes)
         nc_encode_charge(object, NC_AMST_STAGE_READ, read_ns);
-        nc_hde_learn_rest(&link->chooser, size, (double)(loaded - began), stream->spent_wire,
-                          (double)stream->spent_ns);
-        stream->spent_wire = stream->spent_ns = 0;
-    }
     if (coded.zero) {
         nc_stream_release_buffer(stream);
         return build_zero_frame(stream, flight, flight->offset + size);
@@ -194,12 +187,10 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
     frame.base = coded.base;
     if (encodes)
         seal_ns = nc_cpu_ns();
-    loaded = nc_now_ns();
     if (coded.data != NULL)
         code = nc_stream_seal(stream, &frame, area, coded.data, coded.size, tail, sizeof tail);
     else
         code = nc_stream_seal(stream, &frame, area, content, size, tail, sizeof tail);
-    stream->spent_ns += nc_now_ns() - loaded;
     if (encodes)
         seal_ns = nc_cpu_ns() - seal_ns;
     (void)pthread_mutex_lock(&link->lock);

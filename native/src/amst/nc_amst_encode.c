@@ -19,18 +19,12 @@
 #define MIN_ZERO_BYTES(size) ((size) / 16 + NC_SPARSE_BLOCK_BYTES)
 /* Smaller inputs fit in one packet and are not compressed. */
 #define MIN_CODEC_INPUT_BYTES 512
-/* Content is classified from pieces spread over the chunk. Short pieces are used when the chunk is
- * expected to take less than SAMPLE_SHORT_NS. */
-#define SAMPLE_PIECES 4
-#define SAMPLE_BYTES (16u * 1024)
-#define SAMPLE_SHORT_BYTES (4u * 1024)
-#define SAMPLE_SHORT_NS 5e6
-/* Sampling takes at most this share of the time. An unsampled chunk gets the least compressible
- * recent class, so that mixed content does not waste codec attempts. */
-#define SAMPLE_SHARE 0.01
-#define RECENT_SAMPLES 4
+/* Content is classified from pieces spread over the chunk. */
+#define SAMPLE_PIECES 8
+#define SAMPLE_PIECE_BYTES 2048
 /* CPU time that encoding may use in a burst after an idle period. */
 #define BUDGET_BURST_NS 50e6
+#define LOW_BUDGET 0.5
 /* The codec change log is for people, so it is rate-limited. */
 #define CHANGE_LOG_INTERVAL_NS UINT64_C(200000000)
 
@@ -41,19 +35,23 @@ void nc_encode_charge(struct nc_amst_object *object, enum nc_amst_stage stage, u
 
 /* --- CPU budget --- */
 
-static bool has_cpu_budget(struct nc_amst *engine, uint64_t now_ns)
+/* Return the share of the budget's burst that is left; not positive once it is exhausted. */
+static double cpu_budget_left(struct nc_amst *engine, uint64_t now_ns)
 {
     double rate = engine->encode_cpu / 100.0;
-    bool left = true;
+    double left;
 
     if (engine->encode_cpu == 0)
-        return true;
+        return 1;
     (void)pthread_mutex_lock(&engine->lock);
-    engine->encode_ns += (double)(now_ns - engine->encode_at_ns) * rate;
-    engine->encode_at_ns = now_ns;
+    /* Another thread may have read the clock later and taken the lock first. */
+    if (now_ns > engine->encode_at_ns) {
+        engine->encode_ns += (double)(now_ns - engine->encode_at_ns) * rate;
+        engine->encode_at_ns = now_ns;
+    }
     if (engine->encode_ns > BUDGET_BURST_NS)
         engine->encode_ns = BUDGET_BURST_NS;
-    left = engine->encode_ns > 0;
+    left = engine->encode_ns / BUDGET_BURST_NS;
     (void)pthread_mutex_unlock(&engine->lock);
     return left;
 }
@@ -154,7 +152,7 @@ static void try_delta(struct nc_scratch *scratch, const struct nc_amst_object *o
 /* --- Compression --- */
 
 static int classify_content(struct nc_scratch *scratch, unsigned codecs, const uint8_t *content,
-                            size_t size, size_t piece)
+                            size_t size)
 {
     bool lz4 = (codecs & 1u << NC_CODEC_LZ4) != 0;
     uint8_t *area = nc_scratch_buffer(scratch, NC_WORK_CONTENT);
@@ -165,13 +163,13 @@ static int classify_content(struct nc_scratch *scratch, unsigned codecs, const u
 
     if (area == NULL || out == NULL || codec == NULL)
         return 0;
-    if (size <= SAMPLE_PIECES * piece) {
+    if (size <= SAMPLE_PIECES * SAMPLE_PIECE_BYTES) {
         memcpy(area, content, size);
         taken = size;
     } else {
         for (size_t i = 0; i < SAMPLE_PIECES; i++) {
-            memcpy(area + taken, content + i * (size / SAMPLE_PIECES), piece);
-            taken += piece;
+            memcpy(area + taken, content + i * (size / SAMPLE_PIECES), SAMPLE_PIECE_BYTES);
+            taken += SAMPLE_PIECE_BYTES;
         }
     }
     if (nc_codec_encode(codec, lz4 ? NC_CODEC_LZ4 : NC_CODEC_ZSTD, lz4 ? 1 : -5, area, taken, out,
@@ -187,7 +185,7 @@ static void log_codec_change(struct nc_amst_object *object, const struct nc_hde_
     uint64_t last = info->change_count == 0
                         ? 0
                         : info->changes[(info->change_count - 1) % NC_AMST_CHANGES].at_ns;
-    const struct nc_hde_known *known = &chooser->known[content_class][to];
+    struct nc_hde_estimate known = nc_hde_estimate(chooser, content_class, to);
 
     if (info->change_count > 1 && now_ns - last < CHANGE_LOG_INTERVAL_NS)
         return; /* mixed content can change codec on every chunk */
@@ -198,114 +196,92 @@ static void log_codec_change(struct nc_amst_object *object, const struct nc_hde_
         .why = why,
         .content_class = content_class,
         .link_bps = (uint64_t)(chooser->link * 1e9),
-        .encode_bps = known->encode_ns > 0 ? (uint64_t)(1e9 / known->encode_ns) : 0,
-        .ratio = known->ratio,
+        .encode_bps = known.encode_ns > 0 ? (uint64_t)(1e9 / known.encode_ns) : 0,
+        .ratio = known.ratio,
     };
 }
 
-static int least_compressible_class(const struct nc_amst_object *object)
-{
-    int least = NC_HDE_CLASSES - 1;
+/* The choice for one chunk. */
+struct choice {
+    int rung;
+    int content_class;
+    double budget; /* see cpu_budget_left */
+    struct nc_hde_queue queue;
+};
 
-    for (uint32_t i = 0; i < object->samples && i < RECENT_SAMPLES; i++)
-        least = object->classes[i] < least ? object->classes[i] : least;
-    return least;
+/* Return the queue as the chooser should see it. A CPU budget that runs low counts as busy threads,
+ * then as an empty queue: a lighter codec for all chunks beats a strong one for some. */
+static const struct nc_hde_queue *within_budget(struct choice *choice)
+{
+    if (choice->budget < LOW_BUDGET)
+        choice->queue.idle = 0;
+    if (choice->budget < LOW_BUDGET / 2)
+        choice->queue.fill = 0;
+    return &choice->queue;
 }
 
-/* Choose the codec rung for a chunk. Also returns its content class, because other threads may
- * change the object's class before the chunk is encoded. */
-static int choose_rung(struct nc_stream *stream, struct nc_amst_object *object,
-                       const uint8_t *content, size_t size, double shrink, uint64_t now_ns,
-                       int *ret_class)
+static struct choice choose_rung(struct nc_stream *stream, struct nc_amst_object *object,
+                                 const uint8_t *content, size_t size)
 {
     struct nc_amst_link *link = stream->link;
     struct nc_hde_chooser *chooser = &link->chooser;
+    uint64_t now_ns = nc_now_ns();
+    struct choice choice = {.rung = NC_HDE_RAW, .budget = cpu_budget_left(link->engine, now_ns)};
     uint32_t ladder =
         nc_hde_ladder(link->options.codecs, object->coding.level_min, object->coding.level_max);
     enum nc_hde_why why = NC_HDE_WHY_CONTENT;
-    bool within_budget = has_cpu_budget(link->engine, now_ns);
-    double expected_ns;
-    bool should_sample;
-    int class;
-    int rung = NC_HDE_RAW;
 
-    *ret_class = 0;
     if (ladder == 1u << NC_HDE_RAW)
-        return NC_HDE_RAW;
+        return choice;
     (void)pthread_mutex_lock(&link->lock);
-    nc_encode_seed_estimates(link);
-    chooser->shrink = shrink;
-    class = least_compressible_class(object);
-    expected_ns =
-        (double)size * chooser->cores / nc_hde_goodput(chooser, class, chooser->best[class]);
-    object->sample_credit_ns += SAMPLE_SHARE * expected_ns;
-    should_sample = object->sample_credit_ns >= object->sample_ns;
-    (void)pthread_mutex_unlock(&link->lock);
-    if (should_sample) {
+    choice.queue = nc_gauge_before(stream, object, size, now_ns);
+    nc_hde_begin_chunk(chooser, within_budget(&choice));
+    if (choice.budget > 0 && !nc_hde_is_off(chooser)) {
         uint64_t cpu = nc_cpu_ns();
 
-        class = classify_content(&stream->thread->scratch, link->options.codecs, content, size,
-                                 expected_ns < SAMPLE_SHORT_NS ? SAMPLE_SHORT_BYTES : SAMPLE_BYTES);
-        cpu = nc_cpu_ns() - cpu;
-        (void)pthread_mutex_lock(&link->lock);
-        object->classes[object->samples++ % RECENT_SAMPLES] = (uint8_t)class;
-        object->sample_credit_ns = 0;
-        object->sample_ns = (double)cpu;
-        nc_encode_charge(object, NC_AMST_STAGE_SAMPLE, cpu);
         (void)pthread_mutex_unlock(&link->lock);
+        choice.content_class =
+            classify_content(&stream->thread->scratch, link->options.codecs, content, size);
+        cpu = nc_cpu_ns() - cpu;
         charge_cpu_budget(link->engine, cpu);
+        (void)pthread_mutex_lock(&link->lock);
+        nc_encode_charge(object, NC_AMST_STAGE_SAMPLE, cpu);
     }
-    (void)pthread_mutex_lock(&link->lock);
-    if (within_budget) {
+    if (choice.budget > 0) {
         chooser->allowed = ladder;
-        chooser->shrink = shrink;
-        rung = nc_hde_decide(chooser, class, size, &why);
+        choice.rung = nc_hde_decide(chooser, choice.content_class, &why);
     } else {
         object->coded.budget_chunks++;
         why = NC_HDE_WHY_CPU;
     }
+    if (choice.rung == NC_HDE_RAW)
+        nc_hde_end_chunk(chooser, &choice.queue, size);
     /* A one-off probe does not count as a change. */
-    if (!within_budget || rung == chooser->best[class]) {
-        if (object->rung != rung &&
+    if (choice.budget <= 0 || choice.rung == chooser->contents[choice.content_class].rung) {
+        if (object->rung != choice.rung &&
             object->coded.chunks[0] + object->coded.chunks[1] + object->coded.chunks[2] > 0)
-            log_codec_change(object, chooser, class, object->rung, rung, (int)why, now_ns);
+            log_codec_change(object, chooser, choice.content_class, object->rung, choice.rung,
+                             (int)why, now_ns);
         else if (object->coded.change_count == 0)
-            log_codec_change(object, chooser, class, rung, rung, NC_HDE_WHY_START, now_ns);
-        object->rung = rung;
+            log_codec_change(object, chooser, choice.content_class, choice.rung, choice.rung,
+                             NC_HDE_WHY_START, now_ns);
+        object->rung = choice.rung;
     }
     (void)pthread_mutex_unlock(&link->lock);
-    *ret_class = class;
-    return rung;
-}
-
-static void record_codec_result(struct nc_stream *stream, struct nc_amst_object *object,
-                                int content_class, int rung, size_t size, size_t coded,
-                                uint64_t cpu_ns, uint64_t took_ns)
-{
-    struct nc_hde_chooser *chooser = &stream->link->chooser;
-    struct nc_hde_known *known;
-    double ratio = (double)size / (double)coded;
-
-    (void)pthread_mutex_lock(&stream->link->lock);
-    known = &chooser->known[content_class][rung];
-    if (known->count > 0 && (ratio < 0.7 * known->ratio || ratio > 1.5 * known->ratio))
-        object->sample_credit_ns = object->sample_ns; /* unexpected ratio: sample again */
-    nc_hde_learn(chooser, content_class, rung, size, coded, (double)cpu_ns, (double)took_ns);
-    (void)pthread_mutex_unlock(&stream->link->lock);
+    return choice;
 }
 
 /* Compress the data in `coded`, or else the content, if that makes it smaller. */
 static void try_compress(struct nc_stream *stream, struct nc_amst_object *object,
                          const uint8_t *content, size_t size, struct nc_coded *coded)
 {
+    struct nc_amst_link *link = stream->link;
     struct nc_scratch *scratch = &stream->thread->scratch;
     size_t head = coded->head;
     const uint8_t *input = coded->data != NULL ? coded->data + head : content;
     size_t input_size = coded->data != NULL ? coded->size - head : size;
     bool adaptive = object->coding.policy == NC_AMST_CODING_ADAPTIVE;
-    uint64_t began = nc_now_ns();
-    int class = 0;
-    int rung = NC_HDE_RAW;
+    struct choice choice = {.rung = NC_HDE_RAW};
     int id = object->coding.codec;
     int level = object->coding.level;
     uint8_t *area;
@@ -315,29 +291,30 @@ static void try_compress(struct nc_stream *stream, struct nc_amst_object *object
     if (input_size < MIN_CODEC_INPUT_BYTES)
         return;
     if (adaptive) {
-        rung = choose_rung(stream, object, input, input_size, (double)size / (double)input_size,
-                           began, &class);
-        id = nc_hde_codec(rung);
-        level = nc_hde_level(rung);
+        choice = choose_rung(stream, object, input, input_size);
+        id = nc_hde_codec(choice.rung);
+        level = nc_hde_level(choice.rung);
     }
-    if (id == NC_CODEC_RAW || (stream->link->options.codecs & 1u << id) == 0)
+    if (id == NC_CODEC_RAW || (link->options.codecs & 1u << id) == 0)
         return;
     area = nc_scratch_buffer(scratch, NC_WORK_CODED);
     if (area == NULL || nc_scratch_codec(scratch) == NULL)
         return;
-    began = nc_now_ns();
     cpu = nc_cpu_ns();
     if (nc_codec_encode(scratch->codec, id, level, input, input_size, area + head,
                         MAX_CODED_BYTES(input_size), &out, NULL) != NC_ERR_OK)
         out = 0;
     cpu = nc_cpu_ns() - cpu;
-    if (adaptive)
-        record_codec_result(stream, object, class, rung, input_size, out > 0 ? out : input_size,
-                            cpu, nc_now_ns() - began);
-    charge_cpu_budget(stream->link->engine, cpu);
-    (void)pthread_mutex_lock(&stream->link->lock);
+    charge_cpu_budget(link->engine, cpu);
+    (void)pthread_mutex_lock(&link->lock);
     nc_encode_charge(object, NC_AMST_STAGE_ENCODE, cpu);
-    (void)pthread_mutex_unlock(&stream->link->lock);
+    if (adaptive) {
+        nc_hde_learn(&link->chooser, choice.content_class, choice.rung, input_size,
+                     out > 0 ? out : input_size, (double)cpu);
+        nc_gauge_after(link, object, &choice.queue);
+        nc_hde_end_chunk(&link->chooser, within_budget(&choice), out > 0 ? out : input_size);
+    }
+    (void)pthread_mutex_unlock(&link->lock);
     if (out == 0)
         return;
     if (head > 0)
@@ -403,9 +380,6 @@ void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t
         try_delta(&stream->thread->scratch, object, flight->offset, content, size, ret_coded);
         delta_ns = nc_cpu_ns() - cpu;
         charge_cpu_budget(link->engine, delta_ns);
-        (void)pthread_mutex_lock(&link->lock);
-        nc_hde_learn_rest(&link->chooser, 0, (double)delta_ns, 0, 0); /* the caller adds the size */
-        (void)pthread_mutex_unlock(&link->lock);
     }
     try_compress(stream, object, content, size, ret_coded);
     (void)pthread_mutex_lock(&link->lock);

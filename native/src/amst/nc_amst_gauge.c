@@ -1,6 +1,7 @@
-/* Measures a link's rate and thread load for the codec chooser. */
+/* Measures a link's queue, rate and thread load for the codec chooser. */
 #include <linux/sockios.h>
 #include <linux/tcp.h>
+#include <math.h>
 #include <netinet/in.h>
 #include <string.h>
 #include <sys/ioctl.h>
@@ -11,14 +12,8 @@
 /* A measurement window needs WINDOW_CHUNKS chunks, unless it has lasted MAX_WINDOW_NS. */
 #define MAX_WINDOW_NS UINT64_C(1000000000)
 #define WINDOW_CHUNKS 4
-/* For this many windows, an unknown link rate is estimated from TCP_INFO. */
-#define ESTIMATE_WINDOWS 4
-/* Share of stream time spent waiting for the source or receiver that marks a window as held. */
-#define HELD_SHARE 0.2
-/* More than TCP's first flights or a small token bucket, and less than one uncoded chunk. */
-#define QUEUE_BYTES (128 * 1024)
-/* A link whose streams had data in flight for less than this share of a window was not full. */
-#define MIN_BUSY_SHARE 0.5
+/* This much unsent data is a full queue: 1 Gbit/s sends it while zstd 1 encodes a chunk. */
+#define FULL_QUEUE_BYTES (512 * 1024)
 
 /* Return a bitmask of the threads that serve the link's streams. */
 static uint32_t link_thread_mask(const struct nc_amst_link *link)
@@ -32,9 +27,9 @@ static uint32_t link_thread_mask(const struct nc_amst_link *link)
 }
 
 /* Return the number of cores available to encode for the link. */
-static double encoder_cores(const struct nc_amst_link *link, uint32_t threads)
+static double encoder_cores(const struct nc_amst_link *link)
 {
-    double cores = __builtin_popcount(threads);
+    double cores = __builtin_popcount(link_thread_mask(link));
     double most = link->engine->encode_cpu / 100.0;
 
     return most > 0 && cores > most ? most : cores;
@@ -49,89 +44,88 @@ static bool read_tcp_info(const struct nc_stream *stream, struct tcp_info *ret_i
            getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, ret_info, &size) == 0;
 }
 
-/* Estimate the link rate from TCP_INFO. Needs queued data, or it would measure round trips. */
-static void estimate_link_rate(struct nc_amst_link *link)
-{
-    uint64_t wire = 0;
-    uint64_t busy_us = 0;
-    bool queued = false;
+/* --- The queue --- */
 
-    for (const struct nc_stream *stream = link->streams; stream != NULL;
-         stream = stream->next_in_link) {
-        struct tcp_info info;
-
-        if (!read_tcp_info(stream, &info))
-            return;
-        wire += info.tcpi_bytes_acked;
-        busy_us = info.tcpi_busy_time > busy_us ? info.tcpi_busy_time : busy_us;
-        queued |= info.tcpi_notsent_bytes > 0;
-    }
-    if (queued)
-        nc_hde_glimpse(&link->chooser, (double)wire, (double)busy_us * 1e3);
-    else if (wire >= QUEUE_BYTES)
-        link->chooser.queue = NC_HDE_QUEUE_EMPTY;
-}
-
-/* Return whether much data waits in the sockets. Unlike TCP_INFO, this takes no socket's lock. */
-static bool has_long_queue(const struct nc_amst_link *link)
+/* Return how full the sockets are. Unlike TCP_INFO, this takes no socket's lock. RDMA counts as
+ * empty: it is faster than any codec. */
+static double socket_fill(const struct nc_amst_link *link)
 {
     int64_t total = 0;
 
-    for (const struct nc_stream *stream = link->streams; stream != NULL;
+    for (const struct nc_stream *stream = link->streams; stream != NULL && total < FULL_QUEUE_BYTES;
          stream = stream->next_in_link) {
         int unsent = 0;
 
-        if (stream->channel == NULL && ioctl(stream->fd, SIOCOUTQNSD, &unsent) == 0)
+        if (stream->channel == NULL && stream->in_flight_bytes > 0 &&
+            ioctl(stream->fd, SIOCOUTQNSD, &unsent) == 0)
             total += unsent;
     }
-    return total >= QUEUE_BYTES;
+    return fmin((double)total / FULL_QUEUE_BYTES, 1);
 }
 
-void nc_encode_seed_estimates(struct nc_amst_link *link)
+/* Return the fill of the sockets or of a rate limit, whichever is fuller. */
+static double queue_fill(struct nc_amst_link *link, struct nc_amst_object *object, uint64_t now_ns)
 {
-    struct nc_hde_chooser *chooser = &link->chooser;
+    double fill =
+        fmax(nc_bucket_strain(&link->bucket, now_ns), nc_bucket_strain(&object->bucket, now_ns));
 
-    if (chooser->windows == 0)
-        chooser->cores = encoder_cores(link, link_thread_mask(link));
-    chooser->queue =
-        chooser->raised && has_long_queue(link) ? NC_HDE_QUEUE_LONG : NC_HDE_QUEUE_UNKNOWN;
-    if (!chooser->link_known && chooser->windows < ESTIMATE_WINDOWS)
-        estimate_link_rate(link);
+    (void)pthread_mutex_lock(&link->engine->lock);
+    fill = fmax(fill, nc_bucket_strain(&link->engine->bucket, now_ns));
+    (void)pthread_mutex_unlock(&link->engine->lock);
+    fill = fmax(fill, nc_bucket_strain(&link->pace, now_ns));
+    return fill >= 1 ? 1 : fmax(fill, socket_fill(link));
 }
 
-/* Return the streams' highest kernel delivery rate, in bytes per nanosecond. It is valid even after
- * a queue drains, because the kernel measures only while data is in flight. */
-static double peak_delivery_rate(const struct nc_amst_link *link)
+/* Return the share of its time that the stream's thread waited since its last chunk of this link,
+ * and add the time in which it neither waited nor ran to the window. */
+static double end_turn(struct nc_stream *stream, uint64_t now_ns)
 {
-    uint64_t most = 0;
-    unsigned waiting = 0;
+    struct nc_link_window *window = &stream->link->window;
+    struct nc_turn *last = &window->turns[stream->thread - stream->link->engine->threads];
+    struct nc_turn turn = {
+        .at_ns = now_ns,
+        .cpu_ns = nc_cpu_ns(),
+        .idle_ns = atomic_load_explicit(&stream->thread->idle_ns, memory_order_relaxed),
+    };
+    double ns = (double)(turn.at_ns - last->at_ns);
+    double idle_ns = (double)(turn.idle_ns - last->idle_ns);
+    double stalled_ns = ns - idle_ns - (double)(turn.cpu_ns - last->cpu_ns);
+    bool is_first = last->at_ns == 0;
 
-    for (const struct nc_stream *stream = link->streams; stream != NULL;
-         stream = stream->next_in_link) {
-        struct tcp_info info;
-
-        if (!read_tcp_info(stream, &info))
-            continue;
-        if (info.tcpi_notsent_bytes > 0)
-            waiting++;
-        if (info.tcpi_delivery_rate > most)
-            most = info.tcpi_delivery_rate;
-    }
-    /* If every encoder has a chunk queued, the link is saturated, whatever burst a token bucket
-     * allowed. */
-    if (waiting > 1 && waiting >= link->chooser.cores)
-        return 0;
-    /* Cap at the rate limits. */
-    if (link->bucket.rate != 0 && most > link->bucket.rate)
-        most = link->bucket.rate;
-    if (link->engine->bucket.rate != 0 && most > link->engine->bucket.rate)
-        most = link->engine->bucket.rate;
-    return (double)most * 1e-9;
+    *last = turn;
+    if (is_first || ns <= 0)
+        return 1;
+    window->turn_ns += ns;
+    window->stalled_ns += fmax(stalled_ns, 0);
+    return idle_ns / ns;
 }
+
+struct nc_hde_queue nc_gauge_before(struct nc_stream *stream, struct nc_amst_object *object,
+                                    size_t size, uint64_t now_ns)
+{
+    struct nc_hde_queue queue = {.fill = queue_fill(stream->link, object, now_ns),
+                                 .idle = end_turn(stream, now_ns),
+                                 .size = size};
+    struct tcp_info info;
+
+    /* The kernel measures only while data is in flight, so this holds after the queue drained. */
+    if (queue.fill <= 0 && queue.idle >= NC_HDE_MIN_IDLE &&
+        !nc_hde_is_off(&stream->link->chooser) && read_tcp_info(stream, &info))
+        queue.burst = (double)info.tcpi_delivery_rate * 1e-9;
+    return queue;
+}
+
+void nc_gauge_after(struct nc_amst_link *link, struct nc_amst_object *object,
+                    struct nc_hde_queue *queue)
+{
+    queue->fill = queue_fill(link, object, nc_now_ns());
+}
+
+/* --- Windows --- */
 
 /* Correct the window's wire bytes by TCP's count: a short window ends only a few chunks, and each
- * stream may have sent most of another. Returns whether TCP mostly had nothing to send. */
-static bool read_tcp_window(struct nc_amst_link *link, struct nc_hde_window *seen)
+ * stream may have sent most of another. */
+static void read_tcp_window(struct nc_amst_link *link, struct nc_hde_window *seen)
 {
     struct nc_tcp_totals before = link->window.tcp;
     struct nc_tcp_totals now = {0};
@@ -142,53 +136,37 @@ static bool read_tcp_window(struct nc_amst_link *link, struct nc_hde_window *see
         struct tcp_info info;
 
         if (!read_tcp_info(stream, &info))
-            return false;
+            return;
         now.bytes += info.tcpi_bytes_acked;
         now.busy_us += info.tcpi_busy_time;
+        now.unread_us += info.tcpi_rwnd_limited;
         now.streams++;
     }
     link->window.tcp = now;
-    if (now.streams != before.streams || now.bytes <= before.bytes || now.busy_us < before.busy_us)
-        return false;
+    if (now.streams != before.streams || now.bytes <= before.bytes ||
+        now.busy_us < before.busy_us || now.unread_us < before.unread_us)
+        return;
     seen->wire = (double)(now.bytes - before.bytes);
-    return (double)(now.busy_us - before.busy_us) * 1e3 < MIN_BUSY_SHARE * seen->ns;
+    seen->receiver_bound = 2 * (now.unread_us - before.unread_us) > now.busy_us - before.busy_us;
 }
 
 static void report_window(struct nc_amst_link *link, uint64_t now_ns)
 {
     struct nc_link_window *window = &link->window;
-    struct nc_amst *engine = link->engine;
-    uint64_t held_ns = link->info.starved_ns + link->info.window_ns;
-    double ns = (double)(now_ns - window->from_ns);
-    struct nc_hde_window seen = {.ns = ns,
-                                 .wire = (double)window->wire,
-                                 .content = (double)window->content,
-                                 .now_ns = now_ns};
-    uint32_t serving = link_thread_mask(link);
-    bool underused = read_tcp_window(link, &seen);
-    double idle = 0;
+    struct nc_hde_window seen = {
+        .ns = (double)(now_ns - window->from_ns),
+        .wire = (double)window->wire,
+        .threads = encoder_cores(link),
+        .stalled = window->turn_ns > 0 ? window->stalled_ns / window->turn_ns : 0,
+    };
 
-    for (uint32_t i = 0; i < engine->thread_count; i++) {
-        uint64_t total = atomic_load_explicit(&engine->threads[i].idle_ns, memory_order_relaxed);
-
-        if ((serving >> i & 1) != 0)
-            idle += (double)(total - window->idle_ns[i]) / ns;
-        window->idle_ns[i] = total;
-    }
-    if (serving != 0 && window->from_ns != 0) {
-        seen.cores = encoder_cores(link, serving);
-        seen.idle = idle / __builtin_popcount(serving);
-        seen.held = (double)(held_ns - window->held_ns) > HELD_SHARE * ns * link->stream_count;
-        if (seen.idle < NC_HDE_BUSY_IDLE)
-            seen.burst = peak_delivery_rate(link);
-        else if (underused && link->bucket.rate == 0 && engine->bucket.rate == 0)
-            seen.held = true;
+    read_tcp_window(link, &seen);
+    if (seen.threads > 0 && window->from_ns != 0)
         nc_hde_observe(&link->chooser, &seen);
-    }
-    window->held_ns = held_ns;
     window->from_ns = now_ns;
-    window->wire = window->content = 0;
+    window->wire = 0;
     window->chunks = 0;
+    window->turn_ns = window->stalled_ns = 0;
 }
 
 void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *flight,
@@ -197,7 +175,6 @@ void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *fli
     struct nc_link_window *window = &link->window;
 
     window->wire += flight->wire;
-    window->content += flight->bytes;
     window->chunks++;
     if (now_ns - window->from_ns >= MAX_WINDOW_NS ||
         (now_ns - window->from_ns >= nc_hde_window_ns(&link->chooser) &&

@@ -145,8 +145,6 @@ struct nc_stream {
     struct nc_incoming in;
     struct nc_direction sending;
     struct nc_direction receiving;
-    uint64_t spent_ns; /* sealing and sending, since the last report to the chooser */
-    uint64_t spent_wire;
 
     /* Under the link's lock. */
     bool kicked; /* in the thread's list of kicked ones (thread's lock) */
@@ -184,18 +182,26 @@ enum nc_idle { NC_IDLE_EMPTY, NC_IDLE_LIMITED, NC_IDLE_WINDOW };
 struct nc_tcp_totals {
     uint64_t bytes; /* acknowledged */
     uint64_t busy_us;
-    unsigned streams; /* 0: unknown */
+    uint64_t unread_us; /* of that, limited by the receiver's window */
+    unsigned streams;   /* 0: unknown */
+};
+
+/* A thread's clocks when it last chose a codec for a link. */
+struct nc_turn {
+    uint64_t at_ns;
+    uint64_t cpu_ns;
+    uint64_t idle_ns;
 };
 
 /* Data acknowledged since the last report to the codec chooser. */
 struct nc_link_window {
     uint64_t from_ns;
     uint64_t wire;
-    uint64_t content;
     unsigned chunks;
     struct nc_tcp_totals tcp; /* at from_ns */
-    uint64_t held_ns;         /* the link's total at from_ns */
-    uint64_t idle_ns[16];     /* each thread's total at from_ns */
+    double turn_ns;           /* of the threads' turns that ended since */
+    double stalled_ns;        /* of that, with work but without a CPU */
+    struct nc_turn turns[16];
 };
 
 struct nc_amst_link {
@@ -448,8 +454,11 @@ void nc_encode_segment(struct nc_stream *stream, struct nc_amst_object *object,
                        const struct nc_segment *segment, struct nc_coded *ret_coded);
 /* Add `ns` of CPU time to the object's total for `stage`. Link lock held. */
 void nc_encode_charge(struct nc_amst_object *object, enum nc_amst_stage stage, uint64_t ns);
-/* Give the codec chooser initial estimates before its first windows. Link lock held. */
-void nc_encode_seed_estimates(struct nc_amst_link *link);
+/* Look at the link's queue before a chunk is encoded, and again afterwards. Link lock held. */
+struct nc_hde_queue nc_gauge_before(struct nc_stream *stream, struct nc_amst_object *object,
+                                    size_t size, uint64_t now_ns);
+void nc_gauge_after(struct nc_amst_link *link, struct nc_amst_object *object,
+                    struct nc_hde_queue *queue);
 /* Add an acknowledged flight to the measurement window. Link lock held. */
 void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *flight,
                           uint64_t now_ns);

@@ -42,6 +42,8 @@ void nc_bucket_set(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns);
 void nc_bucket_adjust(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns);
 /* Return the nanoseconds until sending is allowed; 0 means now. */
 uint64_t nc_bucket_delay_ns(struct nc_bucket *bucket, uint64_t now_ns);
+/* Return how much the limit binds: 0 while half of its burst is unused, 1 once all is spent. */
+double nc_bucket_strain(struct nc_bucket *bucket, uint64_t now_ns);
 /* Consume tokens. May go into debt, so that a chunk larger than the burst can pass. */
 void nc_bucket_take(struct nc_bucket *bucket, int64_t bytes);
 
@@ -127,12 +129,8 @@ struct nc_amst_object {
     struct nc_amst_range *held;
     size_t held_count;
     uint64_t *whole;    /* sender: chunks whose delta was rejected */
-    uint8_t classes[4]; /* content classes of recent samples */
-    uint32_t samples;
-    double saved_share;      /* recent fraction of bytes saved by encoding */
-    double sample_credit_ns; /* CPU time available for the next sample */
-    double sample_ns;        /* CPU time of the last sample */
-    int rung;                /* of the last chunk, ignoring probes */
+    double saved_share; /* recent fraction of bytes saved by encoding */
+    int rung;           /* of the last chunk, ignoring probes */
     struct nc_amst_coding_info coded;
 };
 
