@@ -14,10 +14,9 @@ link and pays for the first guess again, which a larger data set would dilute.""
 MAX_ROUNDS = 99
 MAX_EXTRA_SECONDS = 10.0
 """Limits those repetitions: comparing the copy can take far longer than sending it."""
-_FAR_FACTOR = 1.4
-_FAR_SECONDS = 0.02
-_CLOSE_FACTOR = 1.1
-_CLOSE_RUNS = 3
+_LOSING_FACTORS = (2.0, 1.3, 1.1)
+"""By how much a codec's best time must miss the leader's after one, two, and more runs."""
+_NOISE_SECONDS = 0.02
 _FULL_LINK_SHARE = 0.94
 
 
@@ -46,8 +45,8 @@ def find_losers(kind: LinkKind, fixed: Mapping[str, Sequence[TransferResult]]) -
         ):
             # Its bytes alone, with their packet headers, take about the leader's time.
             return True
-        if len(runs) >= _CLOSE_RUNS:
-            return best.seconds > _CLOSE_FACTOR * medians[leader]
-        return best.seconds > _FAR_FACTOR * medians[leader] + _FAR_SECONDS
+        if len(runs) >= len(_LOSING_FACTORS):
+            return best.seconds > _LOSING_FACTORS[-1] * medians[leader]
+        return best.seconds > _LOSING_FACTORS[len(runs) - 1] * medians[leader] + _NOISE_SECONDS
 
     return {name for name, runs in fixed.items() if name != leader and has_lost(runs)}

@@ -93,7 +93,7 @@ def test_short_transfers_are_repeated_within_limits() -> None:
 
 
 def test_only_a_codec_that_cannot_win_is_dropped() -> None:
-    once = {"raw": runs_of(1.0), "lz4": runs_of(1.3), "zstd1": runs_of(2.0)}
+    once = {"raw": runs_of(1.0), "lz4": runs_of(1.9), "zstd1": runs_of(2.1)}
     assert rounds.find_losers(LOOPBACK, once) == {"zstd1"}
     assert rounds.find_losers(LOOPBACK, {"raw": runs_of(0.002), "lz4": runs_of(0.01)}) == set()
     thrice = {"raw": runs_of(1, 1, 1), "lz4": runs_of(1.2, 1.2, 1.2), "zstd1": runs_of(1, 2, 2)}
@@ -186,7 +186,7 @@ def test_a_cell_repeats_only_the_contenders(data: Dataset, tmp_path: Path) -> No
     ends.transfer.side_effect = lambda _, way, *rest: TransferResult(seconds[way.name], 1, 1.0)
     row = adaptive.measure_cell(ends, data, tmp_path / "target", None, brief=True)
     runs = Counter(call.args[1].name for call in ends.transfer.call_args_list)
-    assert runs == {"adaptive": 5, "raw": 1, "lz4": 5, "zstd1": 3, "zstd3": 1}
+    assert runs == {"adaptive": 5, "raw": 1, "lz4": 5, "zstd1": 3, "zstd3": 2}
     assert (row["best_fixed"], row["ratio_to_zstd_adapt"]) == ("lz4", None)
 
 

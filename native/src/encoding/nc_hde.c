@@ -44,6 +44,8 @@ static const struct {
  * save. Spare CPU time is not free either. */
 #define MIN_TIME_FACTOR 0.5
 #define MAX_TIME_FACTOR 4
+/* While the queue runs empty at times, the CPUs are about as scarce as the link. */
+#define TIGHT_TIME_FACTOR 1.5
 /* A capacity holds for so many windows in which no thread waited: the link may have got faster. */
 #define CAPACITY_WINDOWS 10
 /* A shaper or a router's queue can leave the sockets of a full link empty. From this share of
@@ -276,6 +278,8 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
     double rate = window->wire / window->ns;
     double lightest_ns = GUESS[NC_HDE_LZ4].ns[1] * exp(chooser->slowness);
     double cores = window->threads * (1 - window->stalled);
+    double affordable =
+        chooser->window_dry ? TIGHT_TIME_FACTOR * cores : MAX_TIME_FACTOR * window->threads;
     bool crowded =
         window->receiver_bound && window->stalled > CROWDED_STALLED && rate > CROWDED_RATE;
 
@@ -283,8 +287,7 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
     measure_link(chooser, rate);
     chooser->cpu_bound = crowded || cores / lightest_ns < MIN_HEADROOM * chooser->link;
     if (chooser->link > 0)
-        chooser->max_price =
-            clamp(MAX_TIME_FACTOR * window->threads / chooser->link, MIN_PRICE, MAX_PRICE);
+        chooser->max_price = clamp(affordable / chooser->link, MIN_PRICE, MAX_PRICE);
     chooser->min_price = MIN_PRICE;
     if (chooser->capacity > 0 && !chooser->cpu_bound)
         chooser->min_price =
