@@ -18,6 +18,7 @@ from novacron.dwcp.acp.window import PathWindow, PingSample, TcpCounters
 from novacron.dwcp.link import Link, StreamStatistics
 from novacron.environment.path import PathMeasure
 from novacron.network.session import PeerSession
+from novacron.pacing.retry import seconds_to_tick
 from novacron.parsing.address import host_of
 
 logger = logging.getLogger("novacron.dwcp")
@@ -65,6 +66,13 @@ class _PeerPath:
         """The number of the session's RTT samples already consumed."""
         self.present_at = trio.current_time()
         self.burst_at: float | None = None
+        self.wants_burst = False
+
+    @property
+    def is_unchanged(self) -> bool:
+        """Whether only a new ping can tell more; most paths of a large cluster are idle."""
+        is_measured = self.burst_at is not None and not (self.window.busy or self.wants_burst)
+        return is_measured and self.seen == self.session.protocol.link.samples
 
     def replace_session(self, session: PeerSession) -> None:
         """Switch to the peer's new session, which uses the same path."""
@@ -117,7 +125,7 @@ class PathSampler:
                 if not failing:  # log once: the next round will probably fail the same way
                     logger.exception("network path sampling failed")
                 failing = True
-            await trio.sleep(self._settings.interval)
+            await trio.sleep(seconds_to_tick(trio.current_time(), self._settings.interval))
 
     async def sample(self) -> None:
         """Run one sampling round over the peers' paths."""
@@ -126,13 +134,17 @@ class PathSampler:
         bursts = BURSTS_PER_ROUND
         for session in self._next_sessions_to_sample():
             path = self._get_or_create_path(session, now)
+            if path.is_unchanged and session.node_id not in streams:
+                continue
             news = path.window.record_round(
                 now,
                 pings=self._new_ping_samples(path),
                 session=_session_tcp_counters(session, session.stream.tcp_info()),
                 streams=streams.get(session.node_id, ()),
             )
-            if bursts and self._needs_ping_burst(path, now):
+            path.wants_burst = self._needs_ping_burst(path)
+            paused = path.burst_at is not None and now - path.burst_at < BURST_PAUSE_SECONDS
+            if bursts and path.wants_burst and not paused:
                 bursts -= 1
                 path.burst_at = now
                 session.schedule_ping_burst(BURST_PINGS, BURST_INTERVAL_SECONDS)
@@ -171,10 +183,8 @@ class PathSampler:
         path.seen = session.protocol.link.samples
         return found
 
-    def _needs_ping_burst(self, path: _PeerPath, now: float) -> bool:
-        if path.window.busy or (
-            path.burst_at is not None and now - path.burst_at < BURST_PAUSE_SECONDS
-        ):
+    def _needs_ping_burst(self, path: _PeerPath) -> bool:
+        if path.window.busy:
             return False
         if path.burst_at is None:
             return True
