@@ -154,6 +154,7 @@ nav:
       - internals/trust.md
       - internals/secrets.md
       - internals/transport.md
+      - internals/encoding.md
       - internals/native.md
       - internals/sites-transport.md
       - internals/sites-protection.md
