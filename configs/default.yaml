@@ -384,7 +384,7 @@ network:
   # Seconds without a frame after which a peer session is closed.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   idle_timeout: 60.0
-  # Seconds between pings to each peer.
+  # Seconds between pings to each peer for which the voters do not vouch.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   ping_interval: 5.0
   # Seconds to connect to a seed peer.
