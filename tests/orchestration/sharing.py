@@ -46,6 +46,8 @@ class OneKeySecrets:
 
 def state_of(service):
     """What stands in for the component State."""
+    if not hasattr(service, "server"):
+        service.server = SimpleNamespace()  # It serves no other node.
 
     async def get():
         return service
