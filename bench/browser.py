@@ -31,6 +31,7 @@ _FLAGS = (
     "--no-proxy-server",
 )
 _KEYS = {"Enter": (13, "\r"), "Tab": (9, ""), "Escape": (27, ""), "/": (191, "/"), "]": (221, "")}
+_KEYS |= {"End": (35, ""), "ArrowLeft": (37, ""), "ArrowDown": (40, "")}
 _ACTIVE_SCOPE = "(document.querySelector('dialog[open]') ?? document.querySelector({!r}))"
 
 
@@ -134,9 +135,9 @@ class Browser:
     def type(self, text: str) -> None:
         self.send_command("Input.insertText", text=text)
 
-    def press(self, key: str, *, control: bool = False) -> None:
+    def press(self, key: str, *, control: bool = False, shift: bool = False) -> None:
         code, text = _KEYS[key]
-        event = {"key": key, "windowsVirtualKeyCode": code, "modifiers": 2 * control}
+        event = {"key": key, "windowsVirtualKeyCode": code, "modifiers": 2 * control + 8 * shift}
         self.send_command("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
         self.send_command("Input.dispatchKeyEvent", type="keyUp", **event)
 

@@ -1,4 +1,4 @@
-"""Benchmark the web page: first load with an empty cache, and rendering a list of 1,000 VMs."""
+"""Benchmark the web page: first load with an empty cache, and showing, sorting and searching 10,000 VMs."""
 
 from __future__ import annotations
 
@@ -27,6 +27,15 @@ _OPEN_VM_LIST = """{
     document.querySelector('.view').remove();
     location.hash = '/machines';
 }"""
+_TIMED = """new Promise((done) => {{
+    const began = performance.now();
+    {};
+    requestAnimationFrame(() => setTimeout(() => done(performance.now() - began)));
+}})"""
+_SORT_BY_CPU = (
+    "[...document.querySelectorAll('th button')].find((one) => one.innerText === 'CPU').click()"
+)
+_SEARCH = "Object.assign(document.querySelector('[type=search]'), {value: 'web-77'}).dispatchEvent(new Event('input'))"
 
 
 def show_fake_vms(browser: Browser, count: int) -> None:
@@ -36,6 +45,11 @@ def show_fake_vms(browser: Browser, count: int) -> None:
         {"id": f"id-{n}", "name": f"web-{n}", "state": "running" if n % 7 else "stopped", **alike}
         for n in range(count)
     ]
+    usage = [
+        {"id": vm["id"], "cpu_percent": 200 * n / count, "guest_memory_bytes": 2**30 - n * 2**16}
+        for n, vm in enumerate(vms)
+    ]
+    browser.mock_response("/cluster/usage", {"vms": usage, "missing_nodes": []})
     browser.mock_response("/cluster/vms", {"vms": vms, "elsewhere": [], "nodes": []})
     browser.evaluate(_OPEN_VM_LIST)
     browser.wait_for_text(f"of {count}")
@@ -43,7 +57,7 @@ def show_fake_vms(browser: Browser, count: int) -> None:
 
 def measure_page(runs: int = 7) -> Figures:
     """Measure median page load time and bytes transferred, including headers and API calls."""
-    sizes, seconds, many = [], [], []
+    sizes, seconds, many, sorts, searches = [], [], [], [], []
     with (
         tempfile.TemporaryDirectory(prefix="novacron-bench-", ignore_cleanup_errors=True) as name,
         BootedNode(Path(name, "data")) as node,
@@ -59,12 +73,16 @@ def measure_page(runs: int = 7) -> Figures:
             browser.open(url)
             seconds.append(browser.wait("window.shownAt") / 1000)
             sizes.append(browser.evaluate(_TRANSFER_SIZE_SCRIPT))
-            show_fake_vms(browser, 1000)
+            show_fake_vms(browser, 10_000)
             many.append(browser.wait("shownAt && shownAt - askedAt") / 1000)
+            sorts.append(browser.evaluate(_TIMED.format(_SORT_BY_CPU)) / 1000)
+            searches.append(browser.evaluate(_TIMED.format(_SEARCH)) / 1000)
     return {
         "bytes": median(sizes),
         "seconds": round(median(seconds), 3),
-        "thousand_vms_seconds": round(median(many), 3),
+        "ten_thousand_vms_seconds": round(median(many), 3),
+        "sort_seconds": round(median(sorts), 3),
+        "search_seconds": round(median(searches), 3),
     }
 
 

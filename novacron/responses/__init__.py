@@ -29,5 +29,6 @@ from novacron.responses.tasks import *  # noqa: F403
 from novacron.responses.transfers import *  # noqa: F403
 from novacron.responses.trash import *  # noqa: F403
 from novacron.responses.trust import *  # noqa: F403
+from novacron.responses.usage import *  # noqa: F403
 from novacron.responses.vm_settings import *  # noqa: F403
 from novacron.responses.vms import *  # noqa: F403

@@ -320,28 +320,6 @@ class ConsoleLog(TypedDict):
     text: str
 
 
-class UsageSample(TypedDict):
-    """Resource usage averaged over one step. Values that were not measured are null."""
-
-    at: Annotated[int, "Start of the sampling interval, in seconds since the epoch."]
-    cpu_percent: Annotated[float | None, "CPU usage; 100 is one CPU."]
-    memory_bytes: Annotated[float | None, "Host memory in use."]
-    read_bps: Annotated[float | None, "Bytes per second read from disks."]
-    written_bps: Annotated[float | None, "Bytes per second written to disks."]
-    received_bps: Annotated[float | None, "Bytes per second received from the network."]
-    sent_bps: Annotated[float | None, "Bytes per second sent to the network."]
-
-
-class UsageHistory(TypedDict):
-    """The resource usage history of a host or VM."""
-
-    start: Annotated[int, "Start of the first sampling interval, in epoch seconds."]
-    end: Annotated[int, "Start of the last sampling interval, which is still in progress."]
-    step_seconds: int
-    samples: list[UsageSample]
-    """Oldest first; periods when the host or VM was not running have no samples."""
-
-
 class MoveCheck(TypedDict):
     """One compatibility check of a migration's destination node."""
 

@@ -34,6 +34,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
+from novacron.vm.networks import tap_records
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.driver import PortOpener, TapSources
 from novacron.vm.networks.drivers import driver_of, with_live_settings
@@ -316,11 +317,16 @@ class Hypervisor:
         for nic in vm.nics:
             port = await driver_of(nic).open(vm, self.tap_sources)
             descriptors += port.taps + port.vhosts
+            await self.record_tap(vm, nic, port.taps)
             if port.vhosts:
                 vhost_slots.add(nic.slot)
         if len(descriptors) + len(registry.companion_devices(vm)) > OLDER_LAUNCHER_MAX_DESCRIPTORS:
             await self._launcher.ensure()
         return vhost_slots
+
+    async def record_tap(self, vm: Vm, nic: Nic, taps: Sequence[int]) -> None:
+        if nic.kind == "bridge":
+            await trio.to_thread.run_sync(tap_records.record, self.directory(vm.id), nic, taps)
 
     async def _launch_qemu(self, launch: Launch, vm: Vm, context: LaunchContext) -> Process:
         launcher = self._launcher

@@ -19,6 +19,7 @@ from guest.build import APPEND, READY, build
 from novacron.api.operations.response_models import PredictedLink
 from novacron.data_directory import DataDirectory
 from tests.integration.accessibility import COLOUR_RULES, violations
+from tests.integration.layout import cut_off
 from tests.integration.two_nodes import LocalNode, Pair, sparse_image
 from tests.prerequisites import unavailable
 from tests.vm.launching import nothing_left
@@ -77,8 +78,7 @@ def log_in_as_member(browser: Browser, node: LocalNode, project: str) -> None:
 def look(browser: Browser, name: str) -> None:
     """The view or dialog fits a phone as well as a desk, and axe-core finds nothing, dark or light."""
     for width, height, scheme in ((375, 800, "dark"), (1280, 800, "light")):
-        browser.resize(width, height, scheme)
-        browser.wait(f"innerWidth === {width} && document.documentElement.scrollWidth <= {width}")
+        assert cut_off(browser, width, height, scheme) == [], (name, width)
         if folder := os.environ.get("SCREENSHOTS"):
             Path(folder, f"{name}-{scheme}.png").write_bytes(browser.screenshot())
         assert violations(browser, COLOUR_RULES if scheme == "dark" else None) == [], (name, scheme)
@@ -177,7 +177,8 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     boot = {"Kernel": "kernel", "Initrd": "initrd", "Kernel command": APPEND}
     submit(browser, "Create", {"Name": "web", "Node": "node-a", **boot})
     done(browser, "Create VM")
-    browser.wait_for_text("web running node-a 1 192 MiB small")
+    browser.wait_for_text("web running node-a")
+    browser.wait_for_text("192 MiB", "tbody")
     visit(browser, "Images")
     browser.wait_for_text("web", "tbody")
     look(browser, "images")
@@ -278,11 +279,10 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     browser.wait_for_text("spare node-b")
     look(browser, "pools")
     look_at_dialogs(browser, "Clone", "Delete")
-    look_at_dialog(browser, "Check")
-    submit(browser, "Check")
-    browser.wait_for_text("No inconsistencies found", "dialog[open]")
+    browser.click("Check")
+    browser.wait_for_text("No problems found in pool local")
     look(browser, "pool-check")
-    browser.click("Close")
+    visit(browser, "Pools")
     choose_node(browser, two)
     browser.wait_for_text(str(two.data), "tbody")
     for section in ("Components", "Boot", "Links"):
@@ -314,7 +314,10 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     browser.wait_for_text("spare stopped")
     assert [vm["name"] for vm in two.ask("vms")["vms"]] == ["spare"]
 
-    for section, text in (("Events", "node-b vm shop"), ("Audit log", "node-b vm.delete success")):
+    for section, text in (
+        ("Events", "node-b Deleting shop succeeded."),
+        ("Audit log", "node-b vm.delete success"),
+    ):
         visit(browser, section)
         browser.wait_for_text(text, "tbody")
         look(browser, f"cluster-{section.split()[0].lower()}")
@@ -399,7 +402,7 @@ def test_an_operator_looks_around_a_degraded_node(
     assert node.ask("node/capacity")["reason"] == MARKUP
     look(browser, "node")
     # The feed tells the page what others do.
-    browser.evaluate("addEventListener('refresh', () => window.told = true)")
+    browser.evaluate("addEventListener('nodeevent', () => window.told = true)")
     wait_until(lambda: node.run("node", "uncordon") and browser.evaluate("window.told"), every=0.3)
     browser.wait_for_text("node-a up")
     look_at_dialogs(browser, "Drain")
@@ -486,7 +489,7 @@ def test_an_operator_looks_around_a_degraded_node(
     assert not {"Create VM", "Audit log"} & set(browser.text().splitlines())
     look(browser, "viewer")
     sections = browser.evaluate(
-        "[...document.querySelectorAll('nav a')].map((link) => link.innerText)"
+        "[...document.querySelectorAll('[role=group] a')].map((link) => link.innerText)"
     )
     assert "Quorum" in sections
     for section in sections:

@@ -283,7 +283,8 @@ def work_as_member(site: Site, tmp_path: Path) -> None:
 
     sections = controls(browser, "#navigation a")
     assert sections == {
-        *("Overview", "VMs", "Images", "Networks", "Pools", "Backups", "Tasks", "Events", "Alerts")
+        *("Overview", "VMs", "Images", "Networks", "Pools", "Backups", "Tasks", "Events", "Alerts"),
+        "Trash",
     }
     offered = set()
     for section in sorted(sections - {"Overview"}):

@@ -43,6 +43,7 @@ from novacron.api.operations.tokens import Tokens
 from novacron.api.operations.transfers import Transfers
 from novacron.api.operations.trash import Trash
 from novacron.api.operations.trust import Trust
+from novacron.api.operations.usage import Usage
 from novacron.api.operations.vms import VmOperations
 
 __all__ = ["Operation", "build_table"]
@@ -65,6 +66,7 @@ _GROUPS = (
     SiteRecoveryOperations,
     SiteMigrationOperations,
     Trash,
+    Usage,
     BackupOperations,
     BackupAdministration,
     CephPoolAdministration,

@@ -65,7 +65,7 @@ class Node(Group):
     @closed()
     async def usage(self, caller: Caller, request: ReadUsage) -> responses.UsageHistory:
         """Get this host's CPU, memory, disk and network usage history."""
-        return (await self._use(VmMetrics)).usage.view(request.span)
+        return await (await self._use(VmMetrics)).usage.store.view(request.span)
 
     @operation("node.doctor", "POST /node/doctor", lasts="timeout_seconds")
     @closed()

@@ -273,6 +273,6 @@ class VmOperations(Group):
     @operation("vm.usage", "GET /vms/{vm}/usage", action="vm.read")
     @members("vm:vm span")
     async def usage(self, caller: Caller, request: ReadVmUsage) -> responses.UsageHistory:
-        """Get a VM's CPU, memory, disk and network usage history on this node."""
+        """Get a VM's CPU, memory, disk and network usage history."""
         vm = await (await self._use(Vms)).vms.view(request.vm)
-        return (await self._use(VmMetrics)).usage.view(request.span, vm["id"])
+        return await (await self._use(VmMetrics)).usage.store.view(request.span, vm["id"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
@@ -17,6 +17,7 @@ from novacron.parsing.project_names import short_name
 from novacron.tasks.references import as_name, find, is_within, matching_ids
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.images.names import content_reference
 from novacron.vm.versions import SPEC_VERSION, check_receiver
@@ -38,15 +39,20 @@ Store = Callable[..., Awaitable[None]]
 """Applies changes to the host records atomically."""
 
 
+class _Publish(Protocol):
+    def __call__(
+        self, kind: responses.EventKind, subject: str, name: str, **data: object
+    ) -> None: ...
+
+
 class Inventory:
     """The records of all VMs and images on this node. Every change goes through this class.
 
-    *on_change* is called with the kind (vm, image), id and name of a changed or removed record.
+    *on_change* is called with the kind (vm, image), id and name of a changed or removed record,
+    and with the data of its event.
     """
 
-    def __init__(
-        self, records: HostRecords, on_change: Callable[[responses.EventKind, str, str], None]
-    ) -> None:
+    def __init__(self, records: HostRecords, on_change: _Publish) -> None:
         self._records = records
         self._on_change = on_change
         self._vms: dict[str, Vm] = {}
@@ -145,8 +151,10 @@ class Inventory:
 
     def cache(self, vm: Vm) -> None:
         """Put a saved VM into the in-memory cache and notify observers."""
+        before = self._vms.get(vm.id, vm)
         self._replace_cached_vm(vm.id, vm)
-        self._on_change("vm", vm.id, vm.name)
+        changed = [one for one in ("name", *SETTINGS) if getattr(before, one) != getattr(vm, one)]
+        self._on_change("vm", vm.id, vm.name, **({"changed": changed} if changed else {}))
 
     def _replace_cached_vm(self, id: str, vm: Vm | None) -> None:
         before = self._vms.get(id)
@@ -297,7 +305,7 @@ class Inventory:
 
     def cache_image(self, image: Image) -> None:
         self._images[image.id] = image
-        self._on_change("image", image.id, image.name)
+        self._on_change("image", image.id, image.name, stored=True)
 
     async def save_image(self, image: Image) -> None:
         await self._records.apply(self.image_to_record(image))
@@ -308,7 +316,7 @@ class Inventory:
         await self._records.apply(Remove("image", id))
         image = self._images.pop(id, None)
         if image is not None:
-            self._on_change("image", id, image.name)
+            self._on_change("image", id, image.name, stored=False)
 
 
 def _refers_to_other_vms(vm: Vm) -> bool:

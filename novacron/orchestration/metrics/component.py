@@ -28,4 +28,4 @@ class VmMetrics(Feature["MetricServices"]):
     async def shutdown(self) -> None:
         await super().shutdown()
         if self.loaded is not None:
-            await self.loaded.usage.save()
+            await self.loaded.usage.store.save()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from array import array
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import msgpack  # type: ignore[import-untyped]
@@ -12,9 +13,20 @@ if TYPE_CHECKING:
     from novacron import responses
 
 HOST_SUBJECT = "host"
-FIGURES = ("cpu_percent", "memory_bytes", "read_bps", "written_bps", "received_bps", "sent_bps")
+FIGURES = (
+    "cpu_percent",
+    "memory_bytes",
+    "read_bps",
+    "written_bps",
+    "received_bps",
+    "sent_bps",
+    "guest_memory_bytes",
+)
 SPANS = {"hour": (30, 120), "day": (300, 288)}
-"""Seconds per step, and the number of steps: 10 KB per VM."""
+"""Seconds per step, and the number of steps: 12 KB per VM. Earlier releases refuse other spans."""
+
+Rows = dict[int, tuple[float, ...]]
+"""The means of :data:`FIGURES` by the number of their step since the epoch; NaN is a gap."""
 
 _GAP = array("f", [math.nan])
 
@@ -65,39 +77,20 @@ class UsageSampleHistory:
 
     def add_sample(self, subject: str, figure: str, value: float, now: float) -> None:
         for span, (seconds, steps) in SPANS.items():
-            series = self._series.setdefault((subject, figure, span), _UsageSeries(_GAP * steps))
+            if (series := self._series.get((subject, figure, span))) is None:
+                series = self._series[subject, figure, span] = _UsageSeries(_GAP * steps)
             series.add_sample(int(now // seconds), value)
 
-    def samples_as_json(self, subject: str, span: str, now: float) -> responses.UsageHistory:
-        seconds, steps = SPANS[span]
-        last = int(now // seconds)
-        never = _UsageSeries(_GAP * steps)
-        columns = [
-            self._series.get((subject, name, span), never).means_ending_at(last) for name in FIGURES
-        ]
-        samples: list[responses.UsageSample] = []
-        for step, row in enumerate(zip(*columns, strict=True), last - steps + 1):
-            if not all(map(math.isnan, row)):
-                cpu, memory, read, written, received, sent = (
-                    None if math.isnan(mean) else round(mean, 1) for mean in row
-                )
-                samples.append(
-                    {
-                        "at": step * seconds,
-                        "cpu_percent": cpu,
-                        "memory_bytes": memory,
-                        "read_bps": read,
-                        "written_bps": written,
-                        "received_bps": received,
-                        "sent_bps": sent,
-                    }
-                )
-        return {
-            "start": (last - steps + 1) * seconds,
-            "end": last * seconds,
-            "step_seconds": seconds,
-            "samples": samples,
-        }
+    def subjects(self) -> set[str]:
+        return {subject for subject, _, _ in self._series}
+
+    def rows(self, subject: str, span: str) -> Rows:
+        """Return the steps with data, up to the subject's last sample."""
+        found = [self._series.get((subject, figure, span)) for figure in FIGURES]
+        steps, last = SPANS[span][1], max((one.last_step for one in found if one), default=0)
+        columns = [one.means_ending_at(last) if one else _GAP * steps for one in found]
+        numbered = enumerate(zip(*columns, strict=True), last - steps + 1)
+        return {step: row for step, row in numbered if not all(map(math.isnan, row))}
 
     def expire(self, now: float) -> None:
         """Drop the series that have no data within their span."""
@@ -129,3 +122,33 @@ class UsageSampleHistory:
                     self._series[subject, figure, span] = series
         except (TypeError, KeyError) as exc:
             raise ValueError("unknown history format for usage metrics") from exc
+
+
+def figures_as_json(means: Iterable[float]) -> responses.UsageFigures:
+    """Name the values of :data:`FIGURES`."""
+    cpu, memory, read, written, received, sent, guest_memory = (
+        None if math.isnan(mean) else round(mean, 1) for mean in means
+    )
+    return {
+        "cpu_percent": cpu,
+        "memory_bytes": memory,
+        "read_bps": read,
+        "written_bps": written,
+        "received_bps": received,
+        "sent_bps": sent,
+        "guest_memory_bytes": guest_memory,
+    }
+
+
+def rows_as_json(rows: Rows, seconds: int, steps: int, now: float) -> responses.UsageHistory:
+    """Return those *rows* that are among the last *steps* steps of *seconds* each."""
+    last = int(now // seconds)
+    shown = range(last - steps + 1, last + 1)
+    return {
+        "start": shown[0] * seconds,
+        "end": last * seconds,
+        "step_seconds": seconds,
+        "samples": [
+            {"at": step * seconds, **figures_as_json(rows[step])} for step in shown if step in rows
+        ],
+    }

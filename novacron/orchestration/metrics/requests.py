@@ -8,7 +8,9 @@ from novacron.orchestration.requests import OfVm, Request
 
 
 class ReadUsage(Request):
-    span: Literal["hour", "day"] = Field("day", description="Period of resource usage to report.")
+    span: Literal["hour", "day", "week", "month", "year"] = Field(
+        "day", description="Period of resource usage to report."
+    )
 
 
 class ReadVmUsage(ReadUsage, OfVm):

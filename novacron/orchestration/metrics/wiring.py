@@ -15,7 +15,7 @@ from novacron.orchestration.metrics.usage import UsageSampler
 
 class MetricServices(FeatureServices):
     def __init__(self, host: Host, context: NodeContext) -> None:
-        self.usage = UsageSampler(host.power, context.data.root / "vm" / "usage")
+        self.usage = UsageSampler(host, context.data.root / "vm" / "usage")
         self.faults = FaultMetrics(host, Fence(context.hooks))
 
     def background_work(self) -> Sequence[BackgroundWork]:

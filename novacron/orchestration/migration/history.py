@@ -58,7 +58,8 @@ class HistoryRequest(MigrationRef):
     history: VmHistory
     readings: dict[str, Reading] = Field(default_factory=dict)
     graphs: str = ""
-    """Compressed, in base64."""
+    archive: str = ""
+    """The usage of the last day and of the last year; both compressed, in base64."""
     replica: ReplicaState | None = None
 
 
@@ -129,12 +130,14 @@ class VmHistoryTransfer:
     async def _send_history(self, vm: Vm, move: Move) -> None:
         guest = self._power.running_guest(vm.id)
         counters, readings = await self._usage.export_counters(guest) if guest else ({}, {})
+        day, archive = await self._usage.store.export_history(vm.id)
         request = HistoryRequest(
             move=move.id,
             id=vm.id,
             history=self._collect_history(vm.id, guest, counters),
             readings=readings,
-            graphs=self._pack(move, await self._usage.export_history(vm.id)),
+            graphs=self._pack(move, day),
+            archive=self._pack(move, archive),
             replica=self._replicas.last_complete_round(vm.id),
         )
         if (await HISTORY.call(self._peers, move.node, request)).takes_zstd:
@@ -181,7 +184,9 @@ class VmHistoryTransfer:
             elif guest is not None and guest.carried_counters is not None:
                 # The rest may be late, and the VM restarted since: a new QEMU begins at zero.
                 await self._carry_over_usage_counters(guest, request)
-            await self._usage.import_history(id, _unpack(request.graphs))
+            await self._usage.store.import_history(
+                id, _unpack(request.graphs), _unpack(request.archive)
+            )
         return HistoryResponse(takes_zstd=True)
 
     async def _carry_over_usage_counters(self, guest: Guest, request: HistoryRequest) -> None:

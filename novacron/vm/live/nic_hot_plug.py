@@ -28,6 +28,7 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, nic: Nic) -> None:
         taps, vhosts = _descriptor_names(device)
         vhosts = vhosts[: len(port.vhosts)]
         try:
+            await hypervisor.record_tap(vm, nic, port.taps)
             for name, descriptor in zip(taps + vhosts, port.taps + port.vhosts, strict=True):
                 await guest.execute("getfd", {"fdname": name}, descriptor=descriptor)
         finally:
@@ -76,5 +77,6 @@ async def _record(hypervisor: Hypervisor, guest: Guest, vm: Vm, slot: int, nic: 
     hardware = await hypervisor.record_nic(vm, slot, nic)
     guest.user_netdev = user_netdev_id(hardware)
     guest.bridged = any(one.kind != "user" for one in hardware.nics)
+    guest.taps = None
     if nic is None:
         guest.addresses = []  # until the agent reports those that remain

@@ -16,7 +16,7 @@ BRIDGE_TAP_PREFIX = "nctap"
 
 _TUN_DEVICE = "/dev/net/tun"
 _VHOST_DEVICE = "/dev/vhost-net"
-_TUNSETIFF, _TUNSETOWNER = 0x400454CA, 0x400454CC
+_TUNSETIFF, _TUNSETOWNER, _TUNGETIFF = 0x400454CA, 0x400454CC, 0x800454D2
 _IFF_MULTI_QUEUE, _IFF_TUN_EXCL = 0x0100, 0x8000
 _IFF_TAP, _IFF_NO_PI, _IFF_VNET_HDR = 0x0002, 0x1000, 0x4000
 _SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP, _IFF_MULTICAST = 0x8913, 0x8914, 0x1, 0x1000
@@ -48,6 +48,12 @@ def is_up(interface: str) -> bool:
         found = fcntl.ioctl(control, _SIOCGIFFLAGS, _FLAGS.pack(os.fsencode(interface), 0))
         return bool(_FLAGS.unpack(found)[1] & _IFF_UP)
     return False
+
+
+def name_of(descriptor: int) -> str:
+    """Return the name of an open tap. Raises OSError."""
+    name, _ = _FLAGS.unpack(fcntl.ioctl(descriptor, _TUNGETIFF, _FLAGS.pack(b"", 0)))
+    return os.fsdecode(name.rstrip(b"\0"))
 
 
 def check_exists(bridge: str) -> None:

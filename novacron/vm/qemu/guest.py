@@ -106,6 +106,8 @@ class Guest:
         self.shutdown_requested_at = -math.inf  # by Trio's clock
         self.bridged = bridged
         """Whether a NIC is on a bridge, where other machines reach the guest's :attr:`addresses`."""
+        self.taps: tuple[str, ...] | None = None
+        """The names of its taps, for counting traffic; None until they have been looked up."""
         self.forward_lock = trio.Lock()
         self.user_netdev = user_netdev
         """QEMU's id of the VM's user network, if it has one."""

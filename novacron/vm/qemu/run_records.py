@@ -38,6 +38,11 @@ def path_of(run_directory: Path, name: str) -> Path:
     return (directory if directory.is_dir() else run_directory) / name
 
 
+def own_path_of(run_directory: Path, name: str) -> Path:
+    """Return the path of a record that no earlier release has kept."""
+    return _directory(run_directory) / name
+
+
 def mark_confined(run_directory: Path, process: Process) -> None:
     # QEMU runs by now. Without the mark, the operator is merely advised to restart it.
     with contextlib.suppress(OSError):

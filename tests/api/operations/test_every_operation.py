@@ -303,6 +303,9 @@ async def vms(call: Rest) -> None:
     await call.task("vm.restore", vm="web", snapshot="before")
     for name in ("vm.read", "vm.log", "vm.cloud_init", "vm.usage", "vm.place"):
         await call(name, vm="web")
+    await call("vm.usage", vm="web", span="year")
+    await call("usage.list")
+    await call("cluster.usage.list")
     await call.task("vm.snapshot.delete", vm="web", snapshot="before")
     await call.task("vm.clone", vm="web", name="web-2", start=False)
     await call.task("vm.delete", vm="web-2")

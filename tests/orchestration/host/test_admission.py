@@ -24,7 +24,7 @@ async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_direc
         admission = VmAdmission(
             settings,
             records,
-            Inventory(records, print),
+            Inventory(records, lambda *event, **data: None),
             pools,
             hypervisor,
             Hooks(),

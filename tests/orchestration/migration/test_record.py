@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from novacron import observe
+from novacron.orchestration.metrics.history import UsageSampleHistory
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import OfVm, ReadLog, StopVm
 from novacron.orchestration.storage.requests import TakeSnapshot
@@ -135,13 +136,21 @@ async def with_a_past(parts, **more):
     await show_on_console(parts, "login:")
     # Paused, its firmware reads no more.
     await parts.vms.pause(OfVm(vm="db"))
-    parts.usage._history.add_sample(vm.id, "sent_bps", 7, vm.created_at - 1800)
+    store = parts.usage.store
+    months_ago = UsageSampleHistory()
+    months_ago.add_sample(vm.id, "sent_bps", 5, vm.created_at - 200 * 86400)
+    await store.import_history(vm.id, months_ago.dump(), b"")
+    store.add(vm.id, {"sent_bps": 7}, vm.created_at - 1800)
     return vm
 
 
-def old_samples(parts, vm):
-    samples = parts.usage.view("day", vm.id)["samples"]
-    return [one["sent_bps"] for one in samples if one["at"] <= vm.created_at - 1800]
+async def old_samples(parts, vm):
+    return [
+        one["sent_bps"]
+        for span, age_seconds in (("year", 2 * 86400), ("day", 1800))
+        for one in (await parts.usage.store.view(span, vm.id))["samples"]
+        if one["at"] <= vm.created_at - age_seconds
+    ]
 
 
 @pytest.mark.parametrize("pool", ["local", pytest.param("team", marks=pytest.mark.slow)])
@@ -168,7 +177,7 @@ async def test_the_whole_record_moves_there_and_back_and_outlasts_a_restart(host
             assert not differences(before, await record(b))
             await migrate(b, "a")
             assert not differences(before, await record(a))
-            assert old_samples(b, vm) == old_samples(a, vm) == [7]
+            assert await old_samples(b, vm) == await old_samples(a, vm) == [5, 7]
 
             await ended(a, await a.commands.stop(StopVm(vm="db", force=True), "test"))
             stopped = await record(a)

@@ -1,5 +1,6 @@
 """Real guests: reached, stopped as they like it, and paused while their disk is full."""
 
+import itertools
 from base64 import b64encode
 
 import pytest
@@ -39,6 +40,25 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
             assert (await stream.receive_some()).startswith(b"HTTP/1.")
         with pytest.raises(VmUnresponsiveError, match="port 81"):
             await guest.connect_port(81)
+
+        async def guest_memory_bytes():
+            # A changed interval makes QEMU ask the guest at once.
+            polling = {"property": "guest-stats-polling-interval", "value": next(intervals)}
+            await guest.execute("qom-set", {"path": "/machine/peripheral/balloon0", **polling})
+            await trio.sleep(0.1)
+            parts.usage._passes = 0
+            await parts.usage.sample_vms()
+            [latest] = parts.usage.latest()
+            return latest["guest_memory_bytes"]
+
+        intervals = itertools.cycle((1, 2))
+        with trio.fail_after(90):
+            while (before := await guest_memory_bytes()) is None:
+                pass
+            assert MIB < before < 128 * MIB
+            await run(parts, "web", "dd", "if=/dev/zero", "of=/tmp/held", "bs=1M", "count=32")
+            while await guest_memory_bytes() < before + 24 * MIB:
+                pass
 
         async with await parts.access.console("web") as console:
             await console.send_all(b"echo $((6 * 7))\n")

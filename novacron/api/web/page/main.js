@@ -1,13 +1,15 @@
 // Renders the view that the URL hash names, and keeps it up to date.
 //
 // A view is a module in views/. Its default export takes the rest of the hash and returns
-// `{title, load(), render(loaded)}`, and optionally `every`, its poll interval in milliseconds.
+// `{title, load(), render(loaded)}`, and optionally `every`, its poll interval in milliseconds,
+// and `pace(loaded)`, the least time between two loads that events cause.
 
 import { connection, get, getOptional, isTemporary, openSocket, sleep, user } from "./parts/api.js";
 import { h, refresh, update } from "./parts/dom.js";
 import { dateTime } from "./parts/format.js";
 import { findSection, missingRole, showNavigation } from "./parts/navigation.js";
 import { enterView, reloadAccess, startAs } from "./parts/projects.js";
+import { keepTablesFitted } from "./parts/table-fit.js";
 import { empty, errorBanner, heading } from "./parts/widgets.js";
 import { finishProviderLogin, logIn, logInAgain } from "./views/login.js";
 
@@ -19,7 +21,7 @@ const RETRY_MS = 2000;
 const CLOSE_CODE_UNAUTHORIZED = 1008;
 
 const main = document.querySelector("main");
-const nextEvent = (name) => new Promise((resolve) => addEventListener(name, resolve, { once: true }));
+const nextEvent = (name, signal) => new Promise((resolve) => addEventListener(name, resolve, { once: true, signal }));
 let current = null;
 
 function showFailure(title, error) {
@@ -88,7 +90,9 @@ async function showCurrentView({ keepFocus } = {}) {
     return recoverFromImportError(shown, section.title, error);
   }
   for (let first = true; shown === current; first = false) {
-    const changed = nextEvent("refresh");
+    const round = new AbortController();
+    const requested = nextEvent("refresh", round.signal);
+    const changed = Promise.race([requested, nextEvent("nodeevent", round.signal)]);
     const began = performance.now();
     try {
       Object.assign(shown, { loaded: await shown.view.load(), loadedAt: Date.now() / 1000, error: null });
@@ -107,8 +111,12 @@ async function showCurrentView({ keepFocus } = {}) {
     renderView();
     // Poll a slow node less often, however many events arrive.
     await sleep(Math.min(MIN_POLL_INTERVAL_MS + performance.now() - began, POLL_INTERVAL_MS));
+    // The events of a large cluster never pause, but the user's own requests show at once.
+    const paceMs = shown.loaded && shown.view.pace?.(shown.loaded);
+    if (paceMs > MIN_POLL_INTERVAL_MS) await Promise.race([requested, sleep(paceMs - MIN_POLL_INTERVAL_MS)]);
     const every = shown.error && isTemporary(shown.error) ? RETRY_MS : (shown.view.every ?? POLL_INTERVAL_MS);
     await Promise.race([changed, sleep(every - MIN_POLL_INTERVAL_MS)]);
+    round.abort();
     if (document.hidden) await nextEvent("visibilitychange");
   }
 }
@@ -119,7 +127,7 @@ function followEvents(delayMs = 1000) {
     delayMs = 1000;
     connection.interrupted = false;
   };
-  socket.onmessage = refresh;
+  socket.onmessage = () => dispatchEvent(new Event("nodeevent"));
   socket.onclose = async ({ code }) => {
     connection.interrupted = code !== CLOSE_CODE_UNAUTHORIZED;
     refresh();
@@ -141,6 +149,7 @@ const readWithRetry = (work) => retryWhileUnavailable(work, (error) => showFailu
 const whoami = () => get("/whoami").catch((error) => (error.status === 401 ? null : Promise.reject(error)));
 
 connection.logInAgain = logInAgain;
+keepTablesFitted();
 try {
   let refusal = await finishProviderLogin().catch((error) => error);
   let identity = !refusal && (await readWithRetry(() => get("/session"))).open && (await readWithRetry(whoami));

@@ -21,6 +21,9 @@ export const missingNodeWarnings = (missing, rows) =>
 
 export const clusterHeading = (title, ...tools) => heading([title, note(user.project ? `in project ${user.project}` : "on all nodes")], tools);
 
+/** Return the least milliseconds between two polls of /cluster/vms, which is 10 MB for 10,000 VMs. */
+export const paceFor = ({ vms = [], elsewhere = [] }) => vms.length + elsewhere.length;
+
 /** The selected node persists across views. */
 let selectedNodeId;
 

@@ -1,7 +1,7 @@
 // DOM construction and patching. Markup is never parsed, so text cannot inject HTML.
 
 const SVG = new Set(["svg", "path"]);
-const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onpointermove", "onpointerleave"];
+const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onpointermove", "onpointerleave", "onkeydown", "onblur"];
 
 const isPresent = (value) => value != null && value !== false;
 const flattenChildren = (children) => [children].flat(Infinity).filter((one) => isPresent(one) && one !== "");
@@ -45,7 +45,8 @@ function patchNode(old, fresh) {
     return old;
   }
   for (const { name } of [...old.attributes]) {
-    if (!fresh.hasAttribute(name)) old.removeAttribute(name);
+    // table-fit.js measures the layout of a table.
+    if (!fresh.hasAttribute(name) && name !== "data-layout") old.removeAttribute(name);
   }
   for (const { name, value } of fresh.attributes) {
     if (old.getAttribute(name) !== value) applyAttribute(old, name, value);

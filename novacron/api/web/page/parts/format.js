@@ -25,6 +25,11 @@ export const duration = withPlaceholder((seconds) => {
 
 export const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
 
+export const MAX_NAMED = 10;
+
+/** Join `names` for a sentence, which may be about thousands. */
+export const someOf = (names) => names.slice(0, MAX_NAMED).join(", ") + (names.length > MAX_NAMED ? ` and ${names.length - MAX_NAMED} more` : "");
+
 /** Describe the roles of a user, such as "viewer, operator in shop". */
 export const formatRoles = ({ cluster_role, projects }) =>
   [cluster_role, ...projects.map(({ project, role }) => `${role} in ${project}`)].filter(Boolean).join(", ");

@@ -16,8 +16,9 @@ const SECTIONS = {
   machines: { title: "VMs", view: "vms", detail: "vm", inProject: true, icon: "M2 3h12v8H2zM5 14h6M8 11v3" },
   images: { title: "Images", inProject: true, icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
   networks: { title: "Networks", detail: "network", inProject: true, icon: "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3" },
-  pools: { title: "Pools", inProject: true, icon: "M3 4c0-3 10-3 10 0s-10 3-10 0v8c0 3 10 3 10 0V4M3 8c0 3 10 3 10 0" },
+  pools: { title: "Pools", detail: "pool-check", inProject: true, icon: "M3 4c0-3 10-3 10 0s-10 3-10 0v8c0 3 10 3 10 0V4M3 8c0 3 10 3 10 0" },
   backups: { title: "Backups", detail: "backup-target", inProject: true, icon: "M2 3h12v3H2zM3 6v7h10V6M6 9h4" },
+  trash: { title: "Trash", inProject: true, icon: "M2.5 4h11M6 4V2h4v2M4 4l.5 10h7L12 4M6.5 7v4M9.5 7v4" },
   sites: { title: "Sites", detail: "site", icon: "M1.5 2h5v5h-5zM9.5 9h5v5h-5zM9 4h3v3M7 12H4V9" },
   quorum: { title: "Quorum", icon: "M6 2h4v4H6zM2 10h4v4H2zM10 10h4v4h-4zM7 6l-3 4M9 6l3 4M6 12h4" },
   tasks: { title: "Tasks", detail: "task", inProject: true, icon: "M2 4l1 2 3-3M9 5h5M2 11l1 2 3-3M9 12h5" },
@@ -31,6 +32,15 @@ const SECTIONS = {
   tokens: { title: "Tokens", role: "admin", icon: "M5 8a3 3 0 100 6 3 3 0 000-6zM7 9l7-7M11 5l2 2" },
   audit: { title: "Audit log", role: "admin", icon: "M3 2h10v12H3zM6 6h4M6 10h4" },
 };
+
+/** The navigation's headings and their sections, by how often an operator needs them. */
+const GROUPS = [
+  ["", ["overview", "machines", "alerts", "tasks", "events"]],
+  ["Resources", ["images", "networks", "pools", "backups", "trash"]],
+  ["Cluster", ["quorum", "sites"]],
+  ["Access", ["projects", "users", "tokens", "audit"]],
+  ["Diagnosis", ["components", "links", "boot"]],
+];
 
 const MEMBER_OVERVIEW = { ...SECTIONS.overview, view: "project", inProject: true };
 
@@ -78,13 +88,17 @@ function navigation(current) {
       h("svg", { viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: icon })),
       title,
     );
+  function group([title, names]) {
+    const entries = names.map((name) => entry(findSection(name))).filter(Boolean);
+    return entries.length > 0 && h("div", { key: title, role: "group", "aria-label": title || "Daily work" }, note(title), entries);
+  }
   const toggle = ({ target }) => (target.ariaExpanded = target.ariaExpanded !== "true");
   const useTheme = (name) => (localStorage.theme = root.dataset.theme = name);
   return [
     brand(),
     button("Menu", toggle, { class: "menu", "aria-expanded": "false" }),
     projectSelector(current),
-    Object.keys(SECTIONS).map((name) => entry(findSection(name))),
+    GROUPS.map(group),
     h(
       "footer",
       {},

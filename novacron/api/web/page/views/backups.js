@@ -4,7 +4,7 @@ import { call, get, path, post } from "../parts/api.js";
 import { BackupStatus, lastGoodBackup, lastVerification, scheduleNames } from "../parts/backup-status.js";
 import { clusterHeading } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
-import { bytes, dateTime, parseList } from "../parts/format.js";
+import { bytes, dateTime, MAX_NAMED, parseList } from "../parts/format.js";
 import { confirm, field, nameField, openForm, pair, select, tagsField } from "../parts/forms.js";
 import { adminButton } from "../parts/network-forms.js";
 import { isMember, qualifiedName, shortName, typedName } from "../parts/projects.js";
@@ -119,8 +119,6 @@ const VM_COLUMNS = [
   { title: "Last verification", minor: true, value: (one) => one.last_verification?.verified_at ?? 0, cell: lastVerification },
   { title: "Schedules", minor: true, value: ({ vm }) => scheduleNames(vm) },
 ];
-
-const MAX_NAMED = 10;
 
 function summary({ ok, vms }) {
   const troubled = vms.flatMap((vm) => vm.problems.map((text) => `${vm.name}: ${text}`));

@@ -1,39 +1,44 @@
-// Events of all nodes. Each poll fetches only new events.
+// Events of all nodes, as sentences. Each poll fetches only new events.
 
 import { get } from "../parts/api.js";
-import { filterByNode, missingNodeWarnings, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
-import { redraw } from "../parts/dom.js";
+import { clusterHeading, filterByNode, missingNodeWarnings, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
+import { h, redraw } from "../parts/dom.js";
+import { Chronicle } from "../parts/event-sentences.js";
 import { dateTime } from "../parts/format.js";
 import { Listing } from "../parts/table.js";
-import { heading, warning } from "../parts/widgets.js";
+import { dropdown, link, warning } from "../parts/widgets.js";
 
-const MAX_EVENTS = 10000;
+const isProblem = ({ tone }) => tone === "bad" || tone === "warn";
 
-const text = (value) => (typeof value === "string" ? value : JSON.stringify(value));
-const formatDetails = ({ data }) =>
-  Object.entries(data)
-    .filter(([, value]) => value !== "")
-    .map(([name, value]) => `${name}: ${text(value)}`)
-    .join(", ");
+const KINDS = [["", "All events"], ["problem", "Problems"], ["vm", "VMs"], ["task", "Tasks"], ["node", "Nodes"], ["image", "Images"]];
+const PERIODS = [["", "Any time"], ["600", "Last 10 minutes"], ["3600", "Last hour"], ["86400", "Last day"]];
+
+const sentenceCell = (event) => [
+  h("span", { class: `badge ${event.tone ?? ""}` }, event.sentence),
+  event.kind === "task" && isProblem(event) && [" ", link("See why", "tasks", event.subject)],
+];
 
 const COLUMNS = [
-  { title: "Time", value: (event) => event.time, cell: (event) => dateTime(event.time) },
+  { title: "Time", descending: true, value: (event) => event.time, cell: (event) => dateTime(event.time) },
   NODE_COLUMN,
-  { title: "Kind", minor: true, value: (event) => event.kind },
-  { title: "Name", value: (event) => event.name },
-  { title: "Details", long: true, value: formatDetails },
+  { title: "Event", long: true, value: (event) => event.sentence, cell: sentenceCell },
 ];
 
 export default () => {
   const listing = new Listing("events", COLUMNS);
+  const chronicle = new Chronicle();
   const lost = new Set();
-  let events = [];
+  const chosen = { node: "", kind: "", seconds: "" };
   let cursor;
-  let chosen = "";
 
-  function choose(id) {
-    chosen = id;
+  const choose = (filter) => (value) => {
+    chosen[filter] = value;
     redraw();
+  };
+
+  function isChosen(event) {
+    const isOfKind = chosen.kind === "problem" ? isProblem(event) : !chosen.kind || event.kind === chosen.kind;
+    return isOfKind && (!chosen.seconds || event.time > Date.now() / 1000 - chosen.seconds);
   }
 
   return {
@@ -42,18 +47,22 @@ export default () => {
       let page;
       do {
         page = await get(`/cluster/events?${new URLSearchParams({ limit: 2048, ...(cursor && { cursor }) })}`);
-        const fresh = page.events.map((event) => ({ ...event, id: `${event.node_id} ${event.number}` }));
-        events = [...fresh.reverse(), ...events].sort((a, b) => b.time - a.time).slice(0, MAX_EVENTS);
+        chronicle.add(page.events);
         for (const name of page.lost) lost.add(name);
         cursor = page.cursor;
       } while (page.more);
-      return { missing: page.missing_nodes, nodes: (await get("/nodes")).nodes };
+      return { events: chronicle.newestFirst(), missing: page.missing_nodes, nodes: (await get("/nodes")).nodes };
     },
-    render: ({ missing, nodes }) => [
-      heading("Events", nodeFilter(nodes, chosen, choose)),
-      missingNodeWarnings(filterByNode(missing, chosen), "events"),
+    render: ({ events, missing, nodes }) => [
+      clusterHeading(
+        "Events",
+        dropdown("Kind", KINDS, chosen.kind, choose("kind")),
+        dropdown("Period", PERIODS, chosen.seconds, choose("seconds")),
+        nodeFilter(nodes, chosen.node, choose("node")),
+      ),
+      missingNodeWarnings(filterByNode(missing, chosen.node), "events"),
       [...lost].map((name) => warning(`Events of ${name} may be missing: the node restarted or discarded them.`)),
-      listing.render(filterByNode(events, chosen), "No events yet."),
+      listing.render(filterByNode(events, chosen.node).filter(isChosen), events.length ? "No matches." : "No events since the nodes started."),
     ],
   };
 };

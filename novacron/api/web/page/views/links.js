@@ -14,11 +14,11 @@ const FLOWS = [
   { title: "Deadline", minor: true, cell: (flow) => dateTime(flow.deadline_at) },
 ];
 
-function rateGraph(all) {
+function rateGraph(all, key) {
   // Samples exist only for seconds under load and may be days apart: show the last five minutes.
   const end = all.at(-1).at;
   const samples = all.filter((sample) => sample.at > end - 300);
-  return graph({ samples, end, step_seconds: 2 }, { rate_bps: "Measured" }, rate, { band: ["low_bps", "high_bps"] });
+  return graph({ samples, end, step_seconds: 2 }, { rate_bps: "Measured" }, rate, { band: ["low_bps", "high_bps"], key });
 }
 
 const linkCard = ({ band, ...link }) =>
@@ -33,7 +33,7 @@ const linkCard = ({ band, ...link }) =>
       ],
       Predictor: [link.expert ?? "none", note(link.why)],
     }),
-    link.history.length > 0 && rateGraph(link.history),
+    link.history.length > 0 && rateGraph(link.history, link.peer),
     link.flows.length > 0 && table(FLOWS, link.flows),
   );
 

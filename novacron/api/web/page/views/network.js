@@ -5,7 +5,7 @@ import { h } from "../parts/dom.js";
 import { dateTime, sortByName } from "../parts/format.js";
 import { adminButton, deleteNetwork, editNetwork, formatKind, networkPath, networkProblems } from "../parts/network-forms.js";
 import { sharedRemark, shortName, typedName } from "../parts/projects.js";
-import { listColumn, table } from "../parts/table.js";
+import { listColumn, pagedTable, table } from "../parts/table.js";
 import { formatPorts } from "../parts/vm-forms.js";
 import { badge, card, facts, grid, heading, link, list, note, warning } from "../parts/widgets.js";
 
@@ -51,6 +51,6 @@ export default (name) => ({
     networkProblems(network).map((text) => warning(text)),
     grid(card("Network", settings(network)), card("Nodes", table(NODE_COLUMNS, sortByName(network.nodes), "No nodes."))),
     h("h2", {}, "VMs"),
-    table(NIC_COLUMNS, network.nics, "No VMs on this network."),
+    pagedTable("nics", NIC_COLUMNS, network.nics, "No VMs on this network."),
   ],
 });

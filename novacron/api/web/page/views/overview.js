@@ -67,7 +67,7 @@ export default () => ({
     firingAlertsBanner(alerts),
     summaryTiles(nodes),
     table(COLUMNS, sortByName(nodes), "No nodes."),
-    h("section", { class: "view", key: "storage" }, h("h2", {}, "Storage"), table(STORAGE_COLUMNS, storageRows(sortByName(nodes)), "No node reports its storage.")),
     usageGraphs(`Resource usage of ${node.name}`, usage, { host: node, tools: nodeSelector(nodes, node) }),
+    h("section", { class: "view", key: "storage" }, h("h2", {}, "Storage"), table(STORAGE_COLUMNS, storageRows(sortByName(nodes)), "No node reports its storage.")),
   ],
 });

@@ -5,25 +5,13 @@ import { poolUsageBar } from "../parts/capacity.js";
 import { perNodeView } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { bytes, dateTime, ORDER, sortByName } from "../parts/format.js";
-import { checkbox, confirm, field, nameField, openForm, pair, showResult, textOrFile } from "../parts/forms.js";
+import { checkbox, confirm, field, nameField, openForm, pair, textOrFile } from "../parts/forms.js";
 import { adminButton, clusterButton } from "../parts/network-forms.js";
 import { isMember, shortName, typedName } from "../parts/projects.js";
-import { listColumn, table } from "../parts/table.js";
+import { listColumn, pagedTable, table } from "../parts/table.js";
 import { actionButton, badge, note } from "../parts/widgets.js";
 
-const findingItem = (one) => h("li", {}, one.summary, note(one.file), note(one.repaired ? "Repaired" : one.remedy));
-
-function checkPool(node, pool) {
-  const title = `Check ${pool.name} on ${node.name}`;
-  const fields = [
-    h("p", {}, "Compares the pool's files with the records of VMs and images."),
-    checkbox("Repair: move orphans to the trash, and finish pending merges", "repair"),
-  ];
-  openForm(title, "Check", fields, async (request) => {
-    const { findings } = await post(`${node.prefix}/pools/check`, { pool: pool.name, ...request });
-    showResult(title, findings.length ? h("ul", {}, findings.map(findingItem)) : h("p", {}, "No inconsistencies found."));
-  });
-}
+const openCheck = (...pool) => (location.hash = ["/pools/check", ...pool.map(encodeURIComponent)].join("/"));
 
 const acceptPool = (node, pool) =>
   confirm(
@@ -67,7 +55,7 @@ const poolColumns = (node) => [
     end: true,
     cell: (pool) => [
       !isCeph(pool) && pool.state && pool.state !== "available" && clusterButton("Accept", () => acceptPool(node, pool)),
-      clusterButton("Check", () => checkPool(node, pool)),
+      clusterButton("Check", () => openCheck(pool.name)),
       isCeph(pool) && adminButton("Remove", () => removeCephPool(pool)),
     ],
   },
@@ -95,11 +83,11 @@ export default () =>
     title: "Pools",
     load: ({ prefix }) => Promise.all([get(`${prefix}/pools`), get(`${prefix}/replicas`)]),
     render: ([{ pools }, { replicas }], node) => ({
-      tools: adminButton("Add Ceph pool", addCephPool, "primary"),
+      tools: [clusterButton("Check all", () => openCheck()), adminButton("Add Ceph pool", addCephPool, "primary")],
       content: [
         table(poolColumns(node), sortByName(pools), "No pools."),
         h("h2", {}, `Replicas on ${node.name}`),
-        table(replicaColumns(node), sortByName(replicas), "No replicas on this node."),
+        pagedTable("replicas", replicaColumns(node), sortByName(replicas), "No replicas on this node."),
       ],
     }),
   });

@@ -1,10 +1,11 @@
 // The cluster's voters, the impact of losing each node, and the VMs of lost nodes.
 
 import { getOptional, user } from "../parts/api.js";
+import { paceFor } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { describeForecast, recoverButton, replicaState } from "../parts/failover.js";
-import { count, sortByName } from "../parts/format.js";
-import { table } from "../parts/table.js";
+import { count, MAX_NAMED, sortByName } from "../parts/format.js";
+import { pagedTable, table } from "../parts/table.js";
 import { badge, card, errorBanner, facts, grid, heading, link, note, warning } from "../parts/widgets.js";
 
 const vmLink = (vm) => link(vm.name, "machines", vm.id);
@@ -25,7 +26,8 @@ function restartForecast({ vms }) {
   const summary = `${vms.filter((vm) => vm.restarts_on).length} of ${count(vms.length, "VM")} would restart`;
   // List the VMs that would not restart first.
   const sorted = sortByName(vms).sort((a, b) => Boolean(a.restarts_on) - Boolean(b.restarts_on));
-  return [summary, sorted.map((vm) => note([vmLink(vm), " · ", describeForecast(vm)]))];
+  const [shown, more] = [sorted.slice(0, MAX_NAMED), vms.length - MAX_NAMED];
+  return [summary, shown.map((vm) => note([vmLink(vm), " · ", describeForecast(vm)])), note(more > 0 && `and ${more} more: see novacron cluster status`)];
 }
 
 const LOSSES = [
@@ -82,6 +84,7 @@ const section = (title, content) => h("section", { class: "view", key: title }, 
 
 export default () => ({
   title: "Quorum",
+  pace: ([, , listed]) => paceFor(listed),
   load: () => Promise.all(["/cluster", "/cluster/forecast", "/cluster/vms"].map(getOptional)),
   render([state, forecast, { vms = [], elsewhere = [], error }]) {
     const all = sortByName([...vms, ...elsewhere]);
@@ -91,9 +94,9 @@ export default () => ({
       heading(["Quorum", note(`as seen from ${user.node}`), quorumBadge(state)]),
       state.error ? errorBanner(state.error) : quorumDetails(state),
       error && errorBanner(error),
-      waiting.length > 0 && section("VMs of lost nodes", table(WAITING, waiting)),
+      waiting.length > 0 && section("VMs of lost nodes", pagedTable("stranded", WAITING, waiting)),
       section("If a node were lost now", forecast.error ? errorBanner(forecast.error) : table(LOSSES, sortByName(forecast.nodes), "No node is up.")),
-      replicated.length > 0 && section("Replicated VMs", table(REPLICATED, replicated)),
+      replicated.length > 0 && section("Replicated VMs", pagedTable("replicated", REPLICATED, replicated)),
     ];
   },
 });

@@ -1,33 +1,66 @@
 // The VMs of all nodes.
 
-import { call, get, post } from "../parts/api.js";
-import { clusterHeading } from "../parts/cluster.js";
+import { call, get, getOptional, post } from "../parts/api.js";
+import { clusterHeading, paceFor } from "../parts/cluster.js";
 import { h, redraw, refresh } from "../parts/dom.js";
-import { bytes, duration, sortByName } from "../parts/format.js";
+import { bytes, count, duration, percent, rate, someOf, sortByName } from "../parts/format.js";
 import { confirm, openForm, openOnce } from "../parts/forms.js";
 import { shortName } from "../parts/projects.js";
 import { createVm, forceCheckbox, powerButton, shownVm, vmPath } from "../parts/vm-forms.js";
 import { importVm } from "../parts/vm-import.js";
 import { openNotification, waitForTask } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
-import { actionButton, badge, link, note, usageBar, warning } from "../parts/widgets.js";
+import { actionButton, badge, link, list, note, usageBar, warning } from "../parts/widgets.js";
 
 const failureLine = (vm, text, node) => `${vm.name}${node ? ` on ${node}` : ""}: ${text}`;
 
 const ACTION_BY_STATE = { stopped: "Start", running: "Stop", paused: "Resume" };
 
+const USAGE_INTERVAL_MS = 15000;
+
+const sum = (a, b) => (a == null && b == null ? null : a + b);
+
+/** Return a VM with its `usage`. The guest's own memory counts if it reports it. */
+function withUsage(vm, usage) {
+  // A VM that has just stopped is still in the last list of usage.
+  const used = (vm.state === "running" || vm.state === "paused") && usage.get(vm.id);
+  if (!used) return shownVm(vm);
+  return Object.assign(shownVm(vm), {
+    cpu_share: used.cpu_percent && used.cpu_percent / vm.cpus,
+    used_bytes: used.guest_memory_bytes ?? used.memory_bytes,
+    is_host_memory: used.guest_memory_bytes == null,
+    disk_bps: sum(used.read_bps, used.written_bps),
+    traffic_bps: sum(used.received_bps, used.sent_bps),
+  });
+}
+
+const usageColumn = (title, name, cell) => ({ title, minor: true, descending: true, value: (vm) => vm[name], cell });
+
+const memoryCell = (vm) =>
+  vm.used_bytes == null ? ["–", note(bytes(vm.memory_bytes))] : [bytes(vm.used_bytes), note(`${vm.is_host_memory ? "on the host, for" : "of"} ${bytes(vm.memory_bytes)}`)];
+
 const COLUMNS = [
-  { title: "Name", value: (vm) => vm.name, cell: (vm) => link(vm.name, "machines", vm.id) },
+  { title: "Name", value: (vm) => vm.name, cell: (vm) => [link(vm.name, "machines", vm.id), note(vm.tags?.join(", "))] },
   { title: "State", wraps: true, value: (vm) => vm.state, cell: (vm) => [badge(vm.state), note(vm.why)] },
   { title: "Node", value: (vm) => vm.node },
-  { title: "vCPUs", minor: true, value: (vm) => vm.cpus },
-  { title: "Memory", minor: true, value: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) },
-  { title: "Image", minor: true, value: (vm) => shortName(vm.image) },
-  { title: "Networks", minor: true, value: (vm) => vm.networks?.map(shortName).join(" ") },
-  { title: "Addresses", minor: true, value: (vm) => vm.addresses.join(" ") },
-  { title: "Tags", minor: true, wraps: true, value: (vm) => vm.tags?.join(" ") },
+  usageColumn("CPU", "cpu_share", (vm) => [percent(vm.cpu_share), note(`${vm.cpu_share == null ? "" : "of "}${count(vm.cpus, "vCPU")}`)]),
+  usageColumn("Memory", "used_bytes", memoryCell),
+  usageColumn("Disks", "disk_bps", (vm) => rate(vm.disk_bps)),
+  usageColumn("Network", "traffic_bps", (vm) => rate(vm.traffic_bps)),
+  {
+    title: "Addresses",
+    minor: true,
+    wraps: true,
+    value: (vm) => vm.addresses.join(" "),
+    cell: (vm) => [list(vm.addresses.slice(0, 2)), vm.addresses.length > 2 && ", …", note(vm.networks?.map(shortName).join(", "))],
+  },
   { title: "Uptime", minor: true, value: (vm) => vm.uptime_seconds, cell: (vm) => duration(vm.uptime_seconds) },
-  { minor: true, end: true, cell: (vm) => ACTION_BY_STATE[vm.state] && powerButton(vm, ACTION_BY_STATE[vm.state]) },
+  { title: "vCPUs", unlisted: true, value: (vm) => vm.cpus },
+  { title: "Memory size", unlisted: true, value: (vm) => vm.memory_bytes },
+  { title: "Image", unlisted: true, value: (vm) => shortName(vm.image) },
+  { title: "Networks", unlisted: true, value: (vm) => vm.networks?.map(shortName).join(" ") },
+  { title: "Tags", unlisted: true, value: (vm) => vm.tags?.join(" ") },
+  { end: true, cell: (vm) => ACTION_BY_STATE[vm.state] && powerButton(vm, ACTION_BY_STATE[vm.state]) },
 ];
 
 /** Start a task for each VM and wait for all, with progress and failures in one notification. */
@@ -54,7 +87,7 @@ function bulkActions(vms) {
   const start = each("Start", "running", (vm) => post(`${vm}/start`));
   const stop = each("Stop", "stopped", (vm, body) => post(`${vm}/stop`, body));
   const remove = each("Delete", "deleting", (vm) => call("DELETE", vm));
-  const loss = `These VMs' disks and snapshots will be permanently deleted: ${vms.map((vm) => vm.name).join(", ")}.`;
+  const loss = `These VMs' disks and snapshots will be permanently deleted: ${someOf(vms.map((vm) => vm.name))}.`;
   return [
     h("span", {}, `${vms.length} selected`),
     actionButton("Start", start),
@@ -66,6 +99,27 @@ function bulkActions(vms) {
 export default () => {
   const selected = new Set();
   let found = [];
+  let usage = new Map();
+  let usageAt = -Infinity;
+
+  /** The nodes measure no more often. The list does not wait for it, since a node may be slow. */
+  async function loadUsage() {
+    if (performance.now() - usageAt < USAGE_INTERVAL_MS) return;
+    usageAt = performance.now();
+    const { vms = [] } = await getOptional("/cluster/usage").catch(() => ({}));
+    usage = new Map(vms.map((one) => [one.id, one]));
+    redraw();
+  }
+
+  let joined = {};
+
+  /** Return the same array for the same data, which the listing then need not sort again. */
+  function rows(listed) {
+    if (joined.listed !== listed || joined.usage !== usage) {
+      joined = { listed, usage, rows: [...listed.vms, ...listed.elsewhere].map((vm) => withUsage(vm, usage)) };
+    }
+    return joined.rows;
+  }
 
   function box(label, vms) {
     function onchange({ target }) {
@@ -80,16 +134,20 @@ export default () => {
   const listing = new Listing("machines", [boxes, ...COLUMNS], "Name");
   return {
     title: "VMs",
-    load: () => get("/cluster/vms"),
-    render({ vms, elsewhere, nodes }) {
-      const all = [...vms, ...elsewhere].map(shownVm);
+    pace: paceFor,
+    load() {
+      loadUsage();
+      return get("/cluster/vms");
+    },
+    render(listed) {
+      const all = rows(listed);
       found = listing.found(all);
       // Bulk actions skip VMs that the search hides.
       const chosen = found.filter((vm) => selected.has(vm.id));
       const none = ["No VMs yet. Add an ", link("image", "images"), ", then create a VM from it."];
       return [
         clusterHeading("VMs", actionButton("Import VM", () => openOnce(importVm)), actionButton("Create VM", () => openOnce(createVm), "primary")),
-        sortByName(nodes).map((node) => node.status !== "up" && warning(`${node.name}: ${node.why}`)),
+        sortByName(listed.nodes).map((node) => node.status !== "up" && warning(`${node.name}: ${node.why}`)),
         listing.render(all, none, chosen.length > 0 && bulkActions(chosen)),
       ];
     },

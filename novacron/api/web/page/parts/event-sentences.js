@@ -1,0 +1,176 @@
+// Turns the nodes' events into sentences, and leaves out those that tell nothing new.
+//
+// The feed exists to wake its readers: it repeats a task's state at each step, and has an empty
+// event for each change of a record.
+
+import { shortName } from "./projects.js";
+
+/** What each kind of task does to its subject, `%`. */
+const TASKS = {
+  "backup.apply": "Applying a restored disk to %",
+  "backup.attach": "Attaching a backup to %",
+  "backup.cleanup": "Ending the backup of %",
+  "backup.create": "Backing up %",
+  "backup.delete": "Deleting backups (%)",
+  "backup.detach": "Detaching a backup from %",
+  "backup.expire": "Deleting expired backups (%)",
+  "backup.plug": "Plugging a backup's disks into %",
+  "backup.prepare": "Preparing the backup of %",
+  "backup.prune": "Freeing space in backup target %",
+  "backup.release": "Ending the tracking of changes for backups of %",
+  "backup.replace": "Replacing % with its backup",
+  "backup.restore": "Restoring % from a backup",
+  "backup.restore_all": "Restoring all VMs (%)",
+  "backup.restore_live": "Restoring % live from a backup",
+  "backup.unlock": "Unlocking backup target %",
+  "backup.verify": "Verifying backups (%)",
+  "cluster.rebalance": "Rebalancing the cluster",
+  "cluster.scrub": "Cleaning up after a removed node (%)",
+  "cluster.shutdown": "Shutting down the cluster",
+  "image.fetch": "Fetching image % from another node",
+  "image.import": "Importing image %",
+  "ml.train": "Training model %",
+  "node.drain": "Draining %",
+  "node.undrain": "Undraining %",
+  "replica.clone": "Creating % from a replica",
+  "site.arrive": "Receiving % from another site",
+  "site.cleanup": "Ending a round of %",
+  "site.prepare": "Beginning a round of %",
+  "site.promote": "Promoting copies (%)",
+  "site.step.install": "Creating % from its copy",
+  "site.step.retire": "Retiring % for another site's VM",
+  "site.step.round": "Sending a round of % for a switch",
+  "site.step.stop": "Shutting down % for a switch",
+  "site.step.test": "Booting a copy for a test (%)",
+  "site.switch": "Switching VMs to another site (%)",
+  "site.take": "Taking VMs from another site (%)",
+  "site.test": "Testing copies (%)",
+  "site.untrack": "Ending the tracking of changes for copies of %",
+  "site.verify": "Verifying a round of %",
+  "trash.purge": "Purging a trash entry of %",
+  "trash.restore": "Restoring a trash entry of %",
+  "vm.arrive": "Receiving %",
+  "vm.cdrom.change": "Changing an ISO of %",
+  "vm.clean_up": "Removing unused files of %",
+  "vm.clone": "Cloning a VM (%)",
+  "vm.create": "Creating %",
+  "vm.delete": "Deleting %",
+  "vm.disk.add": "Adding a disk to %",
+  "vm.disk.limit": "Limiting a disk of %",
+  "vm.disk.move": "Moving a disk of %",
+  "vm.disk.remove": "Removing a disk from %",
+  "vm.disk.resize": "Growing a disk of %",
+  "vm.export": "Exporting %",
+  "vm.export.cleanup": "Ending the export of %",
+  "vm.export.prepare": "Preparing the export of %",
+  "vm.fetch": "Fetching the replica of %",
+  "vm.firmware.change": "Changing the firmware of %",
+  "vm.forget": "Forgetting %",
+  "vm.import": "Importing %",
+  "vm.import.foreign": "Importing %",
+  "vm.merge": "Committing overlays of %",
+  "vm.migrate": "Migrating %",
+  "vm.nic.add": "Adding a NIC to %",
+  "vm.nic.remove": "Removing a NIC from %",
+  "vm.recover": "Recovering %",
+  "vm.restart": "Restarting %",
+  "vm.restore": "Restoring a snapshot of %",
+  "vm.settle": "Completing the migration of %",
+  "vm.snapshot": "Taking a snapshot of %",
+  "vm.snapshot.delete": "Deleting a snapshot of %",
+  "vm.start": "Starting %",
+  "vm.stop": "Stopping %",
+};
+
+const TASK_STATES = { waiting: "is waiting", running: "has begun", done: "succeeded", failed: "failed", cancelled: "was cancelled" };
+const SETTINGS = { cpus: "vCPUs", memory_bytes: "memory", on_node_loss: "fail-over", replicate_seconds: "replication" };
+
+const because = (why) => (why ? `: ${why.replace(/\.$/, "")}` : "");
+
+// Each function below returns `{text, tone, topic}`. A sentence is dropped if it was also the last
+// one of its topic; without a topic it always counts.
+
+function aboutTask({ data: { task, state } }, name) {
+  const doing = (TASKS[task] ?? `The task ${task} (%)`).replace("%", () => name).replace(" ()", "");
+  return { text: `${doing} ${TASK_STATES[state] ?? state}`, tone: { failed: "bad", done: "good", running: "busy" }[state] };
+}
+
+function aboutState({ state, why, taken_from, migrated_to }, name) {
+  if (migrated_to) return { text: `${name} migrated to ${migrated_to}`, tone: "good" };
+  if (taken_from) return { text: `${name} failed over from ${taken_from}`, tone: "warn" };
+  if (state === "running") return { text: `${name} is running`, tone: "good" };
+  // The task says that it starts or stops.
+  if (state === "starting" || state === "stopping") return null;
+  const tone = state === "unresponsive" || /panicked|killed|terminated|error|failed/.test(why) ? "bad" : state === "paused" && why ? "warn" : undefined;
+  // The line has its own time, in the reader's zone.
+  return { text: `${name} is ${state}${because(why?.replace(/ at \d{4}-[\d-]+ [\d:]+/, ""))}`, tone };
+}
+
+function aboutVm({ data, node_id }, name) {
+  const { changed, replica, backup_verification: outcome, target, site, copy, why } = data;
+  if (changed) return { text: `The settings of ${name} were changed: ${changed.map((one) => SETTINGS[one] ?? one.replaceAll("_", " ")).join(", ")}` };
+  if (outcome) {
+    const finding = outcome === "failed" ? "could not be verified" : `was found ${outcome}`;
+    return { text: `A backup of ${name} in ${target} ${finding}${because(why)}`, tone: outcome === "intact" ? "good" : "bad" };
+  }
+  if (copy) {
+    const text = `The copy of ${name} at site ${site} ${copy === "ended" ? "has ended" : `is ${copy}`}${because(why)}`;
+    return { text, tone: { failing: "bad", current: "good" }[copy], topic: `copy ${site}` };
+  }
+  if (replica?.why) return { text: `The replica of ${name} is lagging${because(replica.why)}`, tone: "warn", topic: "replica" };
+  if ("replica" in data) return replica?.node && { text: `${name} has a current replica on ${replica.node}`, tone: "good", topic: "replica" };
+  if (!data.state && !data.migrated_to) return aboutUnknown(data, name);
+  return { ...aboutState(data, name), topic: `state ${node_id}` };
+}
+
+const NODE_STATES = { lost: ["is lost, so its VMs fail over", "bad"], "in doubt": ["may be lost", "warn"], back: ["is back", "good"] };
+
+function aboutNode({ data, node, name }) {
+  const { state, gateway_of, cordoned, reason, site, copy, copy_of, why } = data;
+  if (NODE_STATES[state]) return { text: `${name} ${NODE_STATES[state][0]}`, tone: NODE_STATES[state][1], topic: "state" };
+  if (gateway_of) return { text: `${name} is the gateway of network ${shortName(gateway_of)}`, topic: "gateway", about: gateway_of };
+  if ("cordoned" in data) return { text: cordoned ? `${node} is cordoned${because(reason)}` : `${node} accepts VMs again`, topic: "cordon", about: node };
+  if (!copy) return aboutUnknown(data, name || node);
+  const text = `The copy of ${copy_of} from site ${site} ${{ deleted: "was deleted", receiving: "receives rounds" }[copy] ?? `is ${copy}`}${because(why)}`;
+  return { text, tone: copy === "failing" ? "bad" : undefined, topic: `copy ${site} ${copy_of}` };
+}
+
+const aboutImage = ({ data, node_id }, name) =>
+  "stored" in data ? { text: `Image ${name} was ${data.stored ? "added" : "removed"}`, topic: node_id } : aboutUnknown(data, name);
+
+/** A newer node may know more events. */
+function aboutUnknown(data, name) {
+  const details = Object.entries(data).map(([key, value]) => `${key} ${typeof value === "string" ? value : JSON.stringify(value)}`);
+  return details.length > 0 && { text: `${name} reports ${details.join(", ")}` };
+}
+
+const DESCRIBERS = { task: aboutTask, vm: aboutVm, node: aboutNode, image: aboutImage };
+const MAX_LINES = 10000;
+
+/** The sentences of all events so far. A task has one, which follows its state. */
+export class Chronicle {
+  #lines = new Map();
+  #lastByTopic = new Map();
+
+  /** Add `events`, oldest first. */
+  add(events) {
+    for (const event of events) {
+      const name = shortName(event.name);
+      const { text, tone, topic, about = event.subject } = DESCRIBERS[event.kind]?.(event, name) || {};
+      const id = event.kind === "task" ? event.subject : `${event.node_id} ${event.number}`;
+      const sentence = text && `${text}.`;
+      if (!text || this.#lines.get(id)?.sentence === sentence) continue;
+      if (topic) {
+        if (this.#lastByTopic.get(`${about} ${topic}`) === text) continue;
+        this.#lastByTopic.set(`${about} ${topic}`, text);
+      }
+      this.#lines.delete(id);
+      this.#lines.set(id, { ...event, id, sentence, tone });
+      if (this.#lines.size > MAX_LINES) this.#lines.delete(this.#lines.keys().next().value);
+    }
+  }
+
+  newestFirst() {
+    return [...this.#lines.values()].reverse().sort((a, b) => b.time - a.time);
+  }
+}

@@ -1,0 +1,76 @@
+// The trash of all nodes: what restores, rollbacks, fail-overs and removals have displaced.
+
+import { call, get, path, post } from "../parts/api.js";
+import { clusterHeading, missingNodeWarnings, NODE_COLUMN } from "../parts/cluster.js";
+import { h } from "../parts/dom.js";
+import { bytes, count, dateTime, someOf } from "../parts/format.js";
+import { confirm, field, openForm } from "../parts/forms.js";
+import { shortName } from "../parts/projects.js";
+import { Listing } from "../parts/table.js";
+import { actionButton, note } from "../parts/widgets.js";
+
+const REASONS = {
+  restore: "Replaced by a restore",
+  rollback: "Left by a rollback",
+  "disk-remove": "Removed from the VM",
+  "fail-over": "Left by a fail-over",
+  orphan: "Found by a pool check",
+  "firmware-change": "Replaced by a firmware change",
+  delete: "Deleted with the VM",
+};
+
+const EFFECTS = {
+  state: "These disks replace the VM's present ones, which move to the trash. A running VM is restarted.",
+  disk: "The disk is attached to the VM again.",
+  firmware: "The VM gets its earlier firmware back.",
+  vm: "The disks become a new, stopped VM.",
+  files: "The files return to their pool.",
+};
+
+const owner = (entry) => shortName(entry.vm) ?? "No VM";
+
+function contents({ kind, disks, files }) {
+  if (kind === "firmware") return "Firmware settings and UEFI variables";
+  return kind === "files" ? someOf(files) : `${disks.length === 1 ? "Disk" : "Disks"} ${disks.join(", ") || "(none)"}`;
+}
+
+const title = (verb, entry) => `${verb} ${entry.vm ? `the entry of ${owner(entry)}` : "orphaned files"}`;
+
+function restore(entry) {
+  const hint = entry.kind === "disk" ? "For the disk. Empty: its former name" : "Only if the VM no longer exists. Empty: its former name";
+  const isNamed = entry.kind !== "files" && entry.kind !== "firmware";
+  const fields = [h("p", {}, EFFECTS[entry.kind]), isNamed && field("Name", "name", { hint })];
+  openForm(title("Restore", entry), "Restore", fields, (request) => post(path`/trash/${entry.id}/restore`, request));
+}
+
+const purge = (entry) =>
+  confirm(title("Purge", entry), "Purge", `This is deleted permanently: ${contents(entry)}.`, () => call("DELETE", path`/trash/${entry.id}`));
+
+const COLUMNS = [
+  { title: "VM", value: owner },
+  { title: "Contents", long: true, value: contents, cell: (entry) => [contents(entry), note(REASONS[entry.reason] ?? entry.reason)] },
+  { title: "Reason", unlisted: true, value: (entry) => REASONS[entry.reason] ?? entry.reason },
+  { title: "ID", unlisted: true, value: (entry) => entry.id },
+  NODE_COLUMN,
+  { title: "Size", descending: true, value: (entry) => entry.used_bytes, cell: (entry) => bytes(entry.used_bytes) },
+  { title: "Since", minor: true, descending: true, value: (entry) => entry.created_at, cell: (entry) => dateTime(entry.created_at) },
+  { title: "Expires", minor: true, value: (entry) => entry.expires_at, cell: (entry) => dateTime(entry.expires_at) },
+  { end: true, cell: (entry) => [actionButton("Restore", () => restore(entry)), actionButton("Purge", () => purge(entry))] },
+];
+
+export default () => {
+  const listing = new Listing("trash", COLUMNS, "Since");
+  return {
+    title: "Trash",
+    load: () => get("/cluster/trash"),
+    render: ({ entries, missing_nodes }) => [
+      clusterHeading("Trash"),
+      missingNodeWarnings(missing_nodes, "trash entries"),
+      listing.render(
+        entries,
+        missing_nodes.length ? "The trash is empty on the nodes that responded." : "The trash is empty. Replaced and removed disks stay here until they expire.",
+        entries.length > 0 && h("span", {}, `${bytes(entries.reduce((sum, entry) => sum + entry.used_bytes, 0))} in ${count(entries.length, "item")}`),
+      ),
+    ],
+  };
+};

@@ -1,0 +1,89 @@
+"""Reads what the host and its VMs use from the kernel and from QEMU."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from novacron.vm.qemu.guest import Guest
+
+_BALLOON: Final = "/machine/peripheral/balloon0"
+BALLOON_INTERVAL_SECONDS: Final = 30
+"""How often QEMU asks a guest for its memory statistics."""
+
+
+def read_host_usage() -> tuple[int, dict[str, float]]:
+    """Return the host's used memory in bytes, and its CPU, disk and network totals since boot."""
+    import psutil
+
+    cpu, memory = psutil.cpu_times(), psutil.virtual_memory()
+    totals = {"cpu": cpu.user + cpu.nice + cpu.system + cpu.irq + cpu.softirq}
+    # Physical devices only: partitions, volumes and bridges count the same bytes again.
+    for name, disk in psutil.disk_io_counters(perdisk=True).items():
+        if os.path.exists(f"/sys/block/{name}/device"):
+            totals["read"] = totals.get("read", 0) + disk.read_bytes
+            totals["written"] = totals.get("written", 0) + disk.write_bytes
+    for name, nic in psutil.net_io_counters(pernic=True).items():
+        if os.path.exists(f"/sys/class/net/{name}/device"):
+            totals["received"] = totals.get("received", 0) + nic.bytes_recv
+            totals["sent"] = totals.get("sent", 0) + nic.bytes_sent
+    return memory.total - memory.available, totals
+
+
+def read_process_usage(pids: Iterable[int]) -> dict[int, tuple[float, int]]:
+    """Return the CPU seconds and resident bytes of those processes that still exist. Blocks."""
+    ticks, page_bytes = os.sysconf("SC_CLK_TCK"), os.sysconf("SC_PAGE_SIZE")
+    found = {}
+    for pid in pids:
+        with contextlib.suppress(OSError), open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            fields = file.read().rpartition(b")")[2].split()
+            found[pid] = (int(fields[11]) + int(fields[12])) / ticks, int(fields[21]) * page_bytes
+    return found
+
+
+def read_tap_traffic() -> dict[str, tuple[int, int]]:
+    """Return by interface the bytes that a guest behind it has received and sent. Blocks."""
+    found = {}
+    with contextlib.suppress(OSError):
+        for line in Path("/proc/thread-self/net/dev").read_bytes().splitlines()[2:]:
+            name, _, counters = line.rpartition(b":")
+            fields = counters.split()
+            # The guest receives what the host sends.
+            found[os.fsdecode(name.strip())] = int(fields[8]), int(fields[0])
+    return found
+
+
+async def query_disk_io_bytes(guest: Guest) -> dict[str, float]:
+    """Return the bytes that this QEMU has read and written. Raises VmError."""
+    blocks = await guest.execute("query-blockstats", wait_while_busy=False)
+    return {
+        "read": sum(one["stats"]["rd_bytes"] for one in blocks),
+        "written": sum(one["stats"]["wr_bytes"] for one in blocks),
+    }
+
+
+async def start_memory_reports(guest: Guest) -> None:
+    """Make QEMU ask the guest's balloon driver for statistics from now on. Raises VmError."""
+    setting = {"property": "guest-stats-polling-interval", "value": BALLOON_INTERVAL_SECONDS}
+    await guest.execute("qom-set", {"path": _BALLOON, **setting}, wait_while_busy=False)
+
+
+async def query_guest_memory_bytes(guest: Guest) -> int | None:
+    """Return the memory that the guest cannot free, if it has lately reported it. Raises VmError."""
+    report = await guest.execute(
+        "qom-get", {"path": _BALLOON, "property": "guest-stats"}, wait_while_busy=False
+    )
+    is_stale = time.time() - report["last-update"] > 3 * BALLOON_INTERVAL_SECONDS
+    if is_stale and guest.state != "paused":
+        return None
+    # What the guest omits is 2**64 - 1 or -1, and what it reports can be anything.
+    total: int = report["stats"]["stat-total-memory"]
+    for name in ("stat-available-memory", "stat-free-memory"):
+        unused: int = report["stats"][name]
+        if 0 <= unused <= total <= 2 * guest.memory_bytes:
+            return total - unused
+    return None
