@@ -62,9 +62,9 @@ def test_the_page_works_by_keyboard_and_cuts_nothing_off(hosts: Pair, browser: B
     node.start()
     node.run("vm", "create", LONG_NAME, "--disk=1M", "--memory=64M", "--no-start", "--tag=finance")
     node.run("vm", "edit", LONG_NAME, "--cpus=2")
-    node.run("vm", "disk", "add", LONG_NAME, "data", "--size=1M")
+    node.run("vm", "disk", "add", LONG_NAME, "data", "1M")
     node.run("vm", "disk", "remove", LONG_NAME, "data")
-    [disk] = node.data.glob("**/machines/*/*.qcow2")
+    disk = next(node.data.glob("**/machines/*/*.qcow2"))
     Path(disk.parent, "forgotten.qcow2").write_bytes(disk.read_bytes())
     log_in(browser, node)
 

@@ -1,6 +1,5 @@
 """Real guests: reached, stopped as they like it, and paused while their disk is full."""
 
-import itertools
 from base64 import b64encode
 
 import pytest
@@ -42,16 +41,17 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
             await guest.connect_port(81)
 
         async def guest_memory_bytes():
-            # A changed interval makes QEMU ask the guest at once.
-            polling = {"property": "guest-stats-polling-interval", "value": next(intervals)}
+            # Switched off and on again, QEMU asks the guest at once.
+            polling = {"property": "guest-stats-polling-interval", "value": 0}
             await guest.execute("qom-set", {"path": "/machine/peripheral/balloon0", **polling})
+            parts.usage._guest_memory.clear()
+            await parts.usage.sample_vms()
             await trio.sleep(0.1)
             parts.usage._passes = 0
             await parts.usage.sample_vms()
             [latest] = parts.usage.latest()
             return latest["guest_memory_bytes"]
 
-        intervals = itertools.cycle((1, 2))
         with trio.fail_after(90):
             while (before := await guest_memory_bytes()) is None:
                 pass
