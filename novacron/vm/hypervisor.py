@@ -24,7 +24,7 @@ from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
 from novacron.system.unix_sockets import listener_pid
 from novacron.vm import companions
-from novacron.vm.devices import registry
+from novacron.vm.devices import registry, tap_records
 from novacron.vm.devices.device import LaunchContext
 from novacron.vm.devices.nic import user_netdev_id
 from novacron.vm.errors import (
@@ -34,7 +34,6 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
-from novacron.vm.networks import tap_records
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.driver import PortOpener, TapSources
 from novacron.vm.networks.drivers import driver_of, with_live_settings

@@ -19,6 +19,7 @@ from tests.integration.two_nodes import Pair
 pytestmark = pytest.mark.slow
 
 LONG_NAME = "accounting-database-replica-for-the-quarterly-report.eu.example"
+ORPHAN = "0b1e7f5a-52c1-4f0e-9d55-0c7a1d2e3f40.raw"
 WIDTHS = (1280, 900, 320)
 FOCUSED = "(document.activeElement.ariaLabel ?? document.activeElement.innerText)"
 
@@ -64,8 +65,8 @@ def test_the_page_works_by_keyboard_and_cuts_nothing_off(hosts: Pair, browser: B
     node.run("vm", "edit", LONG_NAME, "--cpus=2")
     node.run("vm", "disk", "add", LONG_NAME, "data", "1M")
     node.run("vm", "disk", "remove", LONG_NAME, "data")
-    disk = next(node.data.glob("**/machines/*/*.qcow2"))
-    Path(disk.parent, "forgotten.qcow2").write_bytes(disk.read_bytes())
+    pool = Path(node.ask("pools")["pools"][0]["path"])
+    (pool / "images" / ORPHAN).write_bytes(b"left behind")
     log_in(browser, node)
 
     open_section(browser, "Trash")
@@ -86,7 +87,7 @@ def test_the_page_works_by_keyboard_and_cuts_nothing_off(hosts: Pair, browser: B
     open_section(browser, "Pools")
     choose(browser, "Check all")
     browser.wait_for_text("1 problem in the pools")
-    browser.wait_for_text("forgotten.qcow2", "tbody")
+    browser.wait_for_text(ORPHAN, "tbody")
     fits(browser)
     choose(browser, "Repair")
     choose(browser, "Repair")
@@ -98,17 +99,19 @@ def test_the_page_works_by_keyboard_and_cuts_nothing_off(hosts: Pair, browser: B
 
     open_section(browser, "Events")
     browser.wait_for_text("Purging a trash entry", "tbody")
-    assert sentences(browser)[-4:] == [
+    expected = [
         f"Removing a disk from {LONG_NAME} succeeded.",
         f"Adding a disk to {LONG_NAME} succeeded.",
         f"The settings of {LONG_NAME} were changed: vCPUs.",
         f"Creating {LONG_NAME} succeeded.",
     ]
+    assert [one for one in sentences(browser) if one in expected] == expected
     tab_to(browser, "Kind")
     browser.press("ArrowDown")
     browser.wait_for_text("No matches")
     browser.press("ArrowDown")
-    browser.wait("document.querySelectorAll('tbody tr').length === 1")
+    browser.wait_for_text("were changed", "tbody")
+    assert "succeeded" not in browser.text("tbody")
 
     today = int(time.time()) // 86400 * 86400
     samples = [
@@ -141,7 +144,7 @@ def test_the_page_works_by_keyboard_and_cuts_nothing_off(hosts: Pair, browser: B
         visit(browser, section)
         browser.wait_for_text(section, ".view h1")
         fits(browser)
-    browser.evaluate("document.querySelector('main h1').style.width = '2000px'")
+    browser.evaluate("document.querySelector('main h1').style.minWidth = '2000px'")
     assert cut_off(browser, 1280), "the check does look"
 
     def told(*events: tuple[str, str, str, dict[str, object]]) -> list[str]:

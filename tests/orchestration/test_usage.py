@@ -9,8 +9,8 @@ import pytest
 from novacron import observe
 from novacron.api.web.files import PAGE
 from novacron.orchestration.requests import EditVm
+from novacron.vm.devices import tap_records
 from novacron.vm.errors import VmUnresponsiveError
-from novacron.vm.networks import tap_records
 from novacron.vm.qemu.guest_agent import GuestAgent, Interface
 from novacron.vm.spec import Nic
 from tests.orchestration.qemu_host import create, until

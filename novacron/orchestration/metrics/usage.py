@@ -17,8 +17,8 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.metrics import probes
 from novacron.orchestration.metrics.history import FIGURES, HOST_SUBJECT, figures_as_json
 from novacron.orchestration.metrics.store import UsageStore
+from novacron.vm.devices import tap_records
 from novacron.vm.errors import VmError
-from novacron.vm.networks import tap_records
 from novacron.vm.networks.drivers import USER_ADDRESS
 from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS, Guest
 

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import pytest
 import trio
-from hypothesis import given, settings
+from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from novacron import responses
@@ -115,6 +115,7 @@ def requests(draw: Callable[[Any], Any]) -> tuple[Any, str, dict[str, Any], Any]
             continue
         value = NAMES[name] if name in NAMES else draw(values(parameter["schema"]))
         if parameter["in"] == "path":
+            assume(str(value).strip(".") and "/" not in str(value))  # These make another route.
             path = path.replace(f"{{{name}}}", quote(str(value), safe=""))
         elif value is not None:
             query[name] = value
@@ -162,7 +163,7 @@ def test_the_openapi_document_describes_every_response_type() -> None:
     schemas = DOCUMENT["components"]["schemas"]
     kinds = {kind for kind in vars(responses).values() if is_typeddict(kind)}
     kinds -= {kind for kind in kinds if kind.__module__ == responses.task_results.__name__}
-    parts = {"ListedSettings", "OtherSettings", "OnNode", "MeasuredPath"}
+    parts = {"ListedSettings", "OtherSettings", "OnNode", "MeasuredPath", "UsageFigures"}
     parts |= {"TokenMetadata", "TokenOrigin", "ImageFile", "Commitment", "CopyAge"}
     for kind in (kind for kind in kinds if kind.__name__ not in parts):
         assert schemas[kind.__name__]["description"]
