@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 import time
 from pathlib import Path
 
@@ -64,6 +65,9 @@ def test_the_page_works_by_keyboard_and_cuts_nothing_off(hosts: Pair, browser: B
     node.run("vm", "create", LONG_NAME, "--disk=1M", "--memory=64M", "--no-start", "--tag=finance")
     node.run("vm", "edit", LONG_NAME, "--cpus=2")
     node.run("vm", "disk", "add", LONG_NAME, "data", "1M")
+    # A disk that was never written does not go to the trash.
+    [data] = node.data.glob("**/machines/*/data_*.qcow2")
+    subprocess.run(["qemu-io", "-c", "write -q 0 4k", str(data)], check=True)
     node.run("vm", "disk", "remove", LONG_NAME, "data")
     pool = Path(node.ask("pools")["pools"][0]["path"])
     (pool / "images" / ORPHAN).write_bytes(b"left behind")

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, is_typeddict
 from urllib.parse import quote
 
+import numpy  # noqa: F401  # Hypothesis fails if the node imports it meanwhile in another thread.
 import pytest
 import trio
 from hypothesis import assume, given, settings

@@ -56,7 +56,7 @@ export function missingRole({ role, inProject }) {
   return !inProject && isMember() && "a role in the whole cluster";
 }
 
-const THEMES = [["", "System theme"], ["light", "Light"], ["dark", "Dark"]];
+const THEMES = [["", "Auto theme"], ["light", "Light"], ["dark", "Dark"]];
 const root = document.documentElement;
 root.dataset.theme = localStorage.theme ?? "";
 

@@ -129,7 +129,7 @@ function disksTab(vm) {
   const grow = (disk) =>
     openForm(`Grow ${disk.name}`, "Grow", sized(exactSize(disk.size_bytes)), (request) => send("PATCH", disk, request));
   const remove = (disk) =>
-    confirm(`Delete ${disk.name}`, "Delete", "All data on the disk will be lost.", () => send("DELETE", disk));
+    confirm(`Delete ${disk.name}`, "Delete", "The disk moves to the trash, and its data is lost when the entry expires.", () => send("DELETE", disk));
   const columns = [
     { title: "Name", cell: (disk) => [disk.name, note(formatLimits(disk) && `Limit: ${formatLimits(disk)}`)] },
     { title: "Kind", minor: true, cell: (disk) => [disk.kind, note(disk.kind === "cdrom" ? !disk.image && "empty" : disk.bus)] },
