@@ -39,6 +39,7 @@ nav:
   - Run VMs:
       - guide/virtual-machines.md
       - guide/command-line.md
+      - guide/web-page.md
       - guide/images.md
       - guide/snapshots.md
       - guide/guest-networks.md

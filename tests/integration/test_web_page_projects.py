@@ -281,7 +281,7 @@ def work_as_member(site: Site, tmp_path: Path) -> None:
     browser.click("Summary")
     browser.wait_for_text("Description mocked")
 
-    sections = controls(browser, "#navigation a")
+    sections = controls(browser, "#navigation [role=group] a")
     assert sections == {
         *("Overview", "VMs", "Images", "Networks", "Pools", "Backups", "Tasks", "Events", "Alerts"),
         "Trash",

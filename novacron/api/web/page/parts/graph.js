@@ -100,9 +100,9 @@ let span = "hour";
 export const loadUsage = (subject) => getOptional(`${subject}/usage?span=${span}`);
 
 /** Render CPU usage as a share of all `cpus`; the node reports 100 % per busy CPU. */
-function cpuGraph(usage, cpus, noun) {
+function cpuGraph(usage, cpus, noun, most = Infinity) {
   const whole = `of ${count(cpus, noun)}`;
-  const scaled = (sample) => ({ ...sample, cpu_percent: sample.cpu_percent && sample.cpu_percent / cpus });
+  const scaled = (sample) => ({ ...sample, cpu_percent: sample.cpu_percent && Math.min(most, sample.cpu_percent / cpus) });
   return graph({ ...usage, samples: usage.samples.map(scaled) }, { cpu_percent: "In use" }, percent, { whole });
 }
 
@@ -132,7 +132,7 @@ export function usageGraphs(title, usage, { host, vm, tools }) {
   return [
     head,
     grid(
-      card("CPU", vm ? cpuGraph(usage, vm.cpus, "vCPU") : cpuGraph(usage, host.cpus || 1, "CPU")),
+      card("CPU", vm ? cpuGraph(usage, vm.cpus, "vCPU") : cpuGraph(usage, host.cpus || 1, "CPU", host.cpus ? 100 : Infinity)),
       card("Memory", vm ? vmMemoryGraph(usage, vm) : graph(usage, { memory_bytes: "In use" }, bytes, ofHost)),
       card("Disks", graph(usage, { read_bps: "Read", written_bps: "Written" }, rate)),
       card(

@@ -32,13 +32,20 @@ export const listColumn = (title, of) => ({
   },
 });
 
+function dataCell(column, item) {
+  const cell = h("td", { class: columnClasses(column), "data-title": column.title }, (column.cell ?? column.value)(item));
+  // One long name must not squeeze the other columns of every row.
+  if (!column.end && !column.wraps && /\S{28}/.test(cell.firstChild?.textContent ?? "")) cell.classList.add("breaks");
+  return cell;
+}
+
 export function table(columns, items, emptyText, head = plainHead) {
   if (!items.length) return empty(emptyText);
   const line = (item) =>
     h(
       "tr",
       { key: item.id ?? item.seq ?? item.name },
-      columns.map((column) => h("td", { class: columnClasses(column), "data-title": column.title }, (column.cell ?? column.value)(item))),
+      columns.map((column) => dataCell(column, item)),
     );
   const heads = h("thead", {}, h("tr", {}, columns.map(head)));
   const whole = h("table", {}, heads, h("tbody", {}, items.map(line)));
