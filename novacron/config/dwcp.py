@@ -142,7 +142,7 @@ class HdeSettings(Section):
     )
     keep_messages: bool = Field(
         False,
-        description="Save up to 1024 transfer messages, including file names, under dwcp/messages in the data directory, for novacron hde train --from-traffic.",
+        description="Save up to 1024 transfer messages, including file names, under dwcp/messages in the data directory, for novacron hde train --from-traffic. Delete them afterwards.",
     )
 
 
@@ -220,7 +220,7 @@ class AssSettings(Section):
     endpoints: tuple[str, ...] = Field(
         (),
         max_length=16,
-        description="http(s)://host:port of an external etcd that stores the cluster state; must be the same on all nodes. Empty: the nodes run their own.",
+        description="http(s)://host:port of an external etcd that stores the cluster state; must be the same on all nodes, from their first boot: existing state is not moved. Its gRPC gateway must be on, and its compaction, quota and backups are up to you. With its authentication on, the user needs full rights below /nc/, and a client certificate must have no common name. Empty: the nodes run their own.",
     )
     ca_certificate: FilePath | None = Field(
         None,

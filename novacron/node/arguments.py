@@ -48,7 +48,7 @@ def parser() -> argparse.ArgumentParser:
     boot.add_argument(
         "--ready-file",
         metavar="PATH",
-        help="write a JSON object to PATH atomically when the node is READY; removed when it stops",
+        help="write pid, boot_id, seconds, state, degraded and addresses as JSON to PATH atomically when the node is READY; removed when it stops",
     )
     boot.add_argument(
         "--report",

@@ -2,7 +2,7 @@
 
 Each mode has indicators with thresholds. An indicator ramps from 0 to 1 over 10 % on either side of
 its threshold (:data:`RAMP_FRACTION`), because hysteresis cannot stop a score that jumps from
-flapping. Unmeasured indicators are ignored. See ``docs/guide/network.md``.
+flapping. Unmeasured indicators are ignored.
 """
 
 from __future__ import annotations

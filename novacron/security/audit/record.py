@@ -2,7 +2,8 @@
 
 A line is canonical JSON (sorted keys, no spaces, ASCII), so each record has exactly one encoding
 and any other counts as tampering. ``hash`` is the SHA-256 of the record without ``hash``; ``prev``
-is the hash of the previous record.
+is the hash of the previous record. The hash uses no key: verifiers would need it too, and whoever
+can write the log can usually read the node's keys.
 """
 
 from __future__ import annotations
