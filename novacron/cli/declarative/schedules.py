@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import zoneinfo
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
@@ -11,6 +10,7 @@ from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.keys import SCHEDULE
 from novacron.cli.declarative.site import Entry, Site
 from novacron.orchestration.backups.requests import SetBackupSchedule
+from novacron.system.time_zones import find_time_zone, host_time_zone
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -19,7 +19,7 @@ _INITIAL = {
     name: field.default
     for name, field in SetBackupSchedule.model_fields.items()
     if not field.is_required() and name not in ("all", "vms", "tags", "time_zone")
-} | {"time_zone": "UTC"}
+}
 
 
 def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
@@ -28,6 +28,8 @@ def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
     existing: Mapping[str, View] = cluster.schedules
     listing: responses.BackupTargetList = cluster.get("backup-targets")
     targets = [one["name"] for one in listing["targets"]]
+    # A new schedule gets the node's zone. From another computer, this is the best guess at it.
+    initial = _INITIAL | {"time_zone": host_time_zone()}
     changes = []
     for name, wanted in site.schedules.items():
         _check(site, cluster, wanted)
@@ -58,7 +60,7 @@ def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
         elif comparison.take(*fields):
             mark = site.mark if change.is_new else {}
             change.calls.append(Call("POST", "backup-schedules", {"name": name, **fields, **mark}))
-        change.note_kept(kept_values(SCHEDULE, wanted, current, _INITIAL))
+        change.note_kept(kept_values(SCHEDULE, wanted, current, initial))
     return changes
 
 
@@ -71,7 +73,7 @@ def _check(site: Site, cluster: Cluster, wanted: Entry) -> None:
         if not any(vm.lower() in known for known in (site.vms, cluster.vms, site.away)):
             site.report(wanted.line_of("vms"), f"VM {vm} is neither in the file nor in the cluster")
     zone = wanted.get("time_zone")
-    if zone is not None and zone.lower() not in map(str.lower, zoneinfo.available_timezones()):
+    if zone is not None and find_time_zone(zone) is None:
         site.report(
             wanted.line_of("time_zone"),
             f"unknown time zone {zone!r}; use a name like Europe/Berlin",

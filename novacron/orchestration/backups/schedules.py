@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import time
-import zoneinfo
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
@@ -18,6 +16,7 @@ from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.system.time_zones import find_time_zone, host_time_zone
 from novacron.tasks.references import find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 
@@ -181,12 +180,9 @@ def _replacing(new: Schedule, old: Schedule | None) -> Schedule:
 
 def _find_time_zone(name: str | None) -> str:
     """Return the IANA name of a time zone, or of this host's. Blocks."""
-    known = {one.lower(): one for one in zoneinfo.available_timezones() - {"localtime"}}
-    if name is None:
-        configured = os.environ.get("TZ", "").lstrip(":") or os.path.realpath("/etc/localtime")
-        return known.get(configured.rpartition("zoneinfo/")[2].lower(), "UTC")
-    if name.lower() not in known:
+    found = host_time_zone() if name is None else find_time_zone(name)
+    if found is None:
         raise VmInvalidError(
             f"unknown time zone {name}", remedy="use a name like Europe/Berlin or UTC"
         )
-    return known[name.lower()]
+    return found
