@@ -146,10 +146,9 @@ def test_the_vms_are_copied_while_they_run(sites: Sites) -> None:
     swap_word(main, "first")
     write_noise(main, DATA_MIB)
     assert in_guest(main, "db", tpm_guest.store("kept")) == "kept"
-    grant, check = manual.prompted(PROTECTION, "Protect VMs")
+    grant, protect = manual.prompted(PROTECTION, "Protect VMs")
     sites.type_in(grant)
-    assert sites.type_in(check) == check.output.strip()
-    main.run(check.command.removesuffix("--dry-run"))
+    assert sites.type_in(protect) == protect.output.strip()
     wait_for(lambda: are_current(main), "the first copies")
     assert are_current(sites.dr, "held")
     assert len(sites.boots()) == 1

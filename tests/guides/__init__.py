@@ -1,0 +1,1 @@
+"""Runs the commands of docs/guide, and compares their output with the pages."""

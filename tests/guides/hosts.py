@@ -1,0 +1,206 @@
+"""Hosts on one LAN, with the addresses and paths that the guides print.
+
+Each has its own network, host name and mounts, so it costs no more than its node. Nothing leads out
+of the LAN. The node runs as root and without systemd; `tests/host` has really installed hosts.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+import yaml
+
+from bench.lab.netns import Lab
+from tests.guides.terminal import Result, Terminal
+from tests.integration.node_process import PATIENT_BOOT
+from tests.waiting import DEADLINE, wait_until
+
+CONFIGURATION = "/etc/novacron/novacron.yaml"
+RESTART = "sudo systemctl restart novacron"
+PASSWORD = "correct horse battery"
+ROUTER = "192.0.2.1"
+_MOUNTS = """
+hostname "$1"
+mount -t tmpfs -o mode=755 tmpfs /run
+mkdir /run/etc /run/etc-work
+mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-work overlay /etc
+for place in /var/lib /mnt /srv; do mount -t tmpfs -o size=500g,mode=755 tmpfs $place; done
+# The checkout may be in one of those places.
+[ -d "$PWD" ] || { mkdir -p "$PWD"; mount --no-canonicalize --rbind . "$PWD"; }
+mkdir -p /etc/novacron /mnt/team
+mount --bind "$2" /mnt/team
+sed -i /^novacron/d /etc/passwd /etc/group
+echo novacron:x:940:940::/var/lib/novacron:/usr/sbin/nologin >>/etc/passwd
+echo novacron:x:940: >>/etc/group
+rm -f /etc/resolv.conf /etc/localtime /etc/timezone
+echo "nameserver $3" >/etc/resolv.conf
+# It is always about noon, so that no nightly backup runs during a story.
+mount --bind "/usr/share/zoneinfo/Etc/GMT$(printf %+d $(($(date -u +%-H) - 12)))" /usr/share/zoneinfo/Europe/Berlin
+ln -s /usr/share/zoneinfo/Europe/Berlin /etc/localtime
+echo mounted
+exec sleep infinity
+"""
+_ON_ANY_MACHINE = {
+    **PATIENT_BOOT,
+    "NOVACRON_BOOT__HEALTH__FAILURES": "100",
+    "NOVACRON_API__REQUEST_TIMEOUT": "120",
+    "NOVACRON_RESOURCES__MIN_CPUS": "1",
+    "NOVACRON_RESOURCES__MIN_MEMORY_BYTES": "0",
+    "NOVACRON_RESOURCES__DISK_RESERVE_BYTES": "0",
+    "NOVACRON_VM__ACCELERATOR": "tcg",
+    "NOVACRON_VM__MEMORY_OVERCOMMIT": "10",
+    "NOVACRON_VM__RESERVED_DISK_BYTES": "0",
+}
+
+
+def _totp(shown: str, steps_ahead: int) -> str:
+    key = base64.b32decode(re.findall(r"secret=(\w+)", shown)[-1])
+    digest = hmac.digest(key, (int(time.time()) // 30 + steps_ahead).to_bytes(8), "sha1")
+    return f"{int.from_bytes(digest[digest[-1] & 15 :][:4]) % 2**31 % 10**6:06}"
+
+
+_ANSWERS = {
+    r"[Pp]assword[\w ]*: ": lambda shown: PASSWORD,
+    r"User name: ": lambda shown: "ada",
+    r"Code for this key.*: ": lambda shown: _totp(shown, 0),
+    r"Code from the authenticator app: ": lambda shown: _totp(shown, 1),  # each works once
+    r"Paste the token.*:\s+": lambda shown: re.findall(r"ncp_\S+", shown)[-1],
+    r"\[y/N\] ": lambda shown: "y",
+}
+
+
+def _answer(shown: str) -> str | None:
+    asked = (one for question, one in _ANSWERS.items() if re.search(rf"{question}\Z", shown[-200:]))
+    return next((answer(shown) for answer in asked), None)
+
+
+class Host:
+    def __init__(self, lan: Lan, name: str, address: str) -> None:
+        self.name, self.address, self.home, self._lan = name, address, lan.home, lan
+        self._nodes: list[subprocess.Popen[bytes]] = []
+        self._environment = {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/sbin",
+            "HOME": str(self.home),
+            "TERM": "dumb",
+            "NO_COLOR": "1",
+            "LANG": "C.UTF-8",
+        }
+        self._namespace = lan.lab.namespace("host")
+        port = f"to-{address.rpartition('.')[2]}"
+        lan.router.configure(
+            f"link add {port} up master switch type veth peer name eno1 netns {self._namespace.name}"
+        )
+        self._namespace.configure(
+            "link add br0 up type bridge",
+            "link set eno1 master br0 up",
+            f"address add {address}/24 dev br0",
+            f"route add default via {ROUTER}",
+        )
+        holder = self._namespace.spawn(
+            ["unshare", "--uts", "sh", "-ec", _MOUNTS, "sh", name, str(lan.team), ROUTER],
+            cwd=Path(__file__).parents[2],
+            stdout=subprocess.PIPE,
+        )
+        with holder.stdout:
+            assert holder.stdout.readline(), "cannot mount the host's directories"
+        self._pid = holder.pid
+
+    def path(self, name: str) -> Path:
+        """The host's file *name*, as the test's process reaches it."""
+        return Path(f"/proc/{self._pid}/root{self.home / name}")
+
+    def write(self, name: str, text: str) -> None:
+        """Write a file. What a guide shows of the configuration is added to it."""
+        if name == CONFIGURATION and self.path(name).exists():
+            settings = yaml.safe_load(self.path(name).read_text())
+            for section, added in yaml.safe_load(text).items():
+                settings[section] = settings.get(section, {}) | added
+            text = yaml.safe_dump(settings)
+        self.path(name).write_text(text)
+
+    def install(self, **settings: object) -> None:
+        system = {"data_dir": "/var/lib/novacron"}
+        self.write(CONFIGURATION, yaml.safe_dump({"system": system, **settings}))
+
+    def type(self, line: str) -> Result:
+        """Run a command line. A node that it starts stays running."""
+        if line == RESTART:
+            self._nodes[-1].terminate()
+            self._nodes.pop().wait()
+            self.boot()
+        elif re.fullmatch(r"novacron boot( --(set|config) \S+)*", line):
+            self.boot(line)
+        else:
+            return self._lan.terminal.run(line, self._pid, self.home, self._environment)
+        return Result(0, "")
+
+    def run(self, *lines: str) -> str:
+        """Run commands that must succeed, and return the output of the last."""
+        for line in lines:
+            status, output = self.type(line)
+            assert status == 0, f"{line}\n{output}"
+        return output
+
+    def wait_for(self, line: str, pattern: str) -> None:
+        give_up = time.monotonic() + DEADLINE
+        while not re.search(pattern, output := self.type(line).output):
+            assert time.monotonic() < give_up, f"`{line}` never printed {pattern}:\n{output}"
+            time.sleep(1)
+
+    def boot(self, line: str = "novacron boot") -> None:
+        folder = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=self.home.parent))
+        ready, log = folder / "ready", folder / "log"
+        enter = ["nsenter", f"--target={self._pid}", "--mount", "--uts", "bash", "-c"]
+        with log.open("wb") as output:
+            node = self._namespace.spawn(
+                [*enter, f"cd; exec {line} --ready-file {ready}"],
+                env=self._environment | _ON_ANY_MACHINE,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
+        self._nodes.append(node)
+        wait_until(lambda: ready.exists() or node.poll() is not None, line, every=0.05)
+        assert ready.exists(), log.read_text()[-3000:]
+
+
+class Lan:
+    """The operator has the same home directory on all hosts, and all mount /mnt/team."""
+
+    def __init__(self, root: Path, lab: Lab, terminal: Terminal) -> None:
+        self.lab, self.terminal = lab, terminal
+        self.home, self.team = root / "home", root / "team"
+        for folder in root, self.home, self.team:
+            folder.mkdir(exist_ok=True)
+            folder.chmod(0o755)  # QEMU runs as another user.
+        self.router = lab.namespace("router")
+        self.router.configure(
+            "link add switch up type bridge", f"address add {ROUTER}/24 dev switch"
+        )
+        self.hosts: dict[str, Host] = {}
+
+    def add_host(self, name: str) -> Host:
+        self.hosts[name] = Host(self, name, f"192.0.2.{10 + len(self.hosts)}")
+        return self.hosts[name]
+
+    def host(self, prompt: str = "") -> Host:
+        """The first whose name begins with *prompt*."""
+        return next(host for name, host in self.hosts.items() if name.startswith(prompt))
+
+
+@contextmanager
+def open_lan() -> Iterator[Lan]:
+    with ExitStack() as stack:
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="novacron-")))
+        lab = stack.enter_context(Lab())
+        yield Lan(root, lab, stack.enter_context(closing(Terminal(_answer))))

@@ -1,0 +1,273 @@
+"""Which pages are followed on which hosts, what they take for granted, and what cannot be run.
+
+`debian-13.qcow2` is the guest of a few sectors from `tests/model/cluster`. A VM that needs a guest
+agent boots the small Linux instead.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+from guest.build import APPEND, CHECKOUT, build
+from tests.guides.hosts import RESTART, Host, Lan
+from tests.model.cluster.witness import build_image
+from tests.vm.backups import repositories
+
+SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ada\n"
+TINY = "--image debian-13 --memory 64M"
+LINUX = (
+    f"--kernel .guest/kernel --initrd .guest/initrd --append '{APPEND}' --memory 128M --disk 16M"
+)
+PROXMOX_VM = """\
+boot: order=scsi0;ide2;net0
+cores: 2
+ide2: none,media=cdrom
+memory: 2048
+name: wiki
+net0: virtio=BC:24:11:5E:0A:71,bridge=vmbr0,tag=40
+onboot: 1
+ostype: l26
+scsi0: local-lvm:vm-100-disk-0,size=16G
+scsihw: virtio-scsi-single
+"""
+
+
+class Story(NamedTuple):
+    """Pages that are followed one after another on the same hosts."""
+
+    prepare: Callable[[Lan], None]
+    pages: list[str]
+
+    def until_last_of(self, wanted: Collection[str]) -> Story:
+        last = max(number for number, page in enumerate(self.pages) if page in wanted)
+        return self._replace(pages=self.pages[: last + 1])
+
+
+def _download(lan: Lan) -> None:
+    """Fill the home directory with the files that the reader has."""
+    home = lan.home
+    for folder in ".guest", ".ssh":
+        (home / folder).mkdir()
+    for file in build(print):
+        shutil.copy(file, home / ".guest")
+    shutil.copy(CHECKOUT / "README.md", home)
+    disk = build_image(home, size=16 << 20)
+    subprocess.run(["qemu-img", "convert", "-Oqcow2", disk, home / "debian-13.qcow2"], check=True)
+    os.truncate(disk.rename(home / "vm-100-disk-0"), 16 << 30)
+    for name in "win11", "virtio-win", "tools":
+        volume = bytes(0x8000) + b"\1CD001\1" + name.encode()
+        (home / f"{name}.iso").write_bytes(volume.ljust(65536, b"\0"))
+    (home / "100.conf").write_text(PROXMOX_VM)
+    (home / "vault.password").write_text(repositories.PASSWORD)
+    for name in ".ssh/id_ed25519.pub", "admin.pub":
+        (home / name).write_text(SSH_KEY)
+
+
+def _checkout(lan: Lan) -> None:
+    _download(lan)
+    lan.add_host("desk")
+
+
+def _one_host(lan: Lan) -> None:
+    _download(lan)
+    host = lan.add_host("node-a")
+    host.install()
+    host.boot()
+
+
+def _cluster(lan: Lan) -> None:
+    _download(lan)
+    first, *others = (lan.add_host(f"node-{letter}") for letter in "abc")
+    for host in first, *others:
+        everywhere = {"listen_address": "0.0.0.0"}
+        peers = {"advertise_address": f"{host.address}:7401", "seeds": [f"{first.address}:7401"]}
+        host.install(api=everywhere, network=everywhere | peers)
+        if host is not first:
+            first.run(f"novacron token create --role node --output {host.name}.token")
+            host.run(f"novacron join {first.address} --token-file {host.name}.token")
+        host.boot()
+    first.wait_for("novacron cluster status --json", r'(?s)("role": "voter".*?"serves".*){3}')
+
+
+def _two_sites(lan: Lan) -> None:
+    """As in tests/host/test_two_sites.py, which follows some of the same steps."""
+    _download(lan)
+    dr, main = lan.add_host("dr-1"), lan.add_host("main-1")
+    dr.install()
+    main.install(vm={"pools": {"fast": "/srv/vms"}})
+    main.run("mkdir /srv/vms", f"echo {dr.address} dr.example.org >>/etc/hosts")
+    for host, network in (dr, "dr-lan"), (main, "lan"):
+        host.boot()
+        host.run(f"novacron network create {network} --subnet 10.20.0.0/24")
+    common = "--pool fast --tag prod --network lan"
+    main.run(
+        "novacron image import debian-13.qcow2 --pool fast",
+        f"novacron vm create db {LINUX} {common} --no-start",
+        f"novacron vm create web {TINY} {common}",
+    )
+
+
+def _pages(names: str) -> list[str]:
+    return [f"{name}.md" for name in names.split()]
+
+
+STORIES = {
+    "quick start": Story(_checkout, _pages("quick-start")),
+    "VMs": Story(
+        _one_host,
+        _pages(
+            "images virtual-machines snapshots pools importing hardware guest-networks firewalls"
+        ),
+    ),
+    "backups": Story(_one_host, _pages("backups backup-schedules restoring live-restore apply")),
+    "administration": Story(
+        _one_host,
+        _pages(
+            "projects project-names access logins command-line configuration monitoring audit "
+            "security confinement database"
+        ),
+    ),
+    "cluster": Story(_cluster, _pages("shared-storage availability transfers shutdown")),
+    "sites": Story(_two_sites, _pages("sites-pairing sites-protection sites-recovery sites-apply")),
+}
+
+
+def _delete_vms(host: Host) -> None:
+    rows = host.run("novacron vm list").splitlines()[1:]
+    host.run(f"novacron vm delete --force {' '.join(row.split()[0] for row in rows)}")
+
+
+def _until(command: str, pattern: str) -> Callable[[Host], None]:
+    return lambda host: host.wait_for(f"novacron {command}", pattern)
+
+
+def _edit(file: str, pattern: str, replacement: str) -> Callable[[Host], None]:
+    def edit(host: Host) -> None:
+        text, count = re.subn(pattern, replacement, host.path(file).read_text())
+        assert count == 1, f"{file} has {pattern} {count} times"
+        host.write(file, text)
+
+    return edit
+
+
+def _cheapen_key(host: Host) -> None:
+    """The key of a real repository costs each call of restic half a second."""
+    host.run("novacron backup target remove vault", "rm -r /mnt/backup/vms")
+    repositories.quick_repository(host.path("/mnt/backup/vms"))
+    host.run("novacron backup target add vault /mnt/backup/vms --password-file vault.password")
+
+
+IMPORT = "novacron image import debian-13.qcow2"
+BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
+    "quick-start.md": {
+        "novacron vm exec": [_until("vm console demo --log", "guest ready")],
+        "novacron vm migrate": [_until("nodes", r"two +up")],
+    },
+    "snapshots.md": {"Snapshots": [_delete_vms, f"novacron vm create web {TINY}"]},
+    "importing.md": {
+        "2. Preview the VM": [_delete_vms, "novacron network create lan --bridge br0"]
+    },
+    "hardware.md": {
+        "Windows": [_delete_vms],
+        "novacron vm edit desk": ["novacron vm stop desk --force"],
+    },
+    "guest-networks.md": {
+        "Create a network": [_delete_vms, "novacron network delete lan"],
+        "VLAN trunks": [f"novacron vm create router {TINY} --no-start"],
+    },
+    "firewalls.md": {
+        "1. Admit one VM": [
+            _delete_vms,
+            f"novacron vm create db {TINY} --network backend --ip 10.20.0.5 --publish 0.0.0.0:8080:80",
+            f"novacron vm create web {TINY} --network backend --ip 10.20.0.6",
+        ]
+    },
+    "backups.md": {
+        "Add a target": [
+            IMPORT,
+            f"novacron vm create web {LINUX} --tag prod",
+            f"novacron vm create db {TINY} --tag prod",
+        ],
+        "Back up a VM": [
+            _cheapen_key,
+            _until("vm exec web -- echo up", "^up"),
+            "novacron vm exec web -- dd if=/bin/busybox of=/dev/vda bs=1M conv=fsync",
+        ],
+    },
+    "backup-schedules.md": {
+        "novacron backup status": [
+            f"novacron vm create scratch {TINY} --no-start",
+            "novacron backup create db",
+        ]
+    },
+    "apply.md": {
+        "Apply it": [_delete_vms, "novacron backup schedule nightly --delete"],
+        "Change a VM": [_edit("site.yaml", r"memory: 2G\n +tags: .*", "memory: 3G")],
+        "Delete what the file no longer lists": [_edit("site.yaml", r"  web:\n(    .*\n)+", "")],
+    },
+    "projects.md": {"Create a project": [IMPORT]},
+    "command-line.md": {"Remote clusters": ["novacron context use local"]},
+    "availability.md": {
+        "Protect a VM": [_delete_vms],
+        "novacron cluster status": [_until("cluster status", r"web +\S+ +restarts")],
+    },
+    "transfers.md": {"novacron send": ["head -c 8M /dev/urandom >disk.qcow2"]},
+    "shutdown.md": {
+        "Switch it off": [
+            _delete_vms,
+            f"novacron vm create db {TINY} --on node-c",
+            f"novacron vm create app {TINY} --on node-b --after db",
+        ]
+    },
+    "sites-pairing.md": {"Pair them": [RESTART]},
+    "sites-protection.md": {
+        "novacron site status": [_until("site status", r"(?s)db .* ok .*web .* ok ")]
+    },
+    "sites-recovery.md": {
+        "Come back": [_until("site status", r"web +main +\S+ +ok")],
+        "Migrate a running VM": [_until("vm migrate web --to dr/dr-1 --dry-run", "^(?!novacron:)")],
+    },
+}
+"""What the text of a page assumes or tells the reader to do, by the heading or command that needs it."""
+
+INSTALLED = "tests/host follows it on installed hosts"
+NOT_RUN: dict[str, dict[str, str]] = {
+    "install.md": {"": INSTALLED},
+    "upgrade.md": {"": f"{INSTALLED}, in `make test-matrix`"},
+    "quick-start.md": {"Build": "the tests run in its result"},
+    "apply.md": {"Tags and Ansible": "needs guests with SSH"},
+    "images.md": {"novacron image import https:": "needs a web server"},
+    "virtual-machines.md": {"Connect": "needs a distribution's image, and a person"},
+    "hardware.md": {
+        "Microsoft's 2023 certificates": "needs a newer ovmf than Debian's",
+        "PCI passthrough": "needs physical devices",
+    },
+    "shared-storage.md": {
+        "1. Give the users the same ids": "comes before the installation",
+        "2. Export a directory": "needs an NFS server",
+        "3. Mount it on every host": "needs an NFS server",
+        "5. Create a bridge on every host": "needs ifupdown and a physical NIC",
+    },
+    "shutdown.md": {"With a UPS": "the cluster is off by then"},
+    "backups.md": {"Without NovaCron": "tests/orchestration/backups/test_creation.py runs it"},
+    "ceph.md": {"": "needs Ceph"},
+    "identity-provider.md": {"": "needs an identity provider"},
+    "secrets.md": {"": "needs the data of an earlier release"},
+    "api.md": {"": "tests/integration/test_programs.py runs its programs"},
+    "security.md": {"Hardware modules": "needs a PKCS#11 module"},
+    "database.md": {"The cache": "is for Redis; tests/cache/test_guide.py checks it"},
+    "audit.md": {"Protecting the anchors": "is SQL; tests/cluster/anchoring/test_node.py runs it"},
+    "boot-analysis.md": {"": "shows no output; tests/boot/analysis has each analysis"},
+    **{
+        page: {"": "no story has it yet"}
+        for page in _pages(
+            "cluster cluster-size concepts from-proxmox from-vmware maintenance migration web-page"
+        )
+    },
+}
+"""The reasons, by heading or beginning of the command; "" is the whole page. All are still parsed."""
