@@ -220,8 +220,8 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
     "shutdown.md": {
         "Switch it off": [
             _delete_vms,
-            f"novacron vm create db {TINY} --on node-c",
-            f"novacron vm create app {TINY} --on node-b --after db",
+            f"novacron vm create db {TINY}",
+            f"novacron vm create app {TINY} --after db",
         ]
     },
     "sites-pairing.md": {"Pair them": [RESTART]},
