@@ -8,10 +8,11 @@ from typing import Final
 
 import trio
 
+from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.errors import StateError, StateFullError
 from novacron.cluster.state.gossip.store import GossipStore, prefix_of
-from novacron.cluster.state.store import StateStore
 from novacron.observe import Gauge
+from novacron.pacing.retry import seconds_to_tick
 
 logger = logging.getLogger("novacron.state")
 
@@ -35,7 +36,9 @@ FORCED_GOSSIP_REASON: Final = "dwcp.ass.mode is gossip"
 class GossipMode:
     """Tracks whether this node is in gossip mode; *forced* keeps it there despite a leader."""
 
-    def __init__(self, consensus: StateStore, gossip: GossipStore, *, forced: bool = False) -> None:
+    def __init__(
+        self, consensus: StateClient, gossip: GossipStore, *, forced: bool = False
+    ) -> None:
         self.forced = forced
         self.gossip_reason = FORCED_GOSSIP_REASON if forced else ""
         """Empty outside gossip mode."""
@@ -45,10 +48,10 @@ class GossipMode:
     async def run(self) -> None:
         """Probe for a Raft leader every second, entering or leaving gossip mode accordingly."""
         await self._set_and_publish_reason(self.gossip_reason)
-        good = 0
+        good, late_seconds = 0, 0.0
         while not self.forced:
             try:
-                await self._consensus.get(PROBE_KEY, within=LEADER_TIMEOUT_SECONDS)
+                await self._consensus.get(PROBE_KEY, within=LEADER_TIMEOUT_SECONDS - late_seconds)
             except StateError as exc:
                 good = 0
                 if not self.gossip_reason:
@@ -63,7 +66,20 @@ class GossipMode:
                 good += 1
                 if good >= PROBES_TO_RECOVER:
                     await self.leave_gossip()
-            await trio.sleep(PROBE_INTERVAL_SECONDS)
+            late_seconds = await self._wait_until_probe_is_due()
+
+    async def _wait_until_probe_is_due(self) -> float:
+        """Let other reads, as of the heartbeats, stand in for probes. Return the time so lost."""
+        confirmed_at = self._consensus.confirmed_at
+        await trio.sleep(PROBE_INTERVAL_SECONDS)
+        if self.gossip_reason or confirmed_at == self._consensus.confirmed_at:
+            return 0.0
+        while True:
+            now = trio.current_time()
+            late_seconds = now - self._consensus.confirmed_at - PROBE_INTERVAL_SECONDS
+            if late_seconds > PROBE_INTERVAL_SECONDS / 4:
+                return min(late_seconds, PROBE_INTERVAL_SECONDS)
+            await trio.sleep(seconds_to_tick(now, PROBE_INTERVAL_SECONDS))
 
     async def leave_gossip(self) -> None:
         """Leave gossip mode, after syncing with peers that may have been partitioned."""
