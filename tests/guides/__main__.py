@@ -6,6 +6,7 @@ import argparse
 import signal
 import sys
 
+from tests.guides.comparison import shows_failure
 from tests.guides.reader import follow, paste
 from tests.guides.stories import STORIES
 
@@ -30,7 +31,9 @@ def main() -> int:
                     differs = True
                     print(f"# differs from {outcome.page}; exit status {outcome.result.status}")
                 print(outcome.real(), end="", flush=True)
-                if args.write:
+                # An error replaces no output: that would make the test expect it.
+                shown = outcome.shown.output
+                if args.write and (not outcome.result.status or not shown or shows_failure(shown)):
                     paste(outcome)
     return int(differs and not args.write)
 

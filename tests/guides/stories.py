@@ -146,6 +146,11 @@ def _until(command: str, pattern: str) -> Callable[[Host], None]:
     return lambda host: host.wait_for(f"novacron {command}", pattern)
 
 
+def _until_possible(command: str) -> Callable[[Host], None]:
+    """A site takes a VM back only when it has forgotten the one that left."""
+    return _until(f"{command} --dry-run && echo possible", r"(?m)^possible$")
+
+
 def _edit(file: str, pattern: str, replacement: str) -> Callable[[Host], None]:
     def edit(host: Host) -> None:
         text, count = re.subn(pattern, replacement, host.path(file).read_text())
@@ -153,6 +158,12 @@ def _edit(file: str, pattern: str, replacement: str) -> Callable[[Host], None]:
         host.write(file, text)
 
     return edit
+
+
+def _let_web_write(host: Host) -> None:
+    """Only a disk that has changed goes to the trash. The guest prints a line after each write."""
+    log = "novacron vm console web --log"
+    host.wait_for(log, rf"(?s)(#[^#]*){{{host.run(log).count('#') + 2}}}")
 
 
 def _cheapen_key(host: Host) -> None:
@@ -168,7 +179,11 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "novacron vm exec": [_until("vm console demo --log", "guest ready")],
         "novacron vm migrate": [_until("nodes", r"two +up")],
     },
-    "snapshots.md": {"Snapshots": [_delete_vms, f"novacron vm create web {TINY}"]},
+    "snapshots.md": {
+        "Snapshots": [_delete_vms, f"novacron vm create web {TINY}"],
+        "novacron vm restore": [_let_web_write],
+        "novacron trash restore": [_let_web_write],
+    },
     "importing.md": {
         "2. Preview the VM": [_delete_vms, "novacron network create lan --bridge br0"]
     },
@@ -229,8 +244,11 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "novacron site status": [_until("site status", r"(?s)db .* ok .*web .* ok ")]
     },
     "sites-recovery.md": {
-        "Come back": [_until("site status", r"web +main +\S+ +ok")],
-        "Migrate a running VM": [_until("vm migrate web --to dr/dr-1 --dry-run", "^(?!novacron:)")],
+        "Come back": [
+            _until("site status", r"web +main +\S+ +ok"),
+            _until_possible("site switch web --to main"),
+        ],
+        "Migrate a running VM": [_until_possible("vm migrate web --to dr/dr-1")],
     },
 }
 """What the text of a page assumes or tells the reader to do, by the heading or command that needs it."""

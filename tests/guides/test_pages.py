@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import redirect_stderr
 from functools import cache
 from io import StringIO
+from pathlib import Path
 
 import pytest
 
@@ -86,7 +87,11 @@ def test_nothing_is_listed_in_vain() -> None:
     ]
 
 
-def test_the_command_line_accepts_each_command() -> None:
+def test_the_command_line_accepts_each_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "prod.token").touch()  # The parser looks for it.
     found = {f"{page}: {line}": refusal(line) for page in PAGES for _, line in commands(page)}
     assert not {line: why for line, why in found.items() if why}
 
