@@ -27,7 +27,7 @@ from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load
-from novacron.orchestration.migration.files import files_to_send, send_files
+from novacron.orchestration.migration.files import bytes_to_store, files_to_send, send_files
 from novacron.orchestration.migration.forecast import MigrationLoad
 from novacron.orchestration.migration.handover import Handover
 from novacron.orchestration.migration.history import VmHistoryTransfer
@@ -108,7 +108,7 @@ class MigrationSource:
         self._releases = host.admission.releases
         self._provisioner = provisioner
         self._restores = storage.restores
-        self._memory = partial(MemorySource, host.inventory, host.admission)
+        self._memory = partial(MemorySource, host)
         self.bitmaps = BitmapTransfer(host, context.peers)
         self._history = history
         self._snapshots = storage.temporary_snapshots
@@ -175,12 +175,12 @@ class MigrationSource:
                 f"{vm.name} cannot migrate to {node.name}", why=why, remedy=exc.remedy
             ) from exc
 
-    async def plan(self, params: MigrateVm) -> Node:
-        """Return the destination node if it would accept the VM now; otherwise raise its error."""
+    async def plan(self, params: MigrateVm) -> int:
+        """Return the bytes that the destination would store, or raise its refusal of the VM."""
         route = self.routes.to(None)
         _, node, offer = await self._offer_for_request(route, params)
-        await _send_offer(route, node, offer, dry_run=True)
-        return node
+        response = await _send_offer(route, node, offer, dry_run=True)
+        return bytes_to_store(offer, response, node.name)
 
     async def dry_run(
         self, params: MigrateVm, *, patient: bool = True, site: SiteTarget | None = None
