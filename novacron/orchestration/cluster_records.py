@@ -76,6 +76,11 @@ class ClusterRecords:
         if (collections := self.started) is not None:
             await collections.refresh()
 
+    def keep_current(self, seconds: float) -> None:
+        """Have those records sent as they change, for *seconds*."""
+        if (collections := self.started) is not None:
+            collections.patience.suspend(seconds)
+
     def publish(
         self, collection: Collection[T], key: str, change: Callable[[T | None], T | None]
     ) -> None:

@@ -16,7 +16,7 @@ import trio
 from novacron.cluster.state.store import Change, Revision
 
 BATCHED_PREFIXES: Final = ("c/vms/", "c/vm-names/", "c/image-uses/", "c/project-reservations/")
-"""What commands on VMs change. No node acts on another's change there without being asked."""
+"""What commands on VMs change. A node that acts on another's change there must ask for it."""
 
 Polled = tuple[Sequence[Change], Revision]
 

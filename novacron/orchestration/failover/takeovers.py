@@ -101,6 +101,7 @@ class Takeovers:
         self, described: Description, lost: str, replica_at: float | None
     ) -> None:
         vm = described.machine
+        await self._catalog.cluster.refresh()
         # A node whose clock is ahead may have taken the VM over since, and failed to start it.
         record = self._catalog.view().get(vm.id)
         generation = max(vm.current_generation(), record.generation if record else 0)

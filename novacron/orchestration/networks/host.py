@@ -131,6 +131,9 @@ class HostNetworks:
             await self._wakeup.wait()
             return
         self._in_use.set()
+        if self._own_gateways():
+            # A gateway enforces a part of the firewalls of other nodes' VMs.
+            self._topology.cluster.keep_current(2 * REFRESH_SECONDS)
         # The failure is in the problems, which are logged.
         with contextlib.suppress(VmError), loop_pass():
             await self._apply(refresh=trio.current_time() >= self._refresh_time())

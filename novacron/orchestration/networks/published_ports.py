@@ -34,6 +34,8 @@ async def checked_ports(
 
     Raises VmInvalidError or VmConflictError. The ledger finds the ports of other private NICs.
     """
+    if nic.publish:
+        await topology.cluster.refresh()
     found: list[Publish] = []
     on_hosts: dict[HostPort, Publish] = {}
     for given in nic.publish:

@@ -117,6 +117,8 @@ class Reception:
         )
 
     async def _primary(self, vm_id: str) -> Primary | None:
+        if vm_id in self._cluster.view(VMS):
+            await self._cluster.refresh()  # It may just have left this site.
         return (await (await self._cluster.start()).read(PRIMARIES, vm_id))[0]
 
     def _check_not_own(self, pairing: Pairing, id: str, name: str, primary: Primary | None) -> None:

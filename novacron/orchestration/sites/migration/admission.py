@@ -65,6 +65,7 @@ class SiteAdmission:
         check_may_start_here(pairing)
         theirs = offers.checked_vm(offered.offer)
         await (await self._cluster.start()).read(PRIMARIES, theirs.id)
+        await self._cluster.refresh()
         self.check_takeover(pairing, theirs)
         self._inspector.check_absent(theirs.id, theirs.name)
         terms = self._terms(pairing, offered, theirs)

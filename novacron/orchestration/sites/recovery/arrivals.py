@@ -173,21 +173,23 @@ class Arrivals:
             else:
                 outcomes[one.id] = _noting(outcomes[one.id], [result.get("warning", "")])
 
-        def is_missing(one: Finding) -> bool:
+        async def is_missing(one: Finding) -> bool:
+            if outcomes[one.id].state == "failed":
+                await self._primaries.cluster.refresh()
             if outcomes[one.id].state == "failed" and one.id in self._primaries.cluster.view(VMS):
                 outcomes[one.id] = one.outcome()  # Only the holder's answer was lost.
             return outcomes[one.id].state == "failed"
 
         async def finish(one: Finding) -> None:
             await release(one)
-            if order.is_whole and is_missing(one):
+            if order.is_whole and await is_missing(one):
                 # The other site gives the VM up, so it must come even if its holder restarts.
                 await self.wait_for_holders([copy for copy in order.copies if copy.key == one.key])
                 outcomes[one.id] = one.outcome()
                 await prepare(one)
                 if one.id in paused:
                     await release(one)
-            if is_missing(one):
+            if await is_missing(one):
                 advice = f"it belongs to this site now, so run: novacron site promote {one.name}"
                 outcomes[one.id] = one.outcome(f"{outcomes[one.id].why}; {advice}")
 

@@ -240,6 +240,7 @@ class Inspector:
         for trial in self._steps.active(TrialStep) if request.ends_tests else ():
             if not request.is_partners or trial.key.partition("/")[0] in pairings:
                 await self._steps.cancel_test(trial.parent)
+        await self._cluster.refresh()
         found, running = [], [*self._host.power.running()]
         async with contextlib.AsyncExitStack() as quota:
             for key in request.keys:

@@ -153,6 +153,7 @@ class Installer:
         steps.register(InstallStep, self._install)
 
     async def _install(self, task: TaskContext, step: InstallStep) -> None:
+        await self._primaries.cluster.refresh()
         self._inspector.check_absent(step.vm, step.name)
         source = await self._inspector.source(step.key, step.round)
         notes: list[str] = []

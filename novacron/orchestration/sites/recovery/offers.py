@@ -137,6 +137,7 @@ class Offers:
     async def _installed(self, copy: Copy, offer: Offer) -> Outcome | None:
         """Return the outcome of a VM that an interrupted attempt has installed."""
         id, record = copy.vm_id, await self._primaries.read(copy.vm_id)
+        await self._primaries.cluster.refresh()
         exists = id in self._host.inventory.vms or id in self._primaries.cluster.view(VMS)
         if record is None or not record.is_here or record.token != offer.token or not exists:
             return None
