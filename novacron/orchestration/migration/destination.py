@@ -415,13 +415,14 @@ class MigrationDestination:
         async with trio.open_nursery() as watch:
             watch.start_soon(end_the_wait_on_failure)
             with waiting:
-                try:
-                    async with trio.open_nursery() as nursery:
-                        nursery.start_soon(self._wait_for_release, arrival)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._wait_for_release, arrival)
+                    try:
                         await self._secure_copy(arrival, vm, guest)
-                except VmError as exc:
-                    failure = exc
-                    await trio.sleep(EXIT_SECONDS)
+                    except VmError as exc:
+                        failure = exc
+                        await trio.sleep(EXIT_SECONDS)
+                        waiting.cancel()
             if is_ready := failure is None and not waiting.cancel_called:
                 await self._take_over(arrival, edited, guest)
             watch.cancel_scope.cancel()
@@ -454,6 +455,9 @@ class MigrationDestination:
                     await arrival.take_requested.wait()
             # Once this node confirms, the source deletes its copy; its QEMU ignores a failed flush.
             await flush()
+        if live and arrival.images:
+            # Even the last pages may have to be read from the images' exports.
+            await migration.wait_completed(guest)
         await mirroring.close_exports(guest)
         if arrival.was_running:
             # If the node crashes after saving the record, it resumes the guest on restart.

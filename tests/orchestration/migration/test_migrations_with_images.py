@@ -7,6 +7,7 @@ import trio
 
 from guest.disk import build_disk
 from novacron.orchestration.migration.requests import MigrateVm
+from novacron.vm.live import mirroring
 from tests.orchestration.qemu_host import MIB, boot, bring, ended, failure, shell
 
 pytestmark = pytest.mark.slow
@@ -45,7 +46,14 @@ def sent_pages(result):
     return sent - pages["resent_pages"]
 
 
-async def test_memory_that_an_image_holds_is_not_sent(hosts, disk):
+async def test_memory_that_an_image_holds_is_not_sent(hosts, disk, monkeypatch):
+    close_exports, closed_when = mirroring.close_exports, []
+
+    async def note_status(guest):
+        closed_when.append((await guest.execute("query-migrate"))["status"])
+        await close_exports(guest)
+
+    monkeypatch.setattr(mirroring, "close_exports", note_status)
     for host in hosts:
         host.without_work.add("index images")
     async with hosts[0].running() as a, hosts[1].running() as b:
@@ -53,6 +61,8 @@ async def test_memory_that_an_image_holds_is_not_sent(hosts, disk):
         await a.indexer.index_images()
         there = await move(a, "b")
         assert there["pages"]["found_pages"] * 4096 > 20 * MIB
+        # A file that the guest reads just before its pause is among the last pages.
+        assert closed_when == ["completed"]
         # What it has in its memory, and what it reads anew.
         assert (await shell(b, "memory check")).startswith("good")
         for how in ("", "echo 3 >/proc/sys/vm/drop_caches; "):

@@ -1,11 +1,14 @@
 """Steps of the switch-over overlap, yet a failure in any leaves exactly one running copy."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 import trio
 
 from novacron.errors import NetworkError
 from novacron.orchestration.migration import destination
 from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.migration.routes import ClusterRoute
 from novacron.vm.live import migration, mirroring, overlays
 from novacron.vm.storage import block_nodes, nbd
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
@@ -44,6 +47,11 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
         if any(guest.state == "paused" for guest in a.power.guests.values()):
             raise nbd.server_error("Input/output error")
 
+    async def die_in_a_flush(export):
+        [waiting] = b.power.guests.values()
+        await waiting.kill()
+        raise trio.BrokenResourceError
+
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
         # The VM is recorded as leaving, but was not released, so the destination need not answer.
@@ -63,6 +71,17 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
             patched.setattr(nbd.Export, "flush", fail_the_last_flush)
             await failure(a, await migrate(a))
             assert await is_back_on(a, b)
+
+        with monkeypatch.context() as patched:
+            patched.setattr(nbd.Export, "flush", die_in_a_flush)
+            patched.setattr(destination, "EXIT_SECONDS", 60.0)
+            # Or the source might withdraw the migration first.
+            patched.setattr(ClusterRoute, "call_off", AsyncMock())
+            patched.setattr(destination, "POLL_INTERVAL_SECONDS", 60.0)
+            await failure(a, await migrate(a))
+            assert await is_back_on(a, b)
+        await until(lambda: not b.tasks.list("active"), "the end of the arrival")
+        assert "QEMU exited" in b.tasks.list()[0]["error"]["what"]
 
         # Nothing is left in QEMU, and without early writes the pause has no second job.
         [guest] = a.power.guests.values()
