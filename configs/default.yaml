@@ -384,7 +384,7 @@ network:
   # Seconds without a frame after which a peer session is closed.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   idle_timeout: 60.0
-  # Seconds between pings to each peer.
+  # Seconds between pings to each peer for which the voters do not vouch.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   ping_interval: 5.0
   # Seconds to connect to a seed peer.
@@ -513,7 +513,7 @@ dwcp:
     # Accepts text, or null.
     dictionary: null
     # Save up to 1024 transfer messages, including file names, under dwcp/messages in the data
-    # directory, for novacron hde train --from-traffic.
+    # directory, for novacron hde train --from-traffic. Delete them afterwards.
     # Accepts true or false.
     keep_messages: false
 
@@ -561,7 +561,10 @@ dwcp:
     # Accepts true or false.
     founder: false
     # http(s)://host:port of an external etcd that stores the cluster state; must be the same on
-    # all nodes. Empty: the nodes run their own.
+    # all nodes, from their first boot: existing state is not moved. Its gRPC gateway must be
+    # on, and its compaction, quota and backups are up to you. With its authentication on, the
+    # user needs full rights below /nc/, and a client certificate must have no common name.
+    # Empty: the nodes run their own.
     # Accepts a list in brackets, each text, at most 16 of them.
     endpoints: []
     # PEM file of the CAs that may issue the certificates of dwcp.ass.endpoints. Unset: the

@@ -10,13 +10,16 @@
 
 /* Image pages that an older receiver may have outstanding: enough to keep it busy. */
 #define MAX_AHEAD_PAGES (3 * MAX_FOUND_PAGES)
+/* Batches wait at the receiver for the image pages before them. Beyond so many, the link would
+ * idle: reading a compressed image is slower than a link of 2 Gbit/s. */
+#define MAX_UNREAD_PAGES 2048
 #define MIN_BACKLOG_NS 10000000u
 /* Nothing wakes a thread for a cancellation. */
 #define MAX_NAP_NS 50000000u
 
 /* A job's choices, and the batch that it became. */
 struct batch {
-    const struct rung *rung;
+    struct plan plan;
     double fill;
     uint64_t barrier[NC_PAGES_LANES];
     struct nc_buffer buffer;
@@ -82,7 +85,7 @@ bool nc_pages_poll(struct lanes *all)
         (void)nc_err_set(&err, NC_ERR_CLOSED, 0, "the migration was cancelled");
         (void)nc_pages_fail(all, &err);
     }
-    all->landed_bytes = all->travelling_bytes = all->link_bytes = 0;
+    all->landed_bytes = all->travelling_bytes = all->link_bytes = all->unread_pages = 0;
     for (struct wire *wire = all->wires; wire < all->wires + all->wire_count; wire++) {
         uint64_t there = poll_wire(all, wire), travelling = wire->sent.wire_bytes - there;
         /* A receiver that is behind also blocks its wire, but compressing harder would not help. */
@@ -91,7 +94,10 @@ bool nc_pages_poll(struct lanes *all)
         arrived += there;
         all->landed_bytes += wire->landed.content_bytes;
         all->travelling_bytes += travelling;
-        all->link_bytes += travelling > blocked ? travelling - blocked : 0;
+        all->unread_pages += wire->sent.found_pages - wire->landed.found_pages;
+        if (travelling > blocked &&
+            (wire->handover == NULL || !nc_handover_link_keeps_up(wire->handover)))
+            all->link_bytes += travelling - blocked;
     }
     if (arrived > all->arrived_bytes)
         all->arrived_bytes = arrived;
@@ -111,10 +117,11 @@ static void write_header(uint8_t *place, int codec, size_t plain_bytes, size_t c
     store32(place + 8, (uint32_t)coded_bytes);
 }
 
-/* Send the first `size` bytes of `buffer`, which stand for `content` bytes; without the lock. */
-static int submit(struct lanes *all, struct wire *wire, struct nc_buffer *buffer, size_t size,
-                  uint64_t content, struct nc_err *err)
+/* Send the first `more.wire_bytes` of `buffer`; without the lock. */
+static int submit(struct lanes *all, struct wire *wire, struct nc_buffer *buffer,
+                  struct flight more, struct nc_err *err)
 {
+    const size_t size = (size_t)more.wire_bytes;
     int code = NC_ERR_OK;
 
     (void)pthread_mutex_lock(&wire->writing);
@@ -124,7 +131,8 @@ static int submit(struct lanes *all, struct wire *wire, struct nc_buffer *buffer
     (void)pthread_mutex_lock(&all->lock);
     wire->batches += size > 0;
     wire->sent.wire_bytes += size;
-    wire->sent.content_bytes += content;
+    wire->sent.content_bytes += more.content_bytes;
+    wire->sent.found_pages += more.found_pages;
     wire->flight_count += wire->flight_count < MAX_FLIGHTS;
     wire->flights[(wire->first_flight + wire->flight_count - 1) % MAX_FLIGHTS] = wire->sent;
     (void)pthread_mutex_unlock(&all->lock);
@@ -133,29 +141,35 @@ static int submit(struct lanes *all, struct wire *wire, struct nc_buffer *buffer
     return code;
 }
 
-int nc_pages_broadcast(struct lanes *all, const uint8_t *plain, size_t size)
+int nc_pages_announce(struct lanes *all, struct wire *wire, const uint8_t *plain, size_t size)
 {
+    /* No page has been queued yet, so the first lane's buffer is free. */
+    struct nc_buffer buffer = {.data = all->lane[0].coded};
     struct nc_err err = {0};
     int code = NC_ERR_OK;
 
-    for (unsigned int i = 0; code == NC_ERR_OK && i < all->wire_count; i++) {
-        struct wire *wire = &all->wires[i];
-        /* No page has been queued yet, so the first lane's buffer is free. */
-        struct nc_buffer buffer = {.data = all->lane[0].coded};
-
-        if (wire->handover != NULL)
-            code = nc_handover_acquire(wire->handover, BATCH_HEADER_BYTES + size, &buffer, &err);
-        if (code != NC_ERR_OK)
-            break;
+    if (wire->handover != NULL)
+        code = nc_handover_acquire(wire->handover, BATCH_HEADER_BYTES + size, &buffer, &err);
+    if (code == NC_ERR_OK) {
         write_header(buffer.data, NC_CODEC_RAW, size, size);
         memcpy(buffer.data + BATCH_HEADER_BYTES, plain, size);
-        code = submit(all, wire, &buffer, BATCH_HEADER_BYTES + size, 0, &err);
+        code = submit(all, wire, &buffer, (struct flight){.wire_bytes = BATCH_HEADER_BYTES + size},
+                      &err);
     }
     if (code == NC_ERR_OK)
         return code;
     (void)pthread_mutex_lock(&all->lock);
     code = nc_pages_fail(all, &err);
     (void)pthread_mutex_unlock(&all->lock);
+    return code;
+}
+
+int nc_pages_broadcast(struct lanes *all, const uint8_t *plain, size_t size)
+{
+    int code = NC_ERR_OK;
+
+    for (unsigned int i = 0; code == NC_ERR_OK && i < all->wire_count; i++)
+        code = nc_pages_announce(all, &all->wires[i], plain, size);
     return code;
 }
 
@@ -237,7 +251,7 @@ static int code_batch(struct lane *lane, const struct job *job, struct batch *ba
                       struct nc_err *err)
 {
     const bool state = lane == state_lane(lane->all);
-    int codec = batch->rung->codec;
+    int codec = batch->plan.rung->codec;
     size_t size = state ? MAX_BARRIER_BYTES + job->count : job->count * MAX_PAGE_BYTES;
     uint8_t *coded, *plain;
 
@@ -253,12 +267,13 @@ static int code_batch(struct lane *lane, const struct job *job, struct batch *ba
     plain = codec == NC_CODEC_RAW ? coded : lane->plain;
     size = batch->plain_bytes = state ? write_state(lane, job, batch, plain)
                                       : nc_pages_encode(&lane->coder, job->records, job->count,
-                                                        job->round, codec != NC_CODEC_RAW, plain);
+                                                        job->round, &batch->plan, plain);
     if (size == 0)
         return NC_ERR_OK;
-    if (codec != NC_CODEC_RAW && (nc_codec_encode(lane->codec, codec, batch->rung->level, plain,
-                                                  size, coded, size, &size, NULL) != NC_ERR_OK ||
-                                  size == 0)) {
+    if (codec != NC_CODEC_RAW &&
+        (nc_codec_encode(lane->codec, codec, batch->plan.rung->level, plain, size, coded, size,
+                         &size, NULL) != NC_ERR_OK ||
+         size == 0)) {
         /* Incompressible, or the library is missing. */
         codec = NC_CODEC_RAW;
         size = batch->plain_bytes;
@@ -304,7 +319,8 @@ static int send_job(struct lane *lane, struct nc_err *err)
         wait_for_link(lane, &batch);
     if (all->failure.code != NC_ERR_OK)
         return NC_ERR_CLOSED;
-    batch.rung = nc_pages_pace_choose(&all->pace, batch.fill, all->closing_in);
+    batch.plan = nc_pages_pace_choose(&all->pace, batch.fill, all->closing_in, job->recurs);
+    batch.plan.looks_up &= batch.plan.slow_link || all->unread_pages < MAX_UNREAD_PAGES;
     (void)pthread_mutex_unlock(&all->lock);
     code = code_batch(lane, job, &batch, err);
     if (code == NC_ERR_OK && all->terms->limit > 0) {
@@ -314,8 +330,10 @@ static int send_job(struct lane *lane, struct nc_err *err)
     }
     if (code == NC_ERR_OK) {
         count_batch(all->counts, &lane->coder.counts, &batch);
-        code =
-            submit(all, lane->wire, &batch.buffer, batch.wire_bytes, content_bytes(lane, job), err);
+        code = submit(all, lane->wire, &batch.buffer,
+                      (struct flight){batch.wire_bytes, content_bytes(lane, job),
+                                      lane->coder.counts.found_pages},
+                      err);
     }
     if (lane->wire->handover != NULL)
         nc_handover_release(&batch.buffer);
