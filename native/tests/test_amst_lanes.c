@@ -136,6 +136,9 @@ static void a_slow_consumer_is_not_taken_for_a_slow_link(void)
         kept_up = link_keeps_up(&pair, lanes);
     }
     CHECK(kept_up);
+    nc_amst_link_pace(pair.a.link, 1000000000);
+    CHECK(!link_keeps_up(&pair, lanes));
+    nc_amst_link_pace(pair.a.link, 0);
     nc_amst_link_limit(pair.a.link, 1000000000);
     CHECK(!link_keeps_up(&pair, lanes));
     finish_lanes(&pair, lanes, 1);

@@ -99,8 +99,9 @@ bool nc_lane_link_keeps_up(const struct nc_amst_object *object)
     const struct nc_amst_link *link = object->link;
     size_t total = 0;
 
-    /* A rate limit holds data back before it reaches a socket. */
-    if (object->bucket.rate != 0 || link->bucket.rate != 0 || has_rate_limit(link->engine))
+    /* A rate limit holds data back before it reaches a socket, and pacing keeps sockets short. */
+    if (object->bucket.rate != 0 || link->bucket.rate != 0 || link->pace_bps != 0 ||
+        has_rate_limit(link->engine))
         return false;
     /* The kernel empties the sockets at the link's rate, however long the threads wait for a CPU.
      */
