@@ -39,6 +39,7 @@ nav:
   - Run VMs:
       - guide/virtual-machines.md
       - guide/command-line.md
+      - guide/web-page.md
       - guide/images.md
       - guide/snapshots.md
       - guide/guest-networks.md
@@ -143,6 +144,7 @@ nav:
       - internals/controllers.md
       - internals/commands.md
       - internals/vms.md
+      - internals/migration-speed.md
       - internals/migration-downtime.md
       - internals/large-clusters.md
       - internals/vm-location.md
@@ -153,6 +155,7 @@ nav:
       - internals/trust.md
       - internals/secrets.md
       - internals/transport.md
+      - internals/encoding.md
       - internals/native.md
       - internals/sites-transport.md
       - internals/sites-protection.md

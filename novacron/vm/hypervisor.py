@@ -24,7 +24,7 @@ from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
 from novacron.system.unix_sockets import listener_pid
 from novacron.vm import companions
-from novacron.vm.devices import registry
+from novacron.vm.devices import registry, tap_records
 from novacron.vm.devices.device import LaunchContext
 from novacron.vm.devices.nic import user_netdev_id
 from novacron.vm.errors import (
@@ -316,11 +316,16 @@ class Hypervisor:
         for nic in vm.nics:
             port = await driver_of(nic).open(vm, self.tap_sources)
             descriptors += port.taps + port.vhosts
+            await self.record_tap(vm, nic, port.taps)
             if port.vhosts:
                 vhost_slots.add(nic.slot)
         if len(descriptors) + len(registry.companion_devices(vm)) > OLDER_LAUNCHER_MAX_DESCRIPTORS:
             await self._launcher.ensure()
         return vhost_slots
+
+    async def record_tap(self, vm: Vm, nic: Nic, taps: Sequence[int]) -> None:
+        if nic.kind == "bridge":
+            await trio.to_thread.run_sync(tap_records.record, self.directory(vm.id), nic, taps)
 
     async def _launch_qemu(self, launch: Launch, vm: Vm, context: LaunchContext) -> Process:
         launcher = self._launcher
@@ -430,6 +435,15 @@ class Hypervisor:
                 raise VmConflictError(
                     f"cannot write to the RAM of {guest.name}", why=f"QEMU's status is {status}"
                 )
+            yield found
+
+    @contextlib.asynccontextmanager
+    async def sample_memory(self, guest: Guest) -> AsyncIterator[GuestRam | None]:
+        """Open a running guest's RAM for reading samples; None where that is not possible."""
+        async with contextlib.AsyncExitStack() as stack:
+            found = None
+            with contextlib.suppress(VmError, OSError):
+                found, _ = await stack.enter_async_context(ram.open_ram(self._launcher, guest))
             yield found
 
     async def estimate_memory(
