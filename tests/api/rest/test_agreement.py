@@ -155,6 +155,9 @@ async def call_all(node: Node, made: list[Any]) -> None:
             answer = await client.request(row.method, path, params=query, json=body)
             if answer.status_code == 404 and answer.json()["code"] in NOT_FOUND:
                 continue
+            # A schema cannot say that a selection of copies needs one of its optional fields.
+            if answer.status_code == 422 and "nothing is selected" in answer.text:
+                continue
             assert answer.status_code == row.status, (path, query, body, answer.text)
             if is_performed(row):
                 row.answer_record().model_validate_json(answer.content)
