@@ -28,6 +28,7 @@ NOT_AT_BOOT = (
     *("novacron.api.operations.requests", "novacron.orchestration.requests"),
     *("novacron.vm.backups", "novacron.vm.foreign", "novacron.vm.storage.rbd.client"),
     *("novacron.vm.storage.directory.driver", "novacron.vm.storage.transfer"),
+    "novacron.vm.networks.description",
     *("novacron.dwcp.amst.transfers.attempt", "novacron.dwcp.amst.transfers.reception"),
     *("novacron.api.logins", "novacron.api.operations.login_requests"),
     *("novacron.api.grpc", "novacron.api.websocket", "novacron.cluster.state.etcd"),

@@ -9,7 +9,6 @@ from pathlib import Path
 
 from novacron.durable import write_atomically
 from novacron.vm.networks import tap
-from novacron.vm.networks.description import port_name
 from novacron.vm.qemu import run_records
 from novacron.vm.spec import Nic
 
@@ -26,15 +25,18 @@ def record(run_directory: Path, nic: Nic, taps: Sequence[int]) -> None:
 def find(run_directory: Path, nics: Iterable[Nic]) -> tuple[str, ...]:
     """Return the names of the taps of *nics*, or none unless all are known."""
     try:
-        return tuple(
-            socket.if_indextoname(int(_path(run_directory, nic).read_bytes()))
-            if nic.kind == "bridge"
-            else port_name(nic.mac)
-            for nic in nics
-            if nic.kind != "user"
-        )
+        return tuple(_name(run_directory, nic) for nic in nics if nic.kind != "user")
     except (OSError, ValueError, OverflowError):
         return ()
+
+
+def _name(run_directory: Path, nic: Nic) -> str:
+    if nic.kind == "bridge":
+        return socket.if_indextoname(int(_path(run_directory, nic).read_bytes()))
+    # A boot without guest networks does not need their models.
+    from novacron.vm.networks.description import port_name
+
+    return port_name(nic.mac)
 
 
 def _path(run_directory: Path, nic: Nic) -> Path:
