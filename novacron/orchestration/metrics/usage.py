@@ -232,6 +232,8 @@ class UsageSampler:
                 # Nothing but the guest itself can reach its addresses in the user network.
                 reachable = [one for one in interfaces if USER_ADDRESS not in one.addresses]
             guest.addresses = [address for one in reachable for address in one.addresses]
+        if guest.taps is None:  # Its NICs have changed during this pass.
+            return {}
         if guest.taps:
             if guest.user_netdev is None:
                 return {}
