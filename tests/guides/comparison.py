@@ -19,11 +19,12 @@ VARYING = {
     "time": r"\d{4}-\d\d-\d\d(?:[ T][\d:.]{5,}Z?)?|(?<![\w:])\d\d:\d\d:\d\d(?:\.\d+)?(?![\w:])",
     "mac": r"\b52:54:00(?::[0-9a-f]{2}){3}\b",
     "id": ID.pattern,
+    # Before the durations, which a part of a recovery code can resemble.
+    "key": r"\b[A-Z2-7]{32}\b|\b(?:[a-z2-7]{4}-){3}[a-z2-7]{4}\b|(?<=: )\d{6}$",
     "rate": rf"{_NUMBER} ?(?:[kKMG]?i?B/s|[kMG]bit/s)",
     "size": rf"{_NUMBER} (?:bytes?|[kKMGT]?i?B)\b",
     "duration": rf"{_SPAN}(?: {_SPAN})*",
     "share": rf"{_NUMBER} ?%",
-    "key": r"\b[A-Z2-7]{32}\b|\b(?:[a-z2-7]{4}-){3}[a-z2-7]{4}\b|(?<=: )\d{6}$",
 }
 
 

@@ -18,7 +18,7 @@ from tests.host import manual
 GUIDES = manual.CHECKOUT / "docs/guide"
 FILE_NAME = re.compile(r"# (\S+)\n")
 """A block that begins with such a comment is that file."""
-ONLY_LOOKS = re.compile(r"novacron (nodes|peers|pool$|vm exec|(\w+ )?(list|show|status)\b)")
+ONLY_LOOKS = re.compile(r"novacron (doctor|nodes|peers|pool$|vm exec|(\w+ )?(list|show|status)\b)")
 """These are repeated while their output differs, as a reader on a slow host would do."""
 PATIENCE_SECONDS = 60
 
