@@ -228,7 +228,7 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     submit(browser, "Restore")
     done(browser, "Restore before")
     look(browser, "snapshots")
-    browser.click("Disks")
+    browser.click("Disks", ".tabs")
     look_at_dialog(browser, "Add disk")
     submit(browser, "Add", {"Size": "1,5g"})
     done(browser, "Add disk")

@@ -34,7 +34,7 @@ def test_a_windows_vm_is_created_and_its_devices_are_changed(node, browser, tmp_
     look(browser, "firmware")
     submit(browser, "Save", {"Firmware": "BIOS"})
     browser.wait_for_text("Firmware BIOS")
-    browser.click("Disks")
+    browser.click("Disks", ".tabs")
     browser.click("Eject")
     browser.wait_for_text("empty", "tbody")
     browser.click("Add CD-ROM")

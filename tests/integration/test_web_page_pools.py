@@ -23,7 +23,7 @@ def test_ceph_pools_moves_and_limits_need_no_terminal(node, ceph, browser, tmp_p
     def visit_disks():
         visit(browser, "VMs")
         browser.click("db")
-        browser.click("Disks")
+        browser.click("Disks", ".tabs")
 
     def move(pool):
         browser.click("Move")

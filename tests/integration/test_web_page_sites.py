@@ -316,8 +316,7 @@ def promote(browser: Browser, main: LocalNode, dr: LocalNode) -> None:
     browser.press("Enter")
     check(browser, "Everything that db wrote after the time above will be lost", {})
     look(browser, "site-promote")
-    # From the plan, the keys lead past its table to the consent, without which nothing happens.
-    browser.press("Tab")
+    # From the plan, Tab leads to the consent, without which nothing happens.
     browser.press("Tab")
     assert browser.evaluate("document.activeElement.caption").startswith("I accept")
     browser.click("Promote")
