@@ -129,7 +129,9 @@ class Host:
         self.path(name).write_text(text)
 
     def install(self, **settings: object) -> None:
-        system = {"data_dir": "/var/lib/novacron"}
+        # The hosts see each other's processes, and a node knows its QEMUs by their directory.
+        suffix = "" if self is self._lan.host() else f"-{self.name}"
+        system = {"data_dir": f"/var/lib/novacron{suffix}"}
         self.write(CONFIGURATION, yaml.safe_dump({"system": system, **settings}))
 
     def type(self, line: str) -> Result:
