@@ -5,8 +5,8 @@ import { h, update } from "./dom.js";
 import { badge, button, errorBanner, note, row } from "./widgets.js";
 
 const MISSING_LIBRARIES_ERROR = {
-  message: "Consoles are unavailable: this node was built without xterm and noVNC",
-  remedy: "Install npm and rebuild NovaCron, or use `novacron vm console`",
+  message: "Consoles are unavailable: xterm or noVNC could not be loaded",
+  remedy: "Reload the page. If the node was built without them, install npm and rebuild NovaCron, or use `novacron vm console`",
 };
 
 /** Base class of consoles. Subclasses define `load()`, `attach(socket)`, `dispose()`, `tools()`. */
