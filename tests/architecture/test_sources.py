@@ -235,6 +235,7 @@ MIRRORS_NO_PACKAGE = {
     "packaging",
     "bench",
     "guest",
+    "guides",
     "host",
     "native",
     "configs",

@@ -474,7 +474,7 @@ def test_an_operator_looks_around_a_degraded_node(
     browser.send_command("Network.setBlockedURLs", urls=["*/vendor/*"])
     browser.evaluate("""import('/web/parts/consoles.js').then(() =>
         document.querySelector('#notices').append(document.createElement('serial-console')))""")
-    browser.wait_for_text("Install npm")
+    browser.wait_for_text("could not be loaded")
 
     browser.click("Log out")
     browser.fill("Token", "wrong")

@@ -13,7 +13,7 @@ import trio
 from novacron.cluster.maintenance import why_stop_costs_quorum
 from novacron.errors import NovaCronError
 from novacron.orchestration.drains.destinations import DrainDestinations
-from novacron.orchestration.drains.evacuation import Evacuation
+from novacron.orchestration.drains.evacuation import DrainPass, Evacuation
 from novacron.orchestration.drains.records import Drain, Undrain
 from novacron.orchestration.drains.requests import DrainNode
 from novacron.orchestration.host import Host
@@ -215,7 +215,7 @@ class NodeDrainer:
         last_success, pause_seconds = trio.current_time(), FIRST_RETRY_SECONDS
         while pending:
             again = set()
-            evacuation = self._evacuation(context, arguments.to, len(moved), total)
+            evacuation = self._evacuation(DrainPass(context, arguments.to, len(moved), total))
             for vm, outcome in zip(pending, await evacuation.run(pending), strict=True):
                 stayed.pop(vm.name, None)
                 if not outcome.why:

@@ -45,8 +45,16 @@ class Outcome(Record):
     ended_at: float = 0.0
 
 
+class DrainPass(Record):
+    task: TaskContext
+    to: str | None
+    done: int
+    """How many of the drain's *total* VMs have migrated before this pass."""
+    total: int
+
+
 class Evacuation:
-    """One pass over some VMs. Before it, *done* of the drain's *total* have migrated."""
+    """One pass of a drain over some VMs."""
 
     def __init__(
         self,
@@ -55,10 +63,7 @@ class Evacuation:
         nodes: NodeServices,
         migration: MigrationSource,
         destinations: DrainDestinations,
-        task: TaskContext,
-        to: str | None,
-        done: int,
-        total: int,
+        drain: DrainPass,
     ) -> None:
         self._host = host
         self._peers = context.peers
@@ -66,9 +71,8 @@ class Evacuation:
         self._nodes = nodes
         self._migration = migration
         self._destinations = destinations
-        self._task = task
-        self._to = to
-        self._done, self._total = done, total
+        self._task, self._to = drain.task, drain.to
+        self._done, self._total = drain.done, drain.total
         self._outcomes: dict[str, Outcome] = {}
         self._under_way: dict[str, Placement] = {}
         """By the VM's name."""
