@@ -27,6 +27,8 @@ from novacron.api.projects.fields import kinds_of
 from novacron.api.rest.call import PREFIX
 from novacron.monitoring import Monitoring
 from novacron.monitoring.alerts import rules
+from novacron.orchestration.metrics.history import FIGURES, figures_as_json
+from novacron.orchestration.metrics.usage import UsageSampler
 from novacron.orchestration.requests import OfVm
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.tasks.queue import ENDED
@@ -500,7 +502,20 @@ def surroundings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-async def holdings(surroundings: None, pair: Pair, tmp_path: Path) -> list[Holding]:
+def usage(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only running VMs have a usage, and the walk's are stopped."""
+
+    def of_all_vms(self: UsageSampler) -> list[dict]:
+        figures = figures_as_json([1.0] * len(FIGURES))
+        return [
+            {"id": vm.id, "name": vm.name, **figures} for vm in self._host.inventory.vms.values()
+        ]
+
+    monkeypatch.setattr(UsageSampler, "latest", of_all_vms)
+
+
+@pytest.fixture
+async def holdings(surroundings: None, usage: None, pair: Pair, tmp_path: Path) -> list[Holding]:
     location = str(quick_repository(tmp_path / TARGET))
     target = {"name": TARGET, "location": location, "password": PASSWORD}
     await call(pair.b, "POST", "/backup-targets", target)
