@@ -37,6 +37,7 @@ class StateOf:
 
     def __init__(self, node: StateNode) -> None:
         self._node = node
+        self.started_service = node.service
 
     async def service(self) -> Any:
         return self._node.service
