@@ -13,6 +13,8 @@ import time
 import uuid
 from pathlib import Path
 
+from tests.waiting import DEADLINE
+
 USER = "novacron"
 
 # Debian 13's OSD does not find its object classes by default.
@@ -96,7 +98,7 @@ class Ceph:
 
     def create_pool(self, name):
         self.ceph("osd", "pool", "create", name, "1")
-        deadline = time.monotonic() + 120
+        deadline = time.monotonic() + DEADLINE
         while not any(
             one["name"] == name and one["stats"]["max_avail"] for one in self.ceph("df")["pools"]
         ):
@@ -128,7 +130,7 @@ class Ceph:
     def set_full(self, full, pool=None):
         pool = pool or self.pool
         self.ceph("osd", "pool", "set-quota", pool, "max_objects", int(full))
-        deadline = time.monotonic() + 120
+        deadline = time.monotonic() + DEADLINE
         while full != any(
             one["pool_name"] == pool and "full" in one["flags_names"].split(",")
             for one in self.ceph("osd", "pool", "ls", "detail")

@@ -13,6 +13,8 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
+from tests.waiting import DEADLINE
+
 
 class ForwardProxy(socketserver.ThreadingTCPServer):
     daemon_threads = False
@@ -37,7 +39,7 @@ class _Handler(socketserver.BaseRequestHandler):
 
     def handle(self) -> None:
         client: socket.socket = self.request
-        client.settimeout(60)
+        client.settimeout(DEADLINE)
         with suppress(OSError):
             data = client.recv(65536)
             self.server.heads.append(data.decode("latin-1"))
@@ -69,7 +71,7 @@ def forward_proxy() -> Iterator[ForwardProxy]:
             yield proxy
         finally:
             proxy.shutdown()
-            thread.join(60)
+            thread.join(DEADLINE)
 
 
 def clear_variables(monkeypatch: pytest.MonkeyPatch) -> None:

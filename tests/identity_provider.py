@@ -23,6 +23,7 @@ import httpx
 
 from bench.processes import free_port
 from bench.servers.tls import Tls
+from tests.waiting import DEADLINE
 
 PROGRAM = Path(__file__).with_name("oidc")
 CLIENT_ID = "novacron"
@@ -97,7 +98,7 @@ class IdentityProvider:
     def sign_in(self, url: str, subject: str) -> httpx.URL:
         """Do what a person does at an authorization or device *url*; return where that leads."""
         context = ssl.create_default_context(cafile=self.ca_file)
-        with httpx.Client(verify=context, trust_env=False, timeout=120) as browser:
+        with httpx.Client(verify=context, trust_env=False, timeout=DEADLINE) as browser:
             page = browser.get(url)
             for _ in range(12):
                 if page.next_request is not None:

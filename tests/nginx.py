@@ -22,6 +22,7 @@ from pathlib import Path
 from bench.processes import free_port
 from bench.servers.tls import Tls
 from tests.prerequisites import unavailable
+from tests.waiting import DEADLINE
 
 SHIPPED = Path(__file__).parents[1] / "configs/nginx/novacron.conf"
 PATH_PREFIX = "/novacron"
@@ -29,7 +30,7 @@ PROXY_ADDRESS = "127.0.0.2"
 SETTINGS = {"api.trusted_proxies": f"[{PROXY_ADDRESS}]", "api.path_prefix": PATH_PREFIX}
 """What the shipped file asks of the node, as values for ``--set``."""
 
-START_TIMEOUT_SECONDS = 120.0
+START_TIMEOUT_SECONDS = DEADLINE
 
 
 @dataclass(frozen=True)

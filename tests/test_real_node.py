@@ -19,6 +19,7 @@ from novacron.environment import Identity
 from novacron.log import formatters
 from novacron.system import exits
 from tests.real_node import BootFailedError, replacing, running_node
+from tests.waiting import DEADLINE
 
 
 def process_state() -> object:
@@ -35,7 +36,9 @@ async def test_a_node_answers_stops_and_leaves_the_process_as_it_was(tmp_path: P
         assert node[Api] is node["api"]
         assert node[Identity].node_name == "one"
         headers = {"authorization": f"Bearer {node.admin_token}"}
-        async with httpx.AsyncClient(base_url=node.url, headers=headers, timeout=60) as client:
+        async with httpx.AsyncClient(
+            base_url=node.url, headers=headers, timeout=DEADLINE
+        ) as client:
             assert (await client.get("/api/v1/vms")).json()["vms"] == []
     assert (node.exit_code, node.view.state) == (exits.OK, NodeState.STOPPED)
     assert process_state() == before

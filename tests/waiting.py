@@ -11,9 +11,12 @@ from typing import TypeVar
 
 import trio
 
+from novacron.pacing.timeouts import hang_timeout
+
 T = TypeVar("T")
 
-DEADLINE = 120.0
+DEADLINE = max(hang_timeout(30), 120.0)
+"""The floor is for programs that run without pytest, which sets the factor: models and soaks."""
 
 
 def poll(condition: Callable[[], T], *, is_last: bool = False) -> T | None:

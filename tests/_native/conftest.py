@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import DEADLINE
+
 
 def _built(repository: Path, folder: Path, name: str, *more: str) -> str:
     """*more*: further sources, and what the linker is told."""
@@ -15,7 +17,7 @@ def _built(repository: Path, folder: Path, name: str, *more: str) -> str:
         [compiler, "-std=gnu11", "-fPIC", "-shared", f"{name}.c", *more, "-o", str(library)],
         cwd=repository / "native" / "tests",
         check=True,
-        timeout=120,
+        timeout=DEADLINE,
     )
     return str(library)
 

@@ -10,6 +10,7 @@ import pytest
 
 from novacron._native import _nc
 from novacron._native.ffi import ABI_VERSION, ERROR_CLASSES, native
+from tests.waiting import DEADLINE
 
 
 def symbols(*options: str) -> list[str]:
@@ -18,7 +19,7 @@ def symbols(*options: str) -> list[str]:
         capture_output=True,
         text=True,
         check=True,
-        timeout=120,
+        timeout=DEADLINE,
     ).stdout
     return [line.split()[-1] for line in text.splitlines()]
 
@@ -50,7 +51,11 @@ def test_the_module_keeps_to_the_stable_abi_of_python() -> None:
 
 def test_the_module_needs_no_library_of_rdma_cryptography_or_compression() -> None:
     text = subprocess.run(
-        ["readelf", "-d", _nc.__file__], capture_output=True, text=True, check=True, timeout=120
+        ["readelf", "-d", _nc.__file__],
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=DEADLINE,
     ).stdout
     needed = re.findall(r"\(NEEDED\).*\[(.*)\]", text)
     assert needed

@@ -16,6 +16,7 @@ from novacron._native.ffi import NativeIntegrityError, NativeInvalidError
 from tests._native import bindings
 from tests._native.bindings import c
 from tests.dwcp.amst import reference
+from tests.waiting import DEADLINE
 
 PRINT_VERSION = (
     "from novacron._native.ffi import native; c = native()\n"
@@ -58,7 +59,7 @@ def test_a_library_that_is_missing_or_computes_wrongly_is_unavailable(
         capture_output=True,
         text=True,
         check=True,
-        timeout=120,
+        timeout=DEADLINE,
     )
     assert reason in done.stdout
 
@@ -74,7 +75,7 @@ def test_a_machine_with_only_a_newer_openssl_has_a_library(tmp_path: Path) -> No
         capture_output=True,
         text=True,
         check=True,
-        timeout=120,
+        timeout=DEADLINE,
     ).stdout.strip()
     (tmp_path / "libcrypto.so.4").symlink_to(path)
     done = subprocess.run(
@@ -86,7 +87,7 @@ def test_a_machine_with_only_a_newer_openssl_has_a_library(tmp_path: Path) -> No
         },
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
     )
     assert done.stdout.startswith("OpenSSL "), done.stderr
 

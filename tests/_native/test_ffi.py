@@ -9,6 +9,7 @@ import pytest
 from novacron._native import ffi
 from novacron._native.ffi import ERROR_CLASSES, NativeFailureError, NativeUnavailableError, native
 from novacron.errors import NativeError, UnavailableError
+from tests.waiting import DEADLINE
 
 
 def test_a_missing_module_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,7 +58,7 @@ def test_a_truncated_module_is_refused_and_not_a_crash(
         [sys.executable, "-c", f"import sys; sys.path.insert(0, {str(directory)!r})\n{text}"],
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=True,
     )
     assert answer.stdout.startswith("native.unavailable ")
@@ -70,7 +71,7 @@ def test_importing_the_wrappers_does_not_load_the_compiled_module() -> None:
         "print([name for name in sys.modules if name.endswith('_nc') or 'cffi' in name])"
     )
     answer = subprocess.run(
-        [sys.executable, "-c", text], capture_output=True, text=True, timeout=120, check=True
+        [sys.executable, "-c", text], capture_output=True, text=True, timeout=DEADLINE, check=True
     )
     assert answer.stdout.strip() == "[]"
 

@@ -19,6 +19,7 @@ from novacron._native.ffi import (
     NativeUnavailableError,
 )
 from tests._native.bindings import delta, lib, sized, undelta
+from tests.waiting import DEADLINE
 
 CODED = ("lz4", "zstd")
 LEVEL = st.integers(lib.NC_CODEC_LEVEL_MIN, 9)
@@ -81,7 +82,7 @@ def test_a_library_that_is_missing_or_another_one_is_unavailable(
         capture_output=True,
         text=True,
         check=True,
-        timeout=120,
+        timeout=DEADLINE,
     )
     assert reason in done.stdout
 
@@ -182,7 +183,11 @@ def test_the_command_of_zstd_reads_what_is_encoded_and_is_read(
 
     def zstd(data: bytes, *options: str) -> bytes:
         return subprocess.run(
-            ["zstd", "-q", "-c", *options], input=data, capture_output=True, check=True, timeout=120
+            ["zstd", "-q", "-c", *options],
+            input=data,
+            capture_output=True,
+            check=True,
+            timeout=DEADLINE,
         ).stdout
 
     coded = codec.encode("zstd", content, level=level, capacity=size + 600)

@@ -15,9 +15,9 @@ from novacron._native.ffi import (
     NativeUnavailableError,
 )
 from tests._native.bindings import poll, readable, receive, send
+from tests.waiting import DEADLINE
 
 SLOT_BYTES = 8192
-WAIT_SECONDS = 120.0
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def channels(device: rdma.OpenRdmaDevice) -> tuple[rdma.RdmaChannel, rdma.RdmaCh
 
 
 def wait_readable(channel: rdma.RdmaChannel) -> None:
-    assert readable([channel], WAIT_SECONDS), "no wake-up"
+    assert readable([channel], DEADLINE), "no wake-up"
 
 
 def test_the_first_device_with_an_active_port_is_taken(

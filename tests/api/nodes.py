@@ -27,9 +27,9 @@ from novacron.security import Role, Security
 from tests.api import vm_layer
 from tests.real_node import RealNode, running_node
 from tests.security.issuing import OutsideAuthority, key_pem, pem, write_private
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
-DEADLINE_SECONDS = 240
+DEADLINE_SECONDS = 2 * DEADLINE
 NO_RATE_LIMIT = {"rate_limit": 1e6, "rate_burst": 10**6}
 
 
@@ -71,7 +71,7 @@ class Node:
         return httpx.AsyncClient(
             base_url=f"{self.real.url}/api/v1",
             headers={"authorization": f"Bearer {token or self.real.admin_token}"},
-            timeout=120,
+            timeout=DEADLINE,
             trust_env=False,
             verify=False,  # Plain HTTP, and loading the host's CAs takes longer than a boot.
         )

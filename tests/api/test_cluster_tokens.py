@@ -34,6 +34,7 @@ from tests.api.cluster import (
 from tests.cache.values import put
 from tests.servers import Cluster as Servers
 from tests.servers import postgresql_cluster
+from tests.waiting import DEADLINE
 
 HERE = "192.0.2.7"
 
@@ -46,7 +47,7 @@ def server() -> Iterator[Servers]:
 
 @pytest.fixture(params=["sqlite", "postgresql"])
 async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Cluster]:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         if request.param == "sqlite":
             async with shared_cluster(tmp_path) as made:
                 yield made

@@ -29,6 +29,7 @@ from novacron.network import Network
 from novacron.security import Role, Security
 from tests.api.calling import base_url, serving
 from tests.api.nodes import Node
+from tests.waiting import DEADLINE
 
 
 async def test_it_serves_where_it_says_and_can_be_started_again(node: Node) -> None:
@@ -316,7 +317,7 @@ def test_the_server_is_imported_when_it_serves_and_no_framework_ever() -> None:
         "print(json.dumps([m for m in heavy if m in sys.modules]))"
     )
     done = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=120
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=DEADLINE
     )
     before, after = map(json.loads, done.stdout.splitlines())
     assert before == []

@@ -11,10 +11,11 @@ import pytest
 import trio
 
 from tests.leaks import leak_check
+from tests.waiting import DEADLINE
 
 
 async def test_what_is_given_back_is_no_leak(no_leaks: None) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         await trio.to_thread.run_sync(lambda: None)
         for listener in await trio.open_tcp_listeners(0, host="127.0.0.1"):
             await listener.aclose()
@@ -42,7 +43,7 @@ def test_a_child_left_behind_is_noticed() -> None:
     with pytest.raises(AssertionError, match="child processes"), leak_check(settle=0):
         started.append(subprocess.Popen(["sleep", "60"]))
     started[0].kill()
-    started[0].wait(60)
+    started[0].wait(DEADLINE)
 
 
 def test_what_ends_shortly_after_is_no_leak() -> None:

@@ -25,12 +25,12 @@ from bench.amst.pair import (
 from bench.harness import BenchError
 from bench.series import Series
 from tests.sampling import soak_only
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
 MIB = 1024**2
 SIZE = 8 * MIB + 4096 + 17
-DEADLINE = 120.0
 
 
 @pytest.fixture

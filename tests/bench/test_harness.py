@@ -21,6 +21,7 @@ from bench.harness import (
     run_worker,
 )
 from bench.nodes.node import cpu_seconds
+from tests.waiting import DEADLINE
 
 
 def test_percentiles_of_a_known_series() -> None:
@@ -97,7 +98,7 @@ def test_the_floor_imports_what_it_is_told_and_says_what_differs(tmp_path: objec
         capture_output=True,
         text=True,
         check=True,
-        timeout=120,
+        timeout=DEADLINE,
     )
     found = json.loads(result.stdout)
     assert found["failed"] == ["no_such_module"]
@@ -125,6 +126,6 @@ def test_the_cpu_time_of_another_process_counts_all_its_threads() -> None:
         assert child.stdout is not None
         inside = float(child.stdout.readline())
         outside = cpu_seconds(child.pid)
-        child.communicate("\n", timeout=120)
+        child.communicate("\n", timeout=DEADLINE)
     assert inside >= 0.15
     assert inside <= outside

@@ -18,11 +18,11 @@ from bench.hde.link import KINDS, KINDS_BY_OPTION, OpenLink, emulate_link, parse
 from bench.hde.pair import ADAPTIVE, FIXED, WITHOUT_BASE, TransferResult, start_pair
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
 LOOPBACK = KINDS_BY_OPTION["loopback"]
-DEADLINE = 120.0
 
 
 def moved(seconds: float, wire: int = 100) -> list[TransferResult]:

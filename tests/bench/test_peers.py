@@ -16,11 +16,11 @@ from bench.amst import file_peers, gridftp, iperf3
 from bench.amst.file_peers import CopyResult, verify_copy
 from bench.harness import BenchError
 from bench.processes import MeasuredProcess
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
 MIB = 1024**2
-DEADLINE = 120.0
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.backends.proxy import Proxy
+from tests.waiting import DEADLINE
 
 
 class Echo:
@@ -52,7 +53,7 @@ def echo() -> Iterator[Echo]:
 
 
 def connect(proxy: Proxy) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", proxy.port), timeout=20)
+    return socket.create_connection(("127.0.0.1", proxy.port), timeout=DEADLINE)
 
 
 def asked(connection: socket.socket, data: bytes) -> bytes:
@@ -94,7 +95,7 @@ def test_silence_keeps_what_was_sent(echo: Echo) -> None:
         connection.settimeout(0.2)
         with pytest.raises(TimeoutError):
             connection.recv(100)
-        connection.settimeout(60)
+        connection.settimeout(DEADLINE)
         proxy.mode("pass")
         assert connection.recv(100) == b"meanwhile"
 

@@ -11,11 +11,12 @@ import pytest
 from bench.harness import BenchError
 from bench.servers.redis import RedisServer
 from bench.servers.tls import NAMES
+from tests.waiting import DEADLINE
 
 
 def asked(server: RedisServer, *lines: bytes, tls: ssl.SSLContext | None = None) -> bytes:
     """What it answers to inline commands, over TCP as a client would."""
-    with socket.create_connection(("127.0.0.1", server.port), timeout=20) as plain:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE) as plain:
         connection = plain if tls is None else tls.wrap_socket(plain, server_hostname="localhost")
         with connection:
             connection.sendall(b"".join(line + b"\r\n" for line in (*lines, b"QUIT")))
@@ -57,7 +58,7 @@ def test_after_a_restart_it_has_its_port_and_only_what_was_durable() -> None:
 def test_a_paused_one_answers_when_it_is_resumed() -> None:
     with (
         RedisServer() as server,
-        socket.create_connection(("127.0.0.1", server.port), timeout=20) as connection,
+        socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE) as connection,
     ):
         server.pause()
         connection.sendall(b"PING\r\n")
@@ -65,7 +66,7 @@ def test_a_paused_one_answers_when_it_is_resumed() -> None:
         with pytest.raises(BlockingIOError):
             connection.recv(64)
         server.resume()
-        connection.settimeout(60)
+        connection.settimeout(DEADLINE)
         assert connection.recv(64) == b"+PONG\r\n"
 
 

@@ -26,6 +26,7 @@ from novacron.data_directory import DataDirectory
 from novacron.files.sealed import read_sealed, seal, write_sealed
 from tests.boot.damage import damages
 from tests.sampling import share
+from tests.waiting import DEADLINE
 
 FILES = ("checkpoint.json", "undo.journal", "last-known-good.json")
 CONFIGURATION = {"api": {"port": 1}}
@@ -68,13 +69,13 @@ def test_a_reload_while_the_boot_still_remembers_is_what_is_kept(
     def slow(path: Path, body: dict[str, Any]) -> None:
         if body["digest"] == "d1":
             writing.set()
-            assert may_write.wait(60)
+            assert may_write.wait(DEADLINE)
         write_sealed(path, body)
 
     monkeypatch.setattr("novacron.boot.checkpoint.write_sealed", slow)
     boot = threading.Thread(target=state.save_known_good)
     boot.start()
-    assert writing.wait(60)
+    assert writing.wait(DEADLINE)
     state.set_configuration("d2", CONFIGURATION)
     reload = threading.Thread(target=state.save_known_good)
     reload.start()

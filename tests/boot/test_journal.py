@@ -17,6 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from novacron.boot.journal import UndoJournal, UndoStep
 from tests.boot.damage import bit_flips, damages, truncations
 from tests.sampling import share
+from tests.waiting import DEADLINE
 
 MARK = "boot/init_start"
 
@@ -250,7 +251,7 @@ def test_threads_that_record_at_once_do_not_spoil_each_others_entries(path: Path
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(60)
+        thread.join(DEADLINE)
     journal.close()
 
     again = reopen(path)

@@ -13,6 +13,7 @@ import trio
 from novacron.boot import events
 from novacron.boot.notify import SystemdNotifier, watchdog_seconds
 from novacron.errors import TransientError
+from tests.waiting import DEADLINE
 
 
 class Manager:
@@ -188,7 +189,7 @@ async def test_without_a_manager_everything_is_silent() -> None:
     assert not notifier.enabled
     notifier.ready()
     notifier.listen(events.NodeStopping("SIGTERM", 1.0))
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         await notifier.run(lambda: True)
     notifier.close()
 

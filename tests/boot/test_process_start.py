@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.boot.process_start import process_start, refine_start
+from tests.waiting import DEADLINE
 
 TICK = 10_000_000
 
@@ -20,7 +21,7 @@ def test_the_start_lies_between_the_clock_readings_around_the_fork() -> None:
     before = time.monotonic(), time.time()
     with subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE) as child:
         after = time.monotonic(), time.time()
-        output, _ = child.communicate(timeout=120)
+        output, _ = child.communicate(timeout=DEADLINE)
     monotonic, wall, uncertainty, reading_seconds = map(float, output.split())
     # One tick of slack: a child that slept before it read its clocks is known to a tick only.
     # One that is held up between two readings is off by that much.

@@ -14,6 +14,7 @@ import pytest
 from novacron.boot import events, view
 from novacron.boot.summary import Style, format_failure, format_ready, sanitize, wrap
 from novacron.errors import NovaCronError, TransientError
+from tests.waiting import DEADLINE
 
 ERROR = TransientError("cannot reach the cache", why="refused", remedy="start it", key="cache.kind")
 ADDRESSES = {"peer": "127.0.0.1:7402", "rest": "https://127.0.0.1:7400"}
@@ -343,7 +344,7 @@ def test_a_slow_boot_is_drawn_live_and_leaves_only_the_summary() -> None:
     ) as child:
         os.close(slave)
         output = b""
-        deadline = time.monotonic() + 30
+        deadline = time.monotonic() + DEADLINE
         while b"attempt 1 failed" not in output and time.monotonic() < deadline:
             output += os.read(master, 65536)
         drawn = re.sub(rb"\x1b\[[0-9;?]*[A-Za-z]", b"", output).decode()
@@ -362,7 +363,7 @@ def test_a_slow_boot_is_drawn_live_and_leaves_only_the_summary() -> None:
             if not chunk:
                 break
             rest += chunk
-        assert child.wait(timeout=30) == 0
+        assert child.wait(timeout=DEADLINE) == 0
     os.close(master)
     assert rest.rstrip().endswith(b"Ctrl-C stops the node.")
     assert b"\x1b[?25h" in rest  # the cursor is back
@@ -379,6 +380,6 @@ def test_showing_a_quick_boot_imports_neither_rich_nor_anything_of_a_third_party
         "print(*{n.partition('.')[0] for n in set(sys.modules) - before}, file=sys.stderr)"
     )
     result = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=30
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=DEADLINE
     )
     assert set(result.stderr.split()) <= set(sys.stdlib_module_names) | {"novacron"}

@@ -20,6 +20,7 @@ from bench.servers.redis import RedisServer
 from novacron.cache.redis import now
 from novacron.cache.redis_client import POOL_SIZE
 from tests.cache.redis_nodes import Node, new_prefix
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
@@ -88,7 +89,7 @@ async def faults(server: RedisServer, proxies: list[Proxy], chance: random.Rando
 
 @pytest.mark.parametrize("seed", [0, 1])
 async def test_no_value_is_served_longer_after_its_loader_began(seed: int) -> None:
-    with trio.fail_after(120), ExitStack() as stack:
+    with trio.fail_after(DEADLINE), ExitStack() as stack:
         server = stack.enter_context(RedisServer(durable=True))
         proxies = [stack.enter_context(Proxy(("127.0.0.1", server.port))) for _ in range(3)]
         prefix = new_prefix()

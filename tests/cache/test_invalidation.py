@@ -15,7 +15,7 @@ from novacron.errors import NetworkError
 from novacron.protocol.frames import encode_payload
 from tests.cache.redis_nodes import deadline
 from tests.network.conftest import Node, authority, certificates, make_node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 __all__ = ["authority", "certificates", "make_node"]
 
@@ -103,5 +103,5 @@ async def test_what_cannot_be_read_is_refused_and_harmless(
     await other.filled("key")
     session = await one.node.network.reach(other.node.address)
     with pytest.raises(NetworkError):
-        await session.request(CHANGED, body, within=60)
+        await session.request(CHANGED, body, within=DEADLINE)
     assert other.has("key")

@@ -17,6 +17,7 @@ from novacron.cache.errors import CacheFrozenError, CacheFullError
 from tests.cache.redis_nodes import Node, age_server, deadline, introduce, new_prefix
 from tests.cache.values import put
 from tests.clocks import slowed
+from tests.waiting import DEADLINE
 
 
 class Cluster:
@@ -181,7 +182,7 @@ async def test_nodes_of_the_release_before_hear_of_a_change(cluster: Cluster) ->
     for change in (lambda: node.cache.delete("key"), lambda: put(node.cache, "key", b"1")):
         for kind in "vl":
             server.command("SET", f"{cluster.prefix}{kind}:key", "old")
-        with socket.create_connection(("127.0.0.1", server.port), timeout=20) as listener:
+        with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE) as listener:
             listener.sendall(f"SUBSCRIBE {cluster.prefix}changed\r\n".encode())
             heard = listener.recv(4096)
             await change()

@@ -30,6 +30,7 @@ from novacron.config.schema import RedisSettings
 from tests.cache.redis_nodes import Node
 from tests.cache.values import put
 from tests.clocks import slowed
+from tests.waiting import DEADLINE
 
 BEAT = (b"SET", b"nc:beat", b"", b"PX", 1)
 
@@ -50,13 +51,13 @@ def passwords(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def failure(target: RedisSettings, *, within: float = 20.0) -> CacheUnavailableError:
     """What connecting raises."""
-    with trio.fail_after(120), pytest.raises(CacheUnavailableError) as caught:
+    with trio.fail_after(DEADLINE), pytest.raises(CacheUnavailableError) as caught:
         await client(target, within=within).run(BEAT)
     return caught.value
 
 
 async def works(target: RedisSettings) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await nursery.start(client(target).run, BEAT)
             nursery.cancel_scope.cancel()
@@ -121,7 +122,7 @@ async def test_what_is_no_answer_is_refused_and_not_waited_for(data: bytes) -> N
 
 async def test_a_user_with_the_rights_that_are_named_is_enough() -> None:
     users = {"node": ("secret", f"~nc:* &nc:* {RIGHTS}")}
-    with trio.fail_after(120), RedisServer(tls=True, users=users) as server:
+    with trio.fail_after(DEADLINE), RedisServer(tls=True, users=users) as server:
         assert server.tls is not None
         node = Node(
             "nc:",
@@ -288,7 +289,7 @@ async def test_a_redis_cluster_is_refused_by_name() -> None:
 async def test_a_server_with_too_many_clients() -> None:
     with RedisServer() as server:
         server.command("CONFIG", "SET", "maxclients", "1")
-        with socket.create_connection(("127.0.0.1", server.port), timeout=20) as first:
+        with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE) as first:
             first.sendall(b"PING\r\n")
             assert first.recv(16)
             found = await failure(at(server.port))
@@ -297,7 +298,7 @@ async def test_a_server_with_too_many_clients() -> None:
 
 
 async def test_answers_reach_who_asked_also_when_others_give_up() -> None:
-    with trio.fail_after(120), RedisServer() as server:
+    with trio.fail_after(DEADLINE), RedisServer() as server:
         node = client(at(server.port))
 
         async def ask(number: int) -> None:

@@ -23,6 +23,7 @@ from novacron.security import Security
 from tests.cache.networks import LoneNetwork
 from tests.cache.redis_nodes import new_prefix
 from tests.cache.values import put
+from tests.waiting import DEADLINE
 
 
 class FakeSecurity:
@@ -53,7 +54,7 @@ def server() -> Iterator[RedisServer]:
 async def test_it_serves_from_start_to_stop(redis_server: RedisServer, no_leaks: None) -> None:
     cache = new_cache(redis_server.address, prefix=new_prefix())
     assert cache.statistics() == {}
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await cache.initialize(nursery)
             await put(cache.store, "key", b"value", ttl=60.0)
@@ -71,7 +72,7 @@ async def test_it_serves_from_start_to_stop(redis_server: RedisServer, no_leaks:
 
 
 async def test_the_keys_of_clusters_differ_by_their_authority(server: RedisServer) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             cache = new_cache(server.address, database=3)
             await cache.initialize(nursery)
@@ -87,7 +88,7 @@ async def test_the_keys_of_clusters_differ_by_their_authority(server: RedisServe
 
 async def test_a_start_without_redis_fails_at_once_and_the_fallback_serves() -> None:
     cache = new_cache(f"127.0.0.1:{free_port()}")
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             with pytest.raises(CacheUnreachableError) as caught:
                 await cache.initialize(nursery)
@@ -111,7 +112,7 @@ async def test_the_fallback_is_restored_with_what_it_had(server: RedisServer) ->
     cache = new_cache(server.address, prefix="test:")
     heard: list[str | None] = []
     cache.store.watch(heard.append)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             async with trio.open_nursery() as fallback:
                 await cache.initialize_fallback(fallback)
@@ -130,7 +131,7 @@ async def test_the_fallback_is_restored_with_what_it_had(server: RedisServer) ->
 
 async def test_losing_redis_degrades_it_and_it_comes_back_by_itself(server: RedisServer) -> None:
     cache = new_cache(server.address, prefix="test:")
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await cache.initialize(nursery)
             await put(cache.store, "key", b"1")
@@ -158,7 +159,7 @@ async def test_a_password_that_was_changed_is_read_anew(tmp_path: Path) -> None:
     secret = tmp_path / "password"
     secret.touch(mode=0o600)
     secret.write_text("first\n")
-    with trio.fail_after(120), RedisServer(users={"node": ("first", "~* &* +@all")}) as server:
+    with trio.fail_after(DEADLINE), RedisServer(users={"node": ("first", "~* &* +@all")}) as server:
         cache = new_cache(server.address, user="node", password=f"file:{secret}")
         async with trio.open_nursery() as nursery:
             await cache.initialize(nursery)

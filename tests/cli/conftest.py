@@ -17,6 +17,7 @@ from novacron.cli.output import failure
 from novacron.data_directory import DataDirectory
 from novacron.errors import NovaCronError
 from tests.cli.streams import Peer
+from tests.waiting import DEADLINE
 
 
 class Answers:
@@ -117,7 +118,7 @@ def rest() -> Iterator[Answers]:
     thread.start()
     yield answers
     server.shutdown()
-    thread.join(60)
+    thread.join(DEADLINE)
     server.server_close()
 
 

@@ -29,6 +29,7 @@ from novacron.security.pki.join_tokens import JoinTokenText
 from tests.cli.conftest import Answers, Server
 from tests.cli.streams import Peer
 from tests.forward_proxy import ForwardProxy, clear_variables, forward_proxy
+from tests.waiting import DEADLINE
 
 Run = Callable[..., tuple[int, str, str]]
 HOUR = 3600
@@ -116,7 +117,7 @@ def tls_node(begins_in_hours: int, clock_ahead_hours: int = 0) -> Iterator[int]:
             yield server.server_port
         finally:
             server.shutdown()
-            thread.join(60)
+            thread.join(DEADLINE)
 
 
 @pytest.mark.parametrize(

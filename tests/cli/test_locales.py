@@ -22,6 +22,7 @@ from tests.api.samples import transfer_view
 from tests.cli.conftest import Answers
 from tests.cli.dwcp.test_send import DONE, ID, starting
 from tests.cli.node.test_status import at
+from tests.waiting import DEADLINE
 
 Run = Callable[..., tuple[int, str, str]]
 LATIN_1 = b"\xfc".decode(errors="surrogateescape")
@@ -38,7 +39,7 @@ def test_a_name_keeps_its_bytes_in_a_locale_that_is_not_utf8(
         [sys.executable, "-m", "novacron", "send", "/ü€".encode(), "n:ü".encode(), *at(node)],
         env=os.environ | ascii_only,
         capture_output=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=False,
     )
     [(_, request)] = rest.posted

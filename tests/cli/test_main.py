@@ -25,6 +25,7 @@ from novacron.cli.output.failure import format_error
 from novacron.cli.parser import COMMANDS, build_parser
 from novacron.cli.reference import path, reference_markdown, walk_parsers
 from novacron.errors import BootError, TransientError
+from tests.waiting import DEADLINE
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -176,7 +177,7 @@ def test_an_interruption_exits_as_shells_expect(monkeypatch: pytest.MonkeyPatch)
 def test_a_reader_that_has_seen_enough_is_no_error() -> None:
     program = f"{sys.executable} -m novacron config schema | head -c 1"
     done = subprocess.run(
-        ["/bin/sh", "-c", program], capture_output=True, text=True, timeout=120, check=True
+        ["/bin/sh", "-c", program], capture_output=True, text=True, timeout=DEADLINE, check=True
     )
     assert (done.stdout, done.stderr) == ("{", "")
 
@@ -199,7 +200,11 @@ def test_a_command_imports_only_what_it_needs() -> None:
         "print([name for name in heavy if name in sys.modules], file=sys.stderr)\n"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True
+        [sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE,
+        check=True,
     )
     assert done.stderr.strip() == "[]"
 

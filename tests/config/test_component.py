@@ -22,8 +22,7 @@ from novacron.config.component import (
 from novacron.config.errors import ConfigInvalidError
 from novacron.data_directory import DataDirectory
 from novacron.errors import ConfigError, DeniedError, InvalidError, TransientError, UnavailableError
-
-DEADLINE = 120.0
+from tests.waiting import DEADLINE
 
 
 async def start(configuration: Configuration) -> None:

@@ -12,6 +12,7 @@ import pytest
 from novacron.config import Override, data_directory_for, keys, load, restore
 from novacron.config.errors import ConfigInvalidError
 from novacron.config.schema import Settings
+from tests.waiting import DEADLINE
 
 
 def test_without_anything_the_defaults_are_loaded() -> None:
@@ -36,7 +37,11 @@ def test_loading_defaults_imports_nothing_that_only_files_and_mistakes_need() ->
         "print([name for name in heavy if name in sys.modules])\n"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True
+        [sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE,
+        check=True,
     )
     assert done.stdout.strip() == "[]"
 
@@ -53,7 +58,7 @@ def test_a_json_file_needs_no_yaml_library(tmp_path: Path) -> None:
         [sys.executable, "-c", program, str(file)],
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=True,
     )
     assert done.stdout.split() == ["1", "False"]

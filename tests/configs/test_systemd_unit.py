@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import DEADLINE
+
 UNIT = Path(__file__).parents[2] / "configs" / "systemd" / "novacron.service"
 DRAIN = UNIT.with_name("novacron-drain.service")
 GUESTS = DRAIN.with_name("novacron-guests.service")
@@ -38,7 +40,7 @@ def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
         ["systemd-analyze", "--no-pager", *arguments],
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=False,
     )
 

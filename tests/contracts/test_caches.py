@@ -12,6 +12,7 @@ from bench.servers.redis import RedisServer
 from novacron.cache.memory import MemoryCache
 from tests.cache.redis_nodes import Node, age_server, new_prefix
 from tests.contracts.check_cache import CASES, ROOM, TTL, Case, Pass
+from tests.waiting import DEADLINE
 
 Opener = Callable[[RedisServer], AbstractAsyncContextManager[tuple[MemoryCache, Pass]]]
 
@@ -59,6 +60,6 @@ ENGINES: dict[str, Opener] = {"memory": memory, "redis": redis, "redis_away": re
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 @pytest.mark.parametrize("engine", ENGINES)
 async def test_a_cache(engine: str, case: Case, redis_server: RedisServer) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with ENGINES[engine](redis_server) as (cache, later):
             await case(cache, later)

@@ -20,6 +20,7 @@ from novacron.parsing.address import split_address
 from tests.contracts.check_link import CASES, MAX_CHUNK, WINDOW, Case, Pair
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.memory import memory_stream_pair
+from tests.waiting import DEADLINE
 
 STREAMS = 4
 
@@ -138,6 +139,6 @@ LINKS: dict[str, Opener] = {
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 @pytest.mark.parametrize("link", LINKS)
 async def test_a_link(link: str, case: Case, tmp_path: Path) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with LINKS[link](tmp_path) as pair:
             await case(pair, tmp_path)

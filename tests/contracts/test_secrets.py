@@ -17,6 +17,7 @@ from novacron.security.keys.master import Pkcs11Options
 from novacron.security.keys.master_source import KeyReference
 from novacron.security.keys.references import read_secret
 from tests.contracts.check_secrets import CASES, Case, Vault, names
+from tests.waiting import DEADLINE
 
 
 def fresh() -> bytes:
@@ -167,12 +168,12 @@ def test_a_credential_that_systemd_sealed_and_unsealed_is_the_key(tmp_path: Path
     sealed = tmp_path / "master.cred"
     name = "--name=novacron-master"
     seal = ["systemd-creds", "encrypt", "--with-key=tpm2-absent", name, "-", str(sealed)]
-    subprocess.run(seal, input=key, check=True, capture_output=True, timeout=120)
+    subprocess.run(seal, input=key, check=True, capture_output=True, timeout=DEADLINE)
     assert key not in sealed.read_bytes()
     directory = tmp_path / "credentials"
     directory.mkdir()
     unseal = ["systemd-creds", "decrypt", name, str(sealed), str(directory / "novacron-master")]
-    subprocess.run(unseal, check=True, capture_output=True, timeout=120)
+    subprocess.run(unseal, check=True, capture_output=True, timeout=DEADLINE)
     environ = {"CREDENTIALS_DIRECTORY": str(directory)}
     reference = "credential:novacron-master"
     assert read_secret(reference, key="security.master_key", environ=environ).strip() == key

@@ -17,6 +17,7 @@ from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import Store
 from tests.contracts.check_store import CASES, TABLE, Case
 from tests.servers import Cluster, postgresql_cluster
+from tests.waiting import DEADLINE
 
 
 @asynccontextmanager
@@ -50,7 +51,7 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 async def test_a_store_on_sqlite(case: Case, tmp_path: Path) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with sqlite(tmp_path) as store:
             await store.execute(TABLE)
             await case(store)
@@ -59,7 +60,7 @@ async def test_a_store_on_sqlite(case: Case, tmp_path: Path) -> None:
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 async def test_a_store_on_postgresql(case: Case, cluster: Cluster) -> None:
     settings = cluster.settings(name=cluster.new_database())
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with postgresql(settings) as store:
             await store.execute(TABLE)
             await case(store)

@@ -18,6 +18,7 @@ from novacron.parsing.address import split_address
 from novacron.protocol.events import ConnectionLostError
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.memory import MemoryNetwork
+from tests.waiting import DEADLINE
 
 
 @dataclass
@@ -97,7 +98,7 @@ def open_ground(
 
     @asynccontextmanager
     async def opened() -> AsyncIterator[Ground]:
-        with trio.fail_after(120):
+        with trio.fail_after(DEADLINE):
             ground = await make(certificates)
             try:
                 yield ground

@@ -24,6 +24,7 @@ from novacron.environment import Identity
 from novacron.errors import DatabaseError
 from novacron.security import Security
 from novacron.units import NodeId
+from tests.waiting import DEADLINE
 
 NODE = NodeId("11111111-1111-4111-8111-111111111111")
 OTHER = NodeId("22222222-2222-4222-8222-222222222222")
@@ -113,7 +114,7 @@ class Bench:
 
     @asynccontextmanager
     async def booted(self) -> AsyncIterator[Database]:
-        with trio.fail_after(120):
+        with trio.fail_after(DEADLINE):
             async with trio.open_nursery() as nursery:
                 try:
                     await self.database.initialize(nursery)
@@ -181,7 +182,7 @@ async def busy_writer(store: SqliteStore) -> AsyncIterator[None]:
 
     def hold() -> bool:
         entered.set()
-        return let_go.wait(60)
+        return let_go.wait(DEADLINE)
 
     assert store._writer._raw is not None
     store._writer._raw.create_function("hold", 0, hold)
@@ -197,7 +198,7 @@ async def busy_writer(store: SqliteStore) -> AsyncIterator[None]:
 @asynccontextmanager
 async def held_connection(store: Any) -> AsyncIterator[Any]:
     """Take a connection out of a PostgreSQL store's pool."""
-    connection = await store.pool.acquire(None, trio.current_time() + 60)
+    connection = await store.pool.acquire(None, trio.current_time() + DEADLINE)
     try:
         yield connection
     finally:

@@ -19,6 +19,7 @@ from novacron.database.store import (
 )
 from novacron.errors import DatabaseError
 from tests.database.support import kept, open_and_close, rows
+from tests.waiting import DEADLINE
 
 AS_NOBODY = """
 import os, sys
@@ -68,7 +69,7 @@ def boot_as_nobody(root: Path) -> str:
         cwd=root.parent,
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=False,
     )
     assert done.returncode == 0, done.stderr

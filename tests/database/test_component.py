@@ -26,6 +26,7 @@ from novacron.database.store import (
     DatabaseUnavailableError,
 )
 from tests.database.support import NODE, OTHER, Bench, busy_writer, change, kept, rows
+from tests.waiting import DEADLINE
 
 
 async def test_a_first_boot_makes_a_database_and_the_next_finds_it(tmp_path: Path) -> None:
@@ -69,7 +70,7 @@ async def test_a_start_that_is_cancelled_leaks_no_connection(root: Path) -> None
         return len([1 for fd in os.listdir("/proc/self/fd") if _points_into(fd, root)])
 
     bench = Bench(root)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             with trio.CancelScope() as scope:
                 scope.cancel()
@@ -193,7 +194,7 @@ async def test_a_large_file_is_checked_while_the_node_serves(
     data = damage(bench.path)
     with pytest.raises(ExceptionGroup) as caught:
         async with bench.booted():
-            await trio.sleep(10)
+            await trio.sleep(DEADLINE)
     assert caught.group_contains(DatabaseCorruptError)
     assert kept(root) == [], "nothing is moved while the node serves from it"
     # What the supervisor does next.

@@ -22,6 +22,7 @@ from novacron.database.sqlite.backup import (
 )
 from novacron.database.store import DatabaseFullError, DatabaseInvalidError, DatabaseSchemaError
 from tests.database.support import NODE, Bench, change, open_and_close, rows
+from tests.waiting import DEADLINE
 
 NEWEST = schema.revisions()[-1]
 NEXT = f"{int(NEWEST) + 1:04d}"
@@ -109,7 +110,7 @@ def boot_in_child(
         cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=False,
     )
 

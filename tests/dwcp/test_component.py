@@ -20,6 +20,7 @@ from novacron.environment import Environment
 from novacron.environment.fact import Probe
 from tests.environment.conftest import FakeView
 from tests.environment.modes.measures import FAR, NEAR
+from tests.waiting import DEADLINE
 
 NO_RDMA = Probe("rdma", lambda machine: {"devices": [], "why_none": "none"})
 
@@ -82,7 +83,7 @@ async def test_nothing_is_measured_before_the_node_is_ready(
     directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ground = Ground(directory, "auto", monkeypatch)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with ground.running():
             await trio.sleep(0.3)
             assert ground.dwcp._sampler is None

@@ -12,6 +12,7 @@ import pytest
 from novacron.egress import outbound, proxies
 from novacron.parsing import urls
 from tests.forward_proxy import ForwardProxy, forward_proxy
+from tests.waiting import DEADLINE
 
 Servers = dict[str, ForwardProxy]
 
@@ -34,7 +35,9 @@ def choices(servers: Servers, url: str, variables: dict[str, str], option: str =
     # Without a proxy it ends at our server too, whatever the URL's host.
     command = ["curl", "-q", "-s", "--connect-to", f"::127.0.0.1:{servers['direct'].port}", url]
     command += ["--proxy", option] if option else []
-    subprocess.run(command, env={"PATH": os.environ["PATH"], **environ}, timeout=60, check=False)
+    subprocess.run(
+        command, env={"PATH": os.environ["PATH"], **environ}, timeout=DEADLINE, check=False
+    )
     [curls] = [name for name, server in servers.items() if server.heads]
     parts = urls.parse(url)
     proxy = proxies.select(option or proxies.FROM_ENVIRONMENT, parts.scheme, parts.host, environ)

@@ -23,6 +23,7 @@ from novacron.environment.data_access import (
     data_directory_error,
 )
 from novacron.errors import NovaCronError
+from tests.waiting import DEADLINE
 
 REPORT = """
 import json, os, sys
@@ -50,7 +51,7 @@ def on_tmpfs(directory: Path, options: str, prepare: str) -> dict[str, Any]:
         ["unshare", *user, "--mount", "sh", "-c", script, "sh", directory, sys.executable, REPORT],
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=True,
     )
     value: dict[str, Any] = json.loads(answer.stdout)
@@ -96,7 +97,7 @@ def test_a_directory_of_another_user_is_told_with_owner_and_mode() -> None:
             [sys.executable, "-c", REPORT, name, *arguments],
             capture_output=True,
             text=True,
-            timeout=120,
+            timeout=DEADLINE,
             check=True,
         )
         report = json.loads(answer.stdout)

@@ -21,6 +21,7 @@ from novacron.environment.host_files import HostFiles
 from novacron.environment.probes import PROBES
 from tests import waiting
 from tests.environment.conftest import FakeView
+from tests.waiting import DEADLINE
 
 NAMES = {
     "cpu", "numa", "memory", "disk", "cgroup", "interfaces", "rdma", "tcp_congestion", "kernel",
@@ -37,7 +38,7 @@ class Hang:
 
     def __call__(self, machine: HostFiles) -> Any:
         self.entered += 1
-        assert self.released.wait(60)
+        assert self.released.wait(DEADLINE)
         return "late"
 
 
@@ -78,7 +79,7 @@ def constant(value: Any) -> Callable[[HostFiles], Any]:
 
 async def test_this_machines_facts_are_all_answered(make: Callable[..., Environment]) -> None:
     environment = make()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with running(environment):
             facts = await environment.wait_facts()
     assert set(facts) == NAMES
@@ -190,7 +191,7 @@ async def test_a_probe_that_fails_leaves_its_fact_unknown_and_the_others_alone(
         raise error
 
     environment = make(Probe("bad", fail), Probe("good", constant({"x": 1})))
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with running(environment):
             facts = await environment.wait_facts()
             health = await environment.health_check(HealthDepth.SHALLOW)
@@ -207,7 +208,7 @@ async def test_without_the_compiled_module_its_facts_are_unknown_for_that_reason
     monkeypatch.setattr(ffi, "_native", None)
     monkeypatch.setattr(ffi, "MODULE", "novacron._native._never_built")
     environment = make()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with running(environment):
             facts = await environment.wait_facts()
     for name in ("rdma", "tcp_congestion", "clock"):
@@ -226,7 +227,7 @@ async def test_a_refresh_keeps_old_answers_until_there_are_new_ones(
         return hang(machine) and answer if answer == "new" else answer
 
     environment = make(Probe("fact", ask))
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with running(environment) as nursery:
             await environment.wait_facts()
             nursery.start_soon(environment.refresh)
@@ -243,7 +244,7 @@ async def test_a_caller_that_gives_up_does_not_stop_the_round(
     make: Callable[..., Environment], hang: Hang
 ) -> None:
     environment = make(Probe("fact", hang))
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with running(environment):
             with trio.CancelScope() as impatient:
                 impatient.cancel()
@@ -296,7 +297,7 @@ async def test_a_component_that_does_not_run_says_so(make: Callable[..., Environ
 
 async def test_it_starts_again_after_a_stop(make: Callable[..., Environment]) -> None:
     environment = make(Probe("fact", constant(1)))
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         for _ in range(2):
             async with running(environment):
                 assert (await environment.wait_facts())["fact"]["state"] == "known"
@@ -310,7 +311,7 @@ async def test_an_unknown_fact_is_logged_with_its_reason(
 
     caplog.set_level(logging.INFO, "novacron.environment")
     environment = make(Probe("bad", fail))
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with running(environment):
             await environment.wait_facts()
     record = caplog.records[-1]
@@ -320,7 +321,7 @@ async def test_an_unknown_fact_is_logged_with_its_reason(
 
 async def test_statistics_count_facts_and_time(make: Callable[..., Environment]) -> None:
     environment = make(Probe("fact", constant(1)))
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with running(environment):
             await environment.wait_facts()
     statistics = environment.statistics()

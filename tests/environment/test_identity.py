@@ -23,6 +23,7 @@ from novacron.environment.identity import (
 )
 from novacron.errors import ConflictError, InvalidError, LocalProtocolError
 from novacron.units import NodeId
+from tests.waiting import DEADLINE
 
 ONE = NodeId("11111111-1111-4111-8111-111111111111")
 TWO = NodeId("22222222-2222-4222-8222-222222222222")
@@ -30,7 +31,7 @@ TWO = NodeId("22222222-2222-4222-8222-222222222222")
 
 async def boot(data_directory: DataDirectory, node_id: str | None = None) -> Identity:
     component = Identity(SystemSettings(node_id=node_id), data_directory)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await component.initialize(nursery)
     await component.shutdown()
@@ -41,7 +42,7 @@ async def refused(
     data_directory: DataDirectory, kind: type[Exception], node_id: str | None = None
 ) -> Exception:
     component = Identity(SystemSettings(node_id=node_id), data_directory)
-    with trio.fail_after(120), pytest.raises(kind) as caught:
+    with trio.fail_after(DEADLINE), pytest.raises(kind) as caught:
         await component.initialize(None)  # type: ignore[arg-type]
     return caught.value
 

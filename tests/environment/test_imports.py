@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+from tests.waiting import DEADLINE
+
 HEAVY = {"psutil", "subprocess", "uuid", "_cffi_backend", "asyncio", "novacron._native._nc"}
 
 PROGRAM = """
@@ -18,7 +20,11 @@ print(*sorted(set(sys.modules) - before))
 
 def test_importing_the_components_loads_nothing_heavy() -> None:
     answer = subprocess.run(
-        [sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=120, check=True
+        [sys.executable, "-c", PROGRAM],
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE,
+        check=True,
     )
     loaded = set(answer.stdout.split())
     assert "novacron.environment.probes.cgroup" in loaded

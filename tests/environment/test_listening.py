@@ -17,6 +17,7 @@ from novacron.environment.ports import (
     open_listening,
 )
 from novacron.errors import NetworkError
+from tests.waiting import DEADLINE
 
 
 async def test_port_zero_takes_a_free_port_and_the_address_says_which() -> None:
@@ -49,7 +50,7 @@ async def test_an_address_of_no_interface_is_retryable_and_names_the_address_key
 
 
 async def test_a_name_that_does_not_resolve_is_an_invalid_address() -> None:
-    with trio.fail_after(120), pytest.raises(AddressInvalidError) as caught:
+    with trio.fail_after(DEADLINE), pytest.raises(AddressInvalidError) as caught:
         await open_listening(Listener("api", "no such host", 0))
     assert caught.value.key == "api.listen_address"
     assert not caught.value.retryable

@@ -36,6 +36,7 @@ from novacron.environment.resources import HostBelowMinimumError, survey_host
 from novacron.errors import InvalidError
 from novacron.units import GIB, MIB
 from tests.environment.conftest import FakeView, Tree
+from tests.waiting import DEADLINE
 
 AMPLE = Measured(64.0, 512 * GIB, 4096 * GIB)
 SMALL = Measured(2.0, 4 * GIB, 50 * GIB)
@@ -94,7 +95,7 @@ def make(data_directory: DataDirectory, view: FakeView, monkeypatch: pytest.Monk
 
 
 async def boot(component: Resources) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await component.initialize(nursery)
 
@@ -125,7 +126,7 @@ async def test_a_small_host_halts_where_it_is_enforced_naming_each_shortfall_and
 
 async def boot_bare(component: Resources) -> None:
     """Without a nursery around it, so that the error is not in a group."""
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         await component.initialize(None)  # type: ignore[arg-type]
 
 

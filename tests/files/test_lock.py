@@ -23,6 +23,7 @@ from novacron.files.lock import (
     DataDirectoryUnusableError,
     check_usable,
 )
+from tests.waiting import DEADLINE
 
 HOLDER = """
 import sys
@@ -80,7 +81,7 @@ def test_a_second_node_changes_nothing_and_names_the_first(data_directory: DataD
 def test_a_holder_that_is_killed_frees_the_lock(data_directory: DataDirectory) -> None:
     with another_process(data_directory) as process:
         process.send_signal(signal.SIGKILL)
-        assert process.wait(60) == -signal.SIGKILL
+        assert process.wait(DEADLINE) == -signal.SIGKILL
         DataDirectoryLock(data_directory, "second").release()
 
     assert json.loads(data_directory.lock.read_bytes()) == {"pid": os.getpid(), "boot_id": "second"}

@@ -13,6 +13,7 @@ from novacron import observe
 from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpLimits, HttpServer
 from novacron.http.asgi import Receive, Scope, Send, respond
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
@@ -60,7 +61,7 @@ async def converse(sent: list[bytes]) -> None:
     port = int(listener.address.rpartition(":")[2])
     server = HttpServer("fuzz", app, HttpLimits(head_timeout=5, max_head_bytes=2048))
     before = failures()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await nursery.start(server.serve, listener)
             stream = await trio.open_tcp_stream("127.0.0.1", port)

@@ -14,7 +14,7 @@ from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpLimits, HttpServer
 from novacron.http.asgi import AsgiApp, Receive, Scope, Send, respond
 from novacron.http.connection import HttpConnection
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 Dial = Callable[[int], Awaitable[trio.SocketStream]]
 
@@ -37,7 +37,7 @@ async def serving(app: AsgiApp, **limits: float) -> AsyncIterator[tuple[HttpServ
     listener = await open_listening(Listener("api", "127.0.0.1", 0))
     port = int(listener.address.rpartition(":")[2])
     server = HttpServer("test", app, HttpLimits(**limits))  # type: ignore[arg-type]
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await nursery.start(server.serve, listener)
             yield server, port
@@ -156,10 +156,9 @@ async def test_a_client_that_does_not_read_its_answer_is_cut_off(
     async with serving(flood, write_timeout=0.2) as (server, port):
         stream = await dial(port)
         await stream.send_all(GET)
-        await until(lambda: bool(server.connection_count))
+        await until(lambda: "a response to 127.0.0.1 is incomplete" in caplog.text)
         await until(lambda: not server.connection_count)
         await stream.aclose()
-    assert "a response to 127.0.0.1 is incomplete" in caplog.text
 
 
 async def test_a_slow_but_steady_reader_gets_a_long_answer(

@@ -18,13 +18,14 @@ from typing import Any, NamedTuple
 from tests.integration.fork_server import Boot
 from tests.listing import copy_data_directory
 from tests.prerequisites import require_root
+from tests.waiting import DEADLINE
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 NODE_ID = "5f0c9e1a-7b3d-4c52-9a41-0d6e8f2b7c35"
 """Of every node here that is not told otherwise."""
 ANOTHER_ID = "0b9d3c77-2e1f-4a86-8f5b-6c4a1d7e9023"
 NOBODY = 65534
-PATIENCE = 120.0
+PATIENCE = DEADLINE
 """Seconds until a node that should have ended is killed: never met, it only ends a broken test."""
 
 _AS_NOBODY = (

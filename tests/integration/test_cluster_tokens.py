@@ -14,6 +14,7 @@ from novacron.cluster.tokens.lookups import ClusterTokensUnavailableError
 from tests.api.cluster import Shared, postgresql_store, table_of_tokens
 from tests.cache.redis_nodes import Node, introduce, new_prefix
 from tests.servers import Cluster, postgresql_cluster
+from tests.waiting import DEADLINE
 
 HERE = "192.0.2.7"
 STALENESS = 1.0
@@ -69,7 +70,7 @@ async def until_refused(tokens: ClusterTokens, secret: str) -> None:
 async def test_a_revocation_reaches_the_other_node_by_redis_long_before_the_bound(
     database: Cluster, redis: RedisServer
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         # The bound is longer than the test may take: only Redis can have told.
         async with two_nodes(database, redis, bound=3600.0) as nodes:
             made = await nodes.first.create("ci", "operator", created_by="token:admin")
@@ -83,7 +84,7 @@ async def test_a_revocation_reaches_the_other_node_by_redis_long_before_the_boun
 async def test_a_rotation_is_taken_by_the_other_node_at_once(
     database: Cluster, redis: RedisServer
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with two_nodes(database, redis, bound=3600.0) as nodes:
             made = await nodes.first.create("ci", "operator", created_by="token:admin")
             assert not await refused(nodes.second, made.secret)
@@ -96,7 +97,7 @@ async def test_a_rotation_is_taken_by_the_other_node_at_once(
 async def test_without_postgresql_known_tokens_work_and_others_are_answered_and_all_return(
     database: Cluster, redis: RedisServer
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with two_nodes(database, redis, bound=60.0) as nodes:
             known = await nodes.first.create("known", "operator", created_by="token:admin")
             other = await nodes.first.create("other", "operator", created_by="token:admin")
@@ -121,7 +122,7 @@ async def test_without_postgresql_known_tokens_work_and_others_are_answered_and_
 async def test_without_redis_tokens_work_and_a_revocation_takes_no_longer_than_the_bound(
     database: Cluster, redis: RedisServer
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with two_nodes(database, redis, bound=5.0) as nodes:
             made = await nodes.first.create("ci", "operator", created_by="token:admin")
             for tokens in nodes.tokens:

@@ -18,7 +18,7 @@ from guest.build import APPEND, build
 from novacron.data_directory import DataDirectory
 from tests.lab.privilege import needs_lab
 from tests.vm.launching import end_processes
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = [needs_lab, pytest.mark.slow]
 
@@ -70,7 +70,7 @@ def create(node: LabNode, *options: str) -> None:
     """By the command, which brings the files along."""
     command = [sys.executable, "-m", "novacron", "vm", "create", "web", *options]
     command += ["--memory", "192M", "--disk", "64M", "--data-dir", str(node.data)]
-    node.namespace.run(command, timeout=60)
+    node.namespace.run(command, timeout=DEADLINE)
 
 
 def shell(node: LabNode, text: str) -> str:

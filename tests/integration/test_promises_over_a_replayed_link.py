@@ -27,7 +27,7 @@ from novacron.units import MIB
 from tests.integration import test_migration_over_a_cut_link as moves
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = [needs_lab, soak_only, pytest.mark.slow]
 hosts, place = moves.hosts, moves.place
@@ -67,7 +67,7 @@ def replaying(cable: Veth) -> Iterator[None]:
 
 def typed(node: LabNode, *words: str) -> str:
     command = [sys.executable, "-m", "novacron", *words, "--data-dir", str(node.data)]
-    said = node.namespace.run(command, timeout=120)
+    said = node.namespace.run(command, timeout=DEADLINE)
     print(said)
     return said
 

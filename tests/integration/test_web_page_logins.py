@@ -14,7 +14,7 @@ from tests.integration.test_web_page import browser as browser
 from tests.integration.test_web_page import look
 from tests.integration.two_nodes import Pair, start_both
 from tests.nginx import PATH_PREFIX, SETTINGS, nginx
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.mark.slow
@@ -32,7 +32,7 @@ def test_people_log_in_through_the_provider_and_with_a_password(
     def post(path: str, body: dict[str, str]) -> httpx.Response:
         url, bearer = f"http://127.0.0.1:{one.ports['api']}/api/v1{path}", f"Bearer {token}"
         return httpx.post(
-            url, json=body, headers={"authorization": bearer}, trust_env=False, timeout=120
+            url, json=body, headers={"authorization": bearer}, trust_env=False, timeout=DEADLINE
         )
 
     def set_up(path: str, body: dict[str, str]) -> None:

@@ -22,6 +22,7 @@ from tests.integration.test_web_page import MARKUP, done, look, open_browser, su
 from tests.integration.two_nodes import LocalNode, local_nodes, sparse_image
 from tests.nginx import SETTINGS, nginx
 from tests.vm.launching import nothing_left
+from tests.waiting import DEADLINE
 
 PASSWORD = " spaces count here "
 RELOAD_ACCESS = "import('./web/parts/projects.js').then((one) => one.reloadAccess()), true"
@@ -50,7 +51,7 @@ class Site:
     def post(self, path: str, **body: object) -> Any:
         url = f"http://127.0.0.1:{self.node.ports['api']}/api/v1{path}"
         bearer = {"authorization": f"Bearer {self.token}"}
-        sent = httpx.post(url, json=body, headers=bearer, trust_env=False, timeout=120)
+        sent = httpx.post(url, json=body, headers=bearer, trust_env=False, timeout=DEADLINE)
         assert sent.is_success, sent.text
         return sent.json()
 

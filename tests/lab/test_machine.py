@@ -20,6 +20,7 @@ from tests.lab.machine.command import (
 )
 from tests.lab.machine.outcome import TAIL_LINES, End, judge
 from tests.lab.machine.watch import Limits, Watched, watch
+from tests.waiting import DEADLINE
 
 PATIENT = Limits(total=60.0, silence=60.0)
 
@@ -91,7 +92,7 @@ def test_the_script_passes_on_arguments_output_and_status(tmp_path: Path, status
     )
     script = guest_script(laboratory, ["-k", "one or two", "$HOME"])
     done = subprocess.run(
-        ["sh", "-c", script], capture_output=True, text=True, timeout=120, check=False
+        ["sh", "-c", script], capture_output=True, text=True, timeout=DEADLINE, check=False
     )
     assert done.stderr == ""
     assert done.stdout.splitlines() == ["1", "-m", "pytest", "-k", "one or two", "$HOME", "late"]

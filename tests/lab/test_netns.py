@@ -18,8 +18,8 @@ from bench.lab.netns import Flow, Lab, LabError, Namespace
 from bench.processes import MeasuredProcess
 from tests.lab.privilege import needs_lab
 from tests.lab.traffic import SocketPair, arrives, connect, datagrams, is_held_up
+from tests.waiting import DEADLINE
 
-DEADLINE = 120.0
 OWNER = """
 import sys, time
 from bench.lab.relay import wan

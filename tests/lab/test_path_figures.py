@@ -12,11 +12,11 @@ from novacron.dwcp.acp.window import PathWindow, TcpCounters
 from novacron.environment.path import PathMeasure
 from tests.lab.privilege import needs_lab
 from tests.lab.traffic import SocketPair, connect, drain
+from tests.waiting import DEADLINE
 
 pytestmark = [needs_lab, pytest.mark.slow]
 
 SIZE = 4_000_000
-DEADLINE = 120.0
 
 
 class Ended:

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import DEADLINE
+
 IMAGE = "linux-image-6.1.0-1-amd64"
 VERSION = "6.1.0-1-amd64"
 DEPENDS = f'echo linux-image-amd64; echo "  Depends: {IMAGE}"'
@@ -63,7 +65,7 @@ class Machine:
             env={"PATH": f"{self.commands}:{path}"},
             capture_output=True,
             text=True,
-            timeout=120,
+            timeout=DEADLINE,
             check=False,
         )
 

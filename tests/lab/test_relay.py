@@ -24,8 +24,8 @@ from bench.lab.relay import (
 )
 from tests.lab.privilege import needs_lab
 from tests.lab.traffic import arrives, connect, datagrams, drain, flood, is_held_up
+from tests.waiting import DEADLINE
 
-DEADLINE = 120.0
 COUNT = 400
 ECT = 2
 CE = 3

@@ -17,8 +17,7 @@ from novacron.config.schema import SystemSettings
 from novacron.data_directory import DataDirectory
 from novacron.log import Logger, early, register_secret
 from novacron.log.component import FILE_NAME
-
-DEADLINE = 120.0
+from tests.waiting import DEADLINE
 
 log = logging.getLogger("novacron.test")
 

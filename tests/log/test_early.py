@@ -12,6 +12,7 @@ import warnings
 import pytest
 
 from novacron.log import early
+from tests.waiting import DEADLINE
 
 log = logging.getLogger("novacron.test")
 
@@ -163,7 +164,11 @@ raise RuntimeError("hunter2hunter2 at the top")
 
 def test_what_nobody_caught_is_logged_without_secrets() -> None:
     done = subprocess.run(
-        [sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=120, check=False
+        [sys.executable, "-c", PROGRAM],
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE,
+        check=False,
     )
     assert done.returncode == 1
     found = [json.loads(line) for line in done.stderr.splitlines()]
@@ -182,7 +187,11 @@ def test_ctrl_c_is_no_error_of_the_program() -> None:
         "from novacron.log import early\nearly.configure('info', 'json')\nraise KeyboardInterrupt"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=False
+        [sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE,
+        check=False,
     )
     assert "uncaught exception" not in done.stderr
     assert done.stderr.rstrip().endswith("KeyboardInterrupt")

@@ -13,9 +13,7 @@ import pytest
 
 from novacron.log import writer as module
 from novacron.log.writer import LogWriter
-from tests.waiting import wait_until
-
-DEADLINE = 120.0
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from novacron.ml.serving import GAUGES, IN_USE
 from novacron.ml.weights import pack
 from novacron.orchestration.vms.lifetimes import VmLifetime, classify_lifetimes
 from novacron.placement.lifetimes import SurvivalCurves, VmLifetimes
+from tests.waiting import DEADLINE
 
 PETS = [(0, 1e7, False)] * 60
 CURVES = SurvivalCurves.fit(VmLifetimes.from_rows(PETS))
@@ -129,7 +130,7 @@ async def test_a_link_under_load_gets_the_model_and_its_loss_is_seen(
     served, chance = engine.model_named("bandwidth"), numpy.random.default_rng(1)
     nursery.start_soon(engine.run)
     assert served.model is None
-    with trio.fail_after(60):
+    with trio.fail_after(DEADLINE):
         while None in served.quality:
             await pba._forecasts.observe({"peer": chance.uniform(1e6, 2e6)})
     assert served.quality.samples

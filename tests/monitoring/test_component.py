@@ -22,6 +22,7 @@ from novacron.environment.ports import PortTakenError
 from novacron.monitoring import Monitoring
 from novacron.network import Network
 from tests.api.stand_ins import IdentityStandIn, NodeStandIn, component_status
+from tests.waiting import DEADLINE
 
 OPENMETRICS = "application/openmetrics-text; version=1.0.0"
 
@@ -36,7 +37,7 @@ def make(node: NodeStandIn, port: int = 0) -> Monitoring:
 @asynccontextmanager
 async def exporting(node: NodeStandIn) -> AsyncIterator[httpx.AsyncClient]:
     monitoring = make(node)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await monitoring.initialize(nursery)
             url = f"http://{node.addresses['metrics']}"

@@ -13,6 +13,7 @@ from novacron.protocol.codes import FEATURE_REQUESTS, FEATURE_TRACES
 from tests.api.stand_ins import IdentityStandIn
 from tests.monitoring.servers import Inbox, attributes
 from tests.network.test_session import two_sessions
+from tests.waiting import DEADLINE
 
 TRACE, PARENT = "ab" * 16, "cd" * 8
 
@@ -92,8 +93,8 @@ async def test_a_peer_is_told_the_span_only_if_it_understands_that(
         return body
 
     async with two_sessions({method: echo}, optional=features) as (session, _):
-        await session.request(method, b"outside of any trace", within=60)
+        await session.request(method, b"outside of any trace", within=DEADLINE)
         with spans.begin("call"):
-            assert await session.request(method, b"body", within=60) == b"body"
+            assert await session.request(method, b"body", within=DEADLINE) == b"body"
     assert [span.kind for span in ended] == kinds
     assert [span.parent_id for span in ended[:-1]] == [span.id for span in ended[1:]]

@@ -31,7 +31,7 @@ from novacron.protocol.states import Role
 from novacron.security import Security
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import MakeNode, Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 @pytest.fixture(autouse=True)
@@ -53,7 +53,7 @@ async def test_two_nodes_hold_one_session_and_measure_it(
     # A ping that a busy machine holds up is not lost.
     monkeypatch.setattr("novacron.protocol.measure.MIN_RTO_SECONDS", 60.0)
     began = trio.current_time()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1, ping_interval=0.05).start(nursery)
             second = await make_node(2, ping_interval=0.05, seeds=(first.address,)).start(nursery)
@@ -75,7 +75,7 @@ async def test_two_nodes_hold_one_session_and_measure_it(
 
 
 async def test_a_stopping_node_says_goodbye_and_its_peer_lets_it_go(make_node: MakeNode) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2, seeds=(first.address,)).start(nursery)
@@ -93,7 +93,7 @@ async def test_a_stopping_node_says_goodbye_and_its_peer_lets_it_go(make_node: M
 
 async def test_a_node_starts_again_after_a_shutdown(make_node: MakeNode) -> None:
     node = make_node(1)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         for _ in range(2):
             async with trio.open_nursery() as nursery:
                 await node.start(nursery)
@@ -115,7 +115,7 @@ async def test_shutdown_of_a_network_that_never_started_is_harmless(make_node: M
 async def test_a_request_in_flight_is_answered_before_the_session_ends(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2, seeds=(first.address,)).start(nursery)
@@ -131,7 +131,7 @@ async def test_a_request_in_flight_is_answered_before_the_session_ends(
             replies: list[bytes] = []
 
             async def ask() -> None:
-                replies.append(await session.request("reverse", b"abc", within=60))
+                replies.append(await session.request("reverse", b"abc", within=DEADLINE))
 
             async with trio.open_nursery() as asking:
                 asking.start_soon(ask)
@@ -151,7 +151,7 @@ async def test_a_peer_that_does_not_answer_the_goodbye_is_not_waited_for(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("novacron.network.component.GOODBYE_TIMEOUT_SECONDS", 0.1)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1, ping_interval=60).start(nursery)
             stream = await TlsDialer(certificates(2).client_context).dial(*node.host_port)
@@ -182,7 +182,7 @@ async def test_a_peer_that_does_not_answer_the_goodbye_is_not_waited_for(
 async def test_a_wildcard_is_not_advertised(
     make_node: MakeNode, settings: dict[str, str], advertised: str
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1, **settings).start(nursery)
             seed = first.address.replace("0.0.0.0", "127.0.0.1")
@@ -193,7 +193,7 @@ async def test_a_wildcard_is_not_advertised(
 
 
 async def test_requests_fail_with_a_reason(make_node: MakeNode) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2, seeds=(first.address,)).start(nursery)
@@ -228,20 +228,20 @@ async def test_requests_fail_with_a_reason(make_node: MakeNode) -> None:
                 "flood": "the response is too large",
             }.items():
                 with pytest.raises(RequestFailedError) as caught:
-                    await session.request(method, b"", within=60)
+                    await session.request(method, b"", within=DEADLINE)
                 assert caught.value.why == message
             with pytest.raises(SessionTimeoutError, match="hang"):
                 await session.request("hang", b"", within=0.05)
             first.network.remove_handler("hang")
             with pytest.raises(PeerNotServingError):
-                await session.request("hang", b"", within=60)
+                await session.request("hang", b"", within=DEADLINE)
             nursery.cancel_scope.cancel()
 
 
 async def test_two_nodes_that_dial_each_other_keep_the_session_of_the_smaller_id(
     make_node: MakeNode, reserved_port: int
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             port = reserved_port
             first = make_node(1, seeds=(f"127.0.0.1:{port}",))
@@ -269,7 +269,7 @@ async def test_two_nodes_that_dial_each_other_keep_the_session_of_the_smaller_id
 async def test_a_seed_that_is_this_node_is_noticed_however_it_is_spelled(
     make_node: MakeNode, reserved_port: int, spelling: str
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             port = reserved_port
             node = make_node(1, listen_address="0.0.0.0", port=port, seeds=(f"{spelling}:{port}",))
@@ -283,7 +283,7 @@ async def test_a_seed_that_is_this_node_is_noticed_however_it_is_spelled(
 async def test_a_peer_of_another_authority_is_refused_and_both_say_why(
     make_node: MakeNode, other_authority: Authority
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             before = dict(HANDSHAKE_FAILURES.values)
@@ -302,7 +302,7 @@ async def test_a_peer_of_another_authority_is_refused_and_both_say_why(
 async def test_an_expired_certificate_is_refused_by_its_name(
     make_node: MakeNode, authority: Authority
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             before = HANDSHAKE_FAILURES.values.get(("acceptor", "expired"), 0)
@@ -320,7 +320,7 @@ async def test_an_expired_certificate_is_refused_by_its_name(
 async def test_a_certificate_without_a_node_is_refused(
     make_node: MakeNode, authority: Authority
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             before = HANDSHAKE_FAILURES.values.get(("acceptor", "certificate"), 0)
@@ -338,7 +338,7 @@ async def test_a_certificate_without_a_node_is_refused(
 async def test_a_node_that_claims_another_id_than_its_certificate_is_refused(
     make_node: MakeNode, certificates: Callable[[int], Certificates]
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             before = HANDSHAKE_FAILURES.values.get(("acceptor", "identity"), 0)
@@ -355,7 +355,7 @@ async def test_a_node_that_claims_another_id_than_its_certificate_is_refused(
 async def test_unreachable_seeds_do_not_hold_up_the_start_and_degrade_deep_health(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             with socket.socket() as closed:
                 closed.bind(("127.0.0.1", 0))
@@ -374,7 +374,7 @@ async def test_unreachable_seeds_do_not_hold_up_the_start_and_degrade_deep_healt
 async def test_deep_health_connects_to_the_own_listener_without_a_failed_handshake(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1, listen_address="0.0.0.0").start(nursery)
             before = dict(HANDSHAKE_FAILURES.values)
@@ -389,7 +389,7 @@ async def test_a_listener_that_does_not_take_connections_is_unhealthy(
     make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("novacron.network.component.PROBE_TIMEOUT_SECONDS", 0.05)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1).start(nursery)
             loop = node.network._accept_loop
@@ -422,7 +422,7 @@ async def test_a_taken_port_names_who_holds_it_and_the_key(make_node: MakeNode) 
 async def test_a_restart_takes_the_port_again_that_was_published(make_node: MakeNode) -> None:
     node = make_node(1)
     published = []
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         for _ in range(2):
             async with trio.open_nursery() as nursery:
                 await node.network.initialize(nursery)

@@ -26,7 +26,7 @@ from novacron.network.seeds import SelfDialledError
 from novacron.network.session import PeerSession
 from novacron.protocol.states import State
 from tests.network.conftest import MakeNode
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 OWN = "aaaa0000-0000-4000-8000-000000000000"
 FIRST = "bbbb1111-0000-4000-8000-000000000000"
@@ -254,7 +254,7 @@ async def test_who_wants_an_address_that_is_being_dialled_waits_for_the_same_ses
     async def reach() -> None:
         sessions.append(await world.contacts.reach("host:1"))
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             for _ in range(3):
                 nursery.start_soon(reach)
@@ -276,7 +276,7 @@ async def test_all_who_wait_for_an_attempt_get_its_error() -> None:
         except ConnectError as exc:
             errors.append(exc)
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             for _ in range(3):
                 nursery.start_soon(reach)
@@ -299,7 +299,7 @@ async def test_an_attempt_that_was_cancelled_is_taken_up_by_who_waits_for_it() -
     async def second() -> None:
         sessions.append(await world.contacts.reach("host:1"))
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(first)
             await trio.testing.wait_all_tasks_blocked()
@@ -340,7 +340,7 @@ def test_what_is_remembered_is_bounded() -> None:
 
 
 async def test_a_node_reaches_another_by_address_and_then_by_id(make_node: MakeNode) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2).start(nursery)
@@ -352,7 +352,7 @@ async def test_a_node_reaches_another_by_address_and_then_by_id(make_node: MakeN
             first.network.register_handler("echo", echo)
             session = await second.network.reach(first.address)
             assert session.node_id == first.id
-            assert await session.request("echo", b"served", within=60) == b"served"
+            assert await session.request("echo", b"served", within=DEADLINE) == b"served"
             assert await second.network.reach(first.id) is session
             assert await second.network.reach(first.address) is session
             # The other side knows it as well, without having dialled.
@@ -363,7 +363,7 @@ async def test_a_node_reaches_another_by_address_and_then_by_id(make_node: MakeN
 
 
 async def test_a_node_is_reached_again_by_id_after_its_session_ended(make_node: MakeNode) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2).start(nursery)
@@ -383,7 +383,7 @@ async def test_a_node_is_reached_again_by_id_after_its_session_ended(make_node: 
 
 
 async def test_a_seed_that_was_reached_on_demand_is_not_dialled_again(make_node: MakeNode) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2, seeds=(first.address,)).start(nursery)
@@ -400,7 +400,7 @@ async def test_a_seed_that_was_reached_on_demand_is_not_dialled_again(make_node:
 async def test_both_sides_that_reach_for_each_other_end_with_one_session(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2).start(nursery)
@@ -418,7 +418,7 @@ async def test_both_sides_that_reach_for_each_other_end_with_one_session(
 async def test_the_own_listener_and_a_dead_port_are_told_apart(
     make_node: MakeNode, reserved_port: int
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1).start(nursery)
             with pytest.raises(PeerIsSelfError):
@@ -433,7 +433,7 @@ async def test_a_network_that_stops_or_never_started_makes_no_session(make_node:
     node = make_node(1)
     with pytest.raises(NetworkStoppingError, match="not running"):
         await node.network.reach("127.0.0.1:1")
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await node.start(nursery)
             await node.network.drain()

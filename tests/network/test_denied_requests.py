@@ -16,7 +16,7 @@ from novacron.security import Role, Rule
 from novacron.security.access.policy import RULES
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import MakeNode, Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 async def test_a_denied_request_is_answered_with_a_status_of_its_own_and_recorded(
@@ -29,16 +29,16 @@ async def test_a_denied_request_is_answered_with_a_status_of_its_own_and_recorde
         return b"done"
 
     monkeypatch.setitem(RULES, "test.change", Rule(None, node=True, changes=True))
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2, seeds=(first.address,)).start(nursery)
             session = await second.wait_session(first)
             first.network.register_handler("test.change", handler)
-            assert await session.request("test.change", b"x", within=60) == b"done"
+            assert await session.request("test.change", b"x", within=DEADLINE) == b"done"
             monkeypatch.setitem(RULES, "test.change", Rule(Role.ADMIN, changes=True))
             with pytest.raises(RequestFailedError, match=r"test\.change") as caught:
-                await session.request("test.change", b"y", within=60)
+                await session.request("test.change", b"y", within=DEADLINE)
             # The session goes on: a peer of another version may ask for what it may no more.
             assert second.network.session(first.id) is session
             nursery.cancel_scope.cancel()
@@ -54,7 +54,7 @@ async def test_a_denied_request_is_answered_with_a_status_of_its_own_and_recorde
 async def test_a_peer_that_is_no_node_of_the_cluster_is_recorded(
     make_node: MakeNode, authority: Authority
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             nameless = Certificates(authority, "nobody", named=False)
@@ -94,7 +94,7 @@ async def test_a_peer_that_tls_turns_away_is_recorded_as_well(
         "expired": lambda: authority.issue(node_id(2), expired=True),
         "none": lambda: None,
     }[kind]()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             await trio.to_thread.run_sync(knock, first.address, shown)

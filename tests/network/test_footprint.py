@@ -15,6 +15,7 @@ from novacron.network.tcp_tls import TlsDialer
 from novacron.protocol.session import LocalParty
 from novacron.protocol.states import Role
 from tests.network.authority import Authority, Certificates, node_id
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
@@ -89,7 +90,7 @@ async def test_a_session_takes_little_memory(authority: Authority) -> None:
             after = await grow(20, SESSIONS)
             nursery.cancel_scope.cancel()
     process.terminate()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         await process.wait()
         await process.stdin.aclose()
         await process.stdout.aclose()

@@ -12,7 +12,7 @@ from novacron.network import id_conflicts
 from novacron.network.errors import NodeIdInUseError, RequestFailedError
 from novacron.network.session import PeerSession
 from tests.network.conftest import MakeNode, Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 @pytest.fixture(autouse=True)
@@ -49,7 +49,7 @@ async def complaint(node: Node) -> str:
 async def test_nothing_is_sent_to_either_of_two_nodes_under_one_id_and_both_say_so(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             original = await make_node(2).start(nursery)
             copy = await copy_of(original, make_node, 2).start(nursery)
@@ -69,12 +69,12 @@ async def test_nothing_is_sent_to_either_of_two_nodes_under_one_id_and_both_say_
                 assert f"in use at {other.address}" in await complaint(node)
                 session = await node.wait_session(one)
                 with pytest.raises(RequestFailedError, match="in use at"):
-                    await session.request("echo", b"", within=60)
+                    await session.request("echo", b"", within=DEADLINE)
             nursery.cancel_scope.cancel()
 
 
 async def test_when_one_of_the_two_stops_the_other_is_the_node(make_node: MakeNode) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             original = await make_node(2).start(nursery)
             copy = await copy_of(original, make_node, 2).start(nursery)
@@ -95,7 +95,7 @@ async def test_a_restored_node_takes_the_place_of_a_dead_one(
 ) -> None:
     """Whose session looks well still, as after a power cut: nobody has closed the connection."""
     monkeypatch.setattr(id_conflicts, "PING_TIMEOUT_SECONDS", 2)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             dead = await make_node(2).start(nursery)
             one = await make_node(1, seeds=(dead.address,)).start(nursery)
@@ -116,7 +116,7 @@ async def test_a_restored_node_takes_the_place_of_a_dead_one(
 async def test_two_nodes_under_one_id_that_meet_know_that_it_is_not_themselves(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             original = await make_node(2).start(nursery)
             copy = copy_of(original, make_node, 2, seeds=(original.address,))

@@ -16,7 +16,7 @@ from novacron.network.tcp_tls import TlsDialer, TlsIncoming
 from tests.network.authority import Certificates
 from tests.network.conftest import MakeNode
 from tests.network.memory import MemoryIncoming, MemoryListener, MemoryNetwork
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 class Crowd:
@@ -138,7 +138,7 @@ async def test_a_handler_that_breaks_ends_its_connection_only(
 async def test_real_connections_past_the_limit_wait_in_the_kernel(
     make_node: MakeNode, certificates: Callable[[int], Certificates]
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1, max_connections=1).start(nursery)
             dialer = TlsDialer(certificates(2).client_context)

@@ -12,7 +12,7 @@ from novacron.component import HealthDepth, HealthState
 from novacron.network.errors import NodeIdInUseError, PeerAmbiguousError, PeerIsSelfError
 from tests.network.authority import Authority, node_id
 from tests.network.conftest import MakeNode, Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 def names(node: Node) -> list[str]:
@@ -27,7 +27,7 @@ async def test_two_nodes_that_know_only_a_third_reach_each_other_by_name(
     make_node: MakeNode,
 ) -> None:
     """As in the cluster that the guide builds: all listen on every address, and say none."""
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1, listen_address="0.0.0.0").start(nursery)
             seed = f"127.0.0.1:{first.host_port[1]}"
@@ -47,7 +47,7 @@ async def test_two_nodes_that_know_only_a_third_reach_each_other_by_name(
 async def test_a_node_that_is_removed_is_forgotten_by_all_until_it_is_started_again(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2, seeds=(first.address,)).start(nursery)
@@ -101,7 +101,7 @@ async def test_members_find_each_other_after_a_restart_without_their_seed(
     roots = {number: tmp_path / str(number) for number in (2, 3)}
     for root in roots.values():
         root.mkdir()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             seeds = (first.address,)
@@ -160,7 +160,7 @@ async def test_a_removal_outlasts_dead_sessions_and_a_restart(
 ) -> None:
     """Without *probe_first*, the second learns of the removal as from a node of an earlier release."""
     monkeypatch.setattr("novacron.network.probes.PING_TIMEOUT_SECONDS", 0.05)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1, data=tmp_path).start(nursery)
             second = await make_node(2, seeds=(first.address,)).start(nursery)
@@ -191,7 +191,7 @@ async def test_a_removal_outlasts_dead_sessions_and_a_restart(
 async def test_a_reinstalled_host_replaces_its_former_identity_but_not_a_namesake(
     make_node: MakeNode, reserved_port: int
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             old, namesake, new = (
@@ -214,7 +214,7 @@ async def test_a_reinstalled_host_replaces_its_former_identity_but_not_a_namesak
 
 
 async def test_a_name_that_two_nodes_have_is_nobody_s(make_node: MakeNode) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = make_node(2, seeds=(first.address,))
@@ -232,7 +232,7 @@ async def test_who_has_met_neither_of_two_nodes_under_one_id_sends_to_neither(
 ) -> None:
     # The conflict may be passed on only with the periodic exchange.
     monkeypatch.setattr("novacron.network.members.PUSH_PULL_INTERVAL_SECONDS", 2.0)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             third = await make_node(3, seeds=(first.address,)).start(nursery)

@@ -7,13 +7,13 @@ import trio
 
 from novacron.security.errors import PeerRejectedError
 from tests.network.conftest import MakeNode, Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 async def test_a_revoked_node_says_that_it_was_since_when_and_what_to_do(
     make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = await make_node(2, seeds=(first.address,)).start(nursery)

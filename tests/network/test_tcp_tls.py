@@ -22,7 +22,7 @@ from novacron.protocol.events import ConnectionLostError
 from tests.clocks import slowed
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import MakeNode, Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 def failures(reason: str) -> float:
@@ -44,7 +44,7 @@ async def s_client(node: Node, *arguments: str) -> tuple[bytes, str]:
 async def test_a_foreign_client_without_a_certificate_gets_an_alert_and_no_byte(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1).start(nursery)
             before = failures("no_certificate")
@@ -60,7 +60,7 @@ async def test_a_foreign_client_without_a_certificate_gets_an_alert_and_no_byte(
 async def test_a_foreign_client_with_another_authoritys_certificate_learns_no_more(
     make_node: MakeNode, other_authority: Authority
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1).start(nursery)
             before = failures("untrusted")
@@ -78,7 +78,7 @@ async def test_a_foreign_client_with_another_authoritys_certificate_learns_no_mo
 async def test_tls_1_2_is_refused(
     make_node: MakeNode, certificates: Callable[[int], Certificates]
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1).start(nursery)
             before = failures("tls_version")
@@ -96,7 +96,7 @@ async def test_tls_1_2_is_refused(
 async def test_a_foreign_client_with_a_certificate_is_told_what_is_wrong_with_its_bytes(
     make_node: MakeNode, certificates: Callable[[int], Certificates]
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1, handshake_timeout=2.0).start(nursery)
             certificate, key = certificates(2).paths
@@ -115,7 +115,7 @@ async def test_a_foreign_client_with_a_certificate_is_told_what_is_wrong_with_it
     "greeting", [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"NCPP\x01\x01\x00\x00", b"\x00" * 64]
 )
 async def test_plain_text_gets_at_most_an_alert(make_node: MakeNode, greeting: bytes) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1).start(nursery)
             before = failures("not_tls")
@@ -132,7 +132,7 @@ async def test_plain_text_gets_at_most_an_alert(make_node: MakeNode, greeting: b
 async def test_a_client_that_says_nothing_is_dropped_at_the_handshake_deadline(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = await make_node(1, handshake_timeout=0.3).start(nursery)
             before = failures("handshake_timeout")
@@ -172,7 +172,7 @@ async def test_a_client_that_dribbles_its_first_message_is_dropped_at_the_same_d
 async def test_running_out_of_descriptors_pauses_accepting_and_then_goes_on(
     make_node: MakeNode,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
             second = make_node(2, seeds=(first.address,))
@@ -235,7 +235,7 @@ async def test_a_context_that_asks_for_no_certificate_is_not_a_way_in(
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
     client.verify_mode = ssl.CERT_NONE
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         listener = await open_tls_listener("127.0.0.1", 0, lambda: server)
         host, port = listener.address.split(":")
 

@@ -14,7 +14,7 @@ from novacron.network import Network
 from tests.network.authority import Authority, Identity, node_id
 from tests.network.conftest import View
 from tests.security.stand_ins import make_security
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 class RealNode:
@@ -41,7 +41,7 @@ class RealNode:
 
 
 async def test_a_node_on_its_own_authority_knows_itself(tmp_path: Path, reserved_port: int) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             node = RealNode(
                 1, tmp_path / "a", {}, port=reserved_port, seeds=(f"localhost:{reserved_port}",)
@@ -66,7 +66,7 @@ async def test_two_nodes_with_certificates_of_an_outside_authority_meet(
             "private_key": f"file:{key}",
         }
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = RealNode(1, tmp_path / "a", files(1))
             await first.start(nursery)
@@ -81,7 +81,7 @@ async def test_two_nodes_with_certificates_of_an_outside_authority_meet(
 
 
 async def test_two_nodes_on_their_own_authorities_do_not_trust_each_other(tmp_path: Path) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = RealNode(1, tmp_path / "a", {})
             await first.start(nursery)

@@ -33,12 +33,12 @@ from novacron.node.composition import boot_engine_options, component_classes, re
 from novacron.node.reload import Outcome, reload
 from tests.api.stand_ins import IdentityStandIn
 from tests.security.issuing import OutsideAuthority, key_pem, pem, write_private
+from tests.waiting import DEADLINE
 
 KEYS = {key.name: key for key in all_keys().values()}
 RELOADABLE = [name for name, key in KEYS.items() if key.reloadable]
 DEFAULTS = Settings.model_construct()
 RULE_FILES = "monitoring.alerts.rule_files"
-DEADLINE = 120.0
 
 
 class Node:

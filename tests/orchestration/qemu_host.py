@@ -35,7 +35,7 @@ from tests.orchestration.sites.memory_sites import MemorySites
 from tests.orchestration.twins import Switchboard
 from tests.real_node import running_node
 from tests.vm.launching import end_processes
-from tests.waiting import poll
+from tests.waiting import DEADLINE, poll
 
 MIB = 1024**2
 FEATURES = [one for one in component_classes() if issubclass(one, Feature)]
@@ -216,7 +216,7 @@ async def create(parts, name, **more):
 
 async def until(condition, what="it"):
     """Wait for what happens in its own time."""
-    with trio.move_on_after(90):
+    with trio.move_on_after(DEADLINE):
         while not poll(condition):
             await trio.sleep(0.02)
         return
@@ -261,7 +261,7 @@ async def boot_with_disk(parts, name="web", **more):
 async def answering(parts, name="web"):
     """Wait for the agent of a guest that starts."""
     guest = parts.power.guests[parts.inventory.find_vm(name).id]
-    with trio.fail_after(150):
+    with trio.fail_after(2 * DEADLINE):
         while not await guest.agent.ping():
             await trio.sleep(0.1)
 

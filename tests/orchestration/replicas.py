@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 from tests.orchestration.qemu_host import state, until
+from tests.waiting import DEADLINE
 
 
 async def write(parts, command, disk="root"):
@@ -15,7 +16,9 @@ async def write(parts, command, disk="root"):
     guest = parts.power.guests[parts.inventory.find_vm("db").id]
     for one in (command, "flush"):
         line = f'qemu-io -d device-{disk}/virtio-backend "{one}"'
-        assert not await guest.execute("human-monitor-command", {"command-line": line}, within=60)
+        assert not await guest.execute(
+            "human-monitor-command", {"command-line": line}, within=DEADLINE
+        )
 
 
 def content(path):

@@ -25,6 +25,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.pools import Pools
 from tests.orchestration.qemu_host import FEATURES, MIB, until
 from tests.real_node import BootFailedError, replacing, running_node
+from tests.waiting import DEADLINE
 
 SETTINGS = {
     "vm.reserved_disk_bytes": 0,
@@ -163,7 +164,7 @@ async def test_a_loop_that_keeps_crashing_degrades_its_component_until_it_recove
     broken, controller = True, Controller("count", reconcile, retry=RetryPolicy(delay=0.05))
     monkeypatch.setattr(MetricServices, "background_work", lambda self: [controller])
     async with running_node(root, SETTINGS) as node:
-        with trio.fail_after(90):
+        with trio.fail_after(DEADLINE):
             await until_health(HealthState.DEGRADED)
             broken = False
             await until_health(HealthState.HEALTHY)

@@ -29,6 +29,7 @@ from novacron.vm.spec import Vm
 from tests.clocks import resume
 from tests.network import conftest
 from tests.network.authority import Authority, Certificates, node_id
+from tests.waiting import DEADLINE
 
 LACKED_FEATURES = {
     "this": (),
@@ -136,7 +137,7 @@ async def test_a_method_without_a_handler_is_never_unknown(starting_pair, state,
     async with starting_pair() as pair:
         pair.peer.view.state = state
         with pytest.raises(RequestFailedError) as refused:
-            await pair.session.request("vm.room", b"{}", within=60)
+            await pair.session.request("vm.room", b"{}", within=DEADLINE)
         assert refused.value.status == STATUS_STARTING
         assert why in refused.value.why
 

@@ -5,6 +5,7 @@ import trio
 from novacron.vm.devices.tpm import Tpm
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.qemu_host import shell
+from tests.waiting import DEADLINE
 
 _OWNER, _INDEX = "40000001", "01500016"
 _EMPTY_PASSWORD = "00000009 40000009 0000 00 0000"
@@ -42,6 +43,6 @@ async def in_pool(parts, name="db") -> bytes:
 async def store_and_wait(parts, word: str, name="db") -> None:
     """Have the guest store *word*, and wait until that is in the pool."""
     assert await shell(parts, store(word), name) == word
-    with trio.fail_after(90):
+    with trio.fail_after(DEADLINE):
         while word.encode() not in await in_pool(parts, name):
             await trio.sleep(0.05)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.prerequisites import unavailable
+from tests.waiting import DEADLINE
 
 INSTALL = "-q install -y -o DPkg::Lock::Timeout=600 --no-install-recommends"
 
@@ -52,7 +53,7 @@ class Machine:
             env={"PATH": str(self.folder), **environment},
             capture_output=True,
             text=True,
-            timeout=120,
+            timeout=DEADLINE,
         )
 
 

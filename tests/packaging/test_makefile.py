@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import DEADLINE
+
 NODE = """#!/bin/sh
 # Stands where the virtual environment's interpreter would, and shows how it was called.
 trap 'echo stopped in order; exit 0' TERM INT
@@ -55,7 +57,7 @@ def make(folder: Path, *arguments: str, **environment: str) -> subprocess.Comple
         env={**_environment(), **environment},
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=False,
     )
 
@@ -125,7 +127,7 @@ def test_make_succeeds_when_the_node_is_told_to_stop(
     children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
     assert len(children) == 1, "the node is make's own child"
     os.kill(int(children[0]), signal.SIGTERM)
-    output, errors = process.communicate(timeout=120)
+    output, errors = process.communicate(timeout=DEADLINE)
     assert process.returncode == 0
     assert "stopped in order" in output
     assert errors == ""
@@ -140,7 +142,7 @@ def test_a_signal_stops_the_node_in_order_before_make_ends(
         os.killpg(process.pid, number)  # what a terminal does at Ctrl-C
     else:
         process.send_signal(number)
-    output, _ = process.communicate(timeout=120)
+    output, _ = process.communicate(timeout=DEADLINE)
     assert "stopped in order" in output
 
 

@@ -12,6 +12,7 @@ from bench.servers.softhsm import SoftHsm
 from novacron.security.keys.master import Pkcs11Options
 from novacron.security.keys.pkcs11 import Pkcs11Client
 from novacron.security.keys.pkcs11_uri import parse
+from tests.waiting import DEADLINE
 
 _SOURCE = Path(__file__).with_name("faulty_module.c")
 
@@ -46,7 +47,7 @@ class Bench:
             compiler = os.environ.get("CC", "cc")
             flags = ["-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror"]
             command = [compiler, *flags, "-o", str(module), str(_SOURCE), "-ldl"]
-            subprocess.run(command, check=True, timeout=120)
+            subprocess.run(command, check=True, timeout=DEADLINE)
         self.module = str(module)
         self.environ["NOVACRON_TEST_MODULE"] = str(self.hsm.module)
         self.environ["NOVACRON_TEST_FAULT"] = fault

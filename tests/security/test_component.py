@@ -12,8 +12,7 @@ import trio
 from novacron.component import HealthDepth, HealthState
 from novacron.security import Role
 from tests.security.stand_ins import make_security, tree, verified
-
-DEADLINE = 120.0
+from tests.waiting import DEADLINE
 
 
 async def test_first_boot_makes_everything_and_a_warm_boot_changes_no_key(tmp_path: Path) -> None:
@@ -77,9 +76,11 @@ trio.run(main)
 
 def test_a_warm_boot_imports_no_cryptography(tmp_path: Path, repository: Path) -> None:
     command = [sys.executable, "-c", WARM, str(tmp_path)]
-    first = subprocess.run(command, cwd=repository, capture_output=True, text=True, timeout=120)
+    first = subprocess.run(
+        command, cwd=repository, capture_output=True, text=True, timeout=DEADLINE
+    )
     assert first.returncode == 0, first.stderr
     assert "cryptography.x509" in first.stdout
-    warm = subprocess.run(command, cwd=repository, capture_output=True, text=True, timeout=120)
+    warm = subprocess.run(command, cwd=repository, capture_output=True, text=True, timeout=DEADLINE)
     assert warm.returncode == 0, warm.stderr
     assert warm.stdout.strip() == "[]"

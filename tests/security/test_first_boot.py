@@ -21,8 +21,8 @@ from novacron.security.audit import recovery as audit_recovery
 from novacron.security.errors import StorageFailedError
 from novacron.security.pki import material
 from tests.security.stand_ins import make_security, tree, verified
+from tests.waiting import DEADLINE
 
-DEADLINE = 120.0
 WRITERS = (audit_head, audit_recovery, storage)
 
 

@@ -14,6 +14,7 @@ from novacron.security.errors import StorageFailedError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki.revocations import Revocations
 from tests.security.stand_ins import make_security, prepared
+from tests.waiting import DEADLINE
 
 
 def hide(path: Path) -> None:
@@ -53,7 +54,7 @@ def test_a_list_of_revoked_certificates_is_reported_and_not_forgotten(tmp_path: 
 async def test_the_upkeep_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "FILE_POLL_INTERVAL_SECONDS", 0.01)
     security, _ = make_security(tmp_path)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             await security.initialize(nursery)
             await security._boot_recorded.wait()

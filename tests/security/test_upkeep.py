@@ -28,7 +28,7 @@ from novacron.security.component import (
 from novacron.security.errors import AuditUnavailableError, ClockSetBackError, StorageFailedError
 from tests.chaos.faults import no_room
 from tests.security.stand_ins import StandInNode, make_security, verified
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 DAY = 86400.0
 
@@ -184,7 +184,7 @@ async def test_a_quiet_node_is_healthy_again_once_its_audit_log_can_be_written(
     async with running(tmp_path) as (security, _):
         assert await health(security) is HealthState.DEGRADED
         monkeypatch.undo()
-        with trio.fail_after(120):
+        with trio.fail_after(DEADLINE):
             while await health(security) is not HealthState.HEALTHY:
                 await trio.sleep(0.01)
     assert actions(security) == ["node.start", "audit.resumed", "node.stop"]
@@ -202,7 +202,7 @@ async def test_the_warning_of_a_boot_without_an_audit_log_ends_with_its_cause(
         assert await health(security) is HealthState.DEGRADED
         assert "audit log" in node.said[0]
         monkeypatch.undo()
-        with trio.fail_after(120):
+        with trio.fail_after(DEADLINE):
             while await health(security) is not HealthState.HEALTHY:
                 await trio.sleep(0.01)
         assert node.said == []
@@ -330,7 +330,7 @@ async def test_a_boot_on_a_full_disk_makes_up_its_renewals_and_its_audit_records
             with pytest.raises(AuditUnavailableError):
                 await security.record("vm.delete", "vm:web")
             filled.close()
-            with trio.fail_after(120):
+            with trio.fail_after(DEADLINE):
                 while await health(security) is not HealthState.HEALTHY:
                     await trio.sleep(0.01)
             assert security.certificates.material.serial != serial

@@ -7,6 +7,7 @@ from novacron.tasks import queue
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from tests.tasks.test_queue import tasks_on
+from tests.waiting import DEADLINE
 
 
 class Fail(TaskArguments):
@@ -84,7 +85,7 @@ async def test_it_outlasts_a_restart_and_finishes_by_itself(tmp_path, pool, monk
     async with tasks_on(tmp_path, prepare=pool.register) as tasks:
         assert tasks.pending_rollback("web") is not None
         pool.mounted = True
-        with trio.fail_after(60):
+        with trio.fail_after(DEADLINE):
             while tasks.pending_rollback("web"):
                 await trio.sleep(0.01)
         assert pool.done == ["overlay"]

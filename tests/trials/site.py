@@ -20,6 +20,7 @@ from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine
 from novacron.cluster.state.etcd.member import Member
 from novacron.data_directory import DataDirectory
+from novacron.pacing import timeouts
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 from novacron.vm.storage.qcow2 import is_in_use
 from novacron.vm.storage.volumes import directory_of
@@ -28,8 +29,9 @@ from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import ANY_HOST, NodeProcess
 from tests.trials.counters import Counters, build_image
 from tests.vm.launching import end_processes
+from tests.waiting import DEADLINE
 
-PATIENCE = 240.0
+PATIENCE = 2 * DEADLINE
 NAMES = tuple(f"node-{letter}" for letter in "abcdefg")
 SHOWN = ("time", "message", "vm", "peer")
 
@@ -59,7 +61,9 @@ class Host(Machine):
 
     def run(self, *arguments: str, fails: int = 0) -> str:
         if self.release is not None:
-            return self.namespace.run(["env", "-C", str(self.release), *self.command(*arguments)])
+            # An earlier release warns about the variable, which it does not know.
+            there = ["env", "-u", timeouts.VARIABLE, "-C", str(self.release)]
+            return self.namespace.run([*there, *self.command(*arguments)])
         with self.namespace.entered():
             return super().run(*arguments, fails=fails)
 

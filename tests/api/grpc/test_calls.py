@@ -39,6 +39,7 @@ from tests.api.vm_layer import (
     parts,
 )
 from tests.http.test_http2 import Peer, opened, request
+from tests.waiting import DEADLINE
 
 
 def assert_same(message: Any, plain: Any) -> None:
@@ -118,7 +119,7 @@ async def test_the_gate_judges_and_records_calls(node: Node, web: Vm) -> None:
 
 async def test_a_token_has_one_allowance_for_rest_and_grpc(node: Node) -> None:
     async with connected(node, rate_limit=0.001, rate_burst=2) as client:
-        async with httpx.AsyncClient(headers=client.options["metadata"], timeout=60) as rest:
+        async with httpx.AsyncClient(headers=client.options["metadata"], timeout=DEADLINE) as rest:
             assert (await rest.get(f"{base_url(node)}/api/v1/version")).is_success
         await client.call("Version")
         status, _, trailers = await failure(client.call("Version"))

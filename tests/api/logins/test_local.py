@@ -33,7 +33,7 @@ from tests.api.logins.people import HOME, PASSWORD, SEED, Visitor, admin_of, ser
 from tests.api.nodes import Node, Pair, running
 from tests.api.vm_layer import SMALL_VM, Guest, create_vm, done
 from tests.api.websocket.test_streams import opened
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.slow
 
@@ -116,7 +116,7 @@ async def test_a_person_logs_in_on_one_node_and_is_named_on_the_other(
         request = {"name": "eve", "role": "admin", "password": PASSWORD}
         call = RelayedRequest(name="user.add", request=request, credential=credential, address=HOME)
         session = b.real[Network].session(a.id)
-        body = await session.request(METHOD, call.model_dump_json().encode(), within=120)
+        body = await session.request(METHOD, call.model_dump_json().encode(), within=DEADLINE)
         assert RelayedResponse.model_validate_json(body).status == 401
 
     assert await guest.refusal("my-password-in-the-wrong-field") == "login.refused"

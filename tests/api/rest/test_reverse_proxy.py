@@ -23,6 +23,7 @@ from tests.api.routes import ACTIONS
 from tests.api.test_gate import certificate_der
 from tests.api.vm_layer import Guest, Vm, ended
 from tests.nginx import PATH_PREFIX, PROXY_ADDRESS, nginx
+from tests.waiting import DEADLINE
 
 PEER = "192.0.2.7"
 """Where :func:`calling` calls from."""
@@ -138,7 +139,7 @@ async def test_the_prefix_may_be_stripped_or_not_and_a_reload_changes_it(node: N
     token = bearer(await node.token(Role.VIEWER))
     async with (
         serving(api),
-        httpx.AsyncClient(base_url=base_url(node), timeout=60, trust_env=False) as client,
+        httpx.AsyncClient(base_url=base_url(node), timeout=DEADLINE, trust_env=False) as client,
     ):
         await api.reload(ApiSettings(port=0, path_prefix="/lab/vms/"))
         for prefix in ("/lab/vms", ""):
@@ -207,7 +208,7 @@ def test_the_shipped_nginx_answers_for_a_stopped_node_with_a_problem_document(
 ) -> None:
     with nginx(tmp_path / "nginx", f"127.0.0.1:{free_port()}") as proxy:
         answer = httpx.post(
-            proxy.url + CHANGE, verify=proxy.tls_context(), trust_env=False, timeout=60
+            proxy.url + CHANGE, verify=proxy.tls_context(), trust_env=False, timeout=DEADLINE
         )
     assert (answer.status_code, answer.headers["content-type"]) == (502, "application/problem+json")
     assert answer.json()["code"] == "proxy.bad_gateway"

@@ -20,6 +20,7 @@ from tests.api.calling import base_url, serving
 from tests.api.nodes import Node
 from tests.api.vm_layer import Guest, Vm, parts
 from tests.api.websocket.test_streams import opened, refusal
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture
@@ -44,7 +45,7 @@ async def rest_of(stream: WebSocketConnection) -> tuple[list[Any], int]:
 
 async def get(node: Node, path: str) -> httpx.Response:
     headers = {"authorization": f"Bearer {await node.token(Role.VIEWER)}"}
-    async with httpx.AsyncClient(headers=headers, timeout=60, verify=False) as client:
+    async with httpx.AsyncClient(headers=headers, timeout=DEADLINE, verify=False) as client:
         return await client.get(f"{base_url(node)}/api/v1{path}")
 
 

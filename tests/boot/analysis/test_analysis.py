@@ -12,6 +12,7 @@ from novacron.boot.analysis.text import duration
 from novacron.boot.report_store import ReportStore
 from novacron.data_directory import DataDirectory
 from tests.boot.reports import retried_report, small_report
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture
@@ -116,6 +117,6 @@ def test_analysing_imports_neither_trio_nor_any_third_party_module() -> None:
         "print(*{name.partition('.')[0] for name in set(sys.modules) - before})"
     )
     output = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=30
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=DEADLINE
     ).stdout
     assert set(output.split()) <= set(sys.stdlib_module_names) | {"novacron"}

@@ -22,6 +22,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tests.waiting import DEADLINE
+
 NODE, MEMBER, OUTSIDER = 61001, 61002, 61003
 GROUP = "daemon"
 """Stands in for novacron-admin: every system has it."""
@@ -78,8 +80,8 @@ class Host:
     def close(self) -> None:
         if self.node is not None:
             self.node.terminate()
-            self.node.wait(120)
-        self._process.communicate(timeout=60)
+            self.node.wait(DEADLINE)
+        self._process.communicate(timeout=DEADLINE)
 
     def run(self, who: str, *arguments: str, interrupt: bool = False) -> Result:
         """Fails if the command uses a path with the wrong rights. With *interrupt*, it gets a Ctrl-C
@@ -128,7 +130,7 @@ def boot(data: Path, configuration: Path, uid: int) -> subprocess.Popen[bytes]:
         env={"PATH": os.environ["PATH"], "HOME": str(data)},
         stdout=subprocess.DEVNULL,
     )
-    deadline = time.monotonic() + 120
+    deadline = time.monotonic() + DEADLINE
     while not ready.exists():
         if node.poll() is not None or time.monotonic() > deadline:
             node.kill()

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.admin.host import MEMBER, NODE, Host, boot
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +31,7 @@ def inbox(host: Host) -> Iterator[Path]:
         assert "systemctl stop novacron" in host.run("sudo", *join).err
         host.ok("member", "stop")
         assert host.node is not None
-        host.node.wait(120)
+        host.node.wait(DEADLINE)
         for who in ("sudo", "member"):
             assert "systemctl start novacron" in host.run(who, "status").err
             assert "systemctl start novacron" in host.ok(who, *join)
@@ -40,7 +41,7 @@ def inbox(host: Host) -> Iterator[Path]:
         yield data / "transfers"
     finally:
         first.terminate()
-        first.wait(120)
+        first.wait(DEADLINE)
 
 
 @pytest.mark.slow
@@ -93,7 +94,7 @@ def test_a_backup_from_a_home_is_restored(host: Host, inbox: Path) -> None:
     host.ok("member", "database", "backup", "saved.ncb")
     host.ok("sudo", "stop")
     assert host.node is not None
-    host.node.wait(120)
+    host.node.wait(DEADLINE)
     for who in ("sudo", "member"):
         host.ok(who, "database", "restore", "saved.ncb", "--yes")
     assert host.strangers() == []

@@ -13,6 +13,7 @@ from novacron.data_directory import DataDirectory
 from novacron.files.lock import DataDirectoryUnusableError, check_owner
 from novacron.system import exits, installation
 from tests.cli.admin.host import MEMBER, NODE, Host
+from tests.waiting import DEADLINE
 
 
 @pytest.mark.parametrize(
@@ -77,7 +78,7 @@ def test_an_interrupt_reaches_a_command_in_the_service(host: Host) -> None:
 
 def test_root_boots_no_node_on_another_users_data(host: Host) -> None:
     command = [sys.executable, "-m", "novacron", "boot", "--data-dir", str(host.data)]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE, check=False)
     assert (result.returncode, "Refusing to boot" in result.stderr) == (1, True)
 
 

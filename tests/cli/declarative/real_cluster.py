@@ -26,7 +26,7 @@ from novacron.orchestration.networks import host_fit, nic_publisher, survey
 from novacron.orchestration.networks.records import GuestNetwork
 from tests.api.nodes import Node, running
 from tests.vm.backups.repositories import PASSWORD, quick_repository
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 LAN = [(ip_address("192.0.2.1"), ip_network("192.0.2.0/24"))]
 """Where outside addresses are. Nothing is sent there: these nodes leave the host's network alone."""
@@ -53,7 +53,7 @@ class RealCluster:
         self._http = httpx.Client(
             base_url=f"{node.real.url}/api/v1",
             headers={"authorization": f"Bearer {node.real.admin_token}"},
-            timeout=120,
+            timeout=DEADLINE,
             trust_env=False,
             verify=False,
         )

@@ -18,9 +18,11 @@ from typing import Any
 import pytest
 
 from novacron.data_directory import DataDirectory
+from novacron.pacing.timeouts import hang_timeout
 from tests.api.samples import transfer_view
 from tests.cli.conftest import HANG_UP, Answers, write_node
 from tests.cli.node.test_status import at
+from tests.waiting import DEADLINE
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -234,7 +236,7 @@ def test_a_node_that_restarts_is_waited_for(run: Run, node: DataDirectory, rest:
     status, out, err = run("send", "/a", "n:b", *at(node))
     assert status == 0
     assert "closed the connection" in err
-    assert "waiting up to 120 s" in err
+    assert f"waiting up to {hang_timeout(120):g} s" in err
     assert err.count("reconnected") == 1
     assert out.startswith("sent 2 files")
 
@@ -244,7 +246,7 @@ def test_a_node_that_comes_back_elsewhere_is_found(
 ) -> None:
     starting(rest, (200, MOVING), (200, HANG_UP), (200, DONE))
     gone = subprocess.Popen([sys.executable, "-c", ""])
-    gone.wait(60)
+    gone.wait(DEADLINE)
 
     class Restarting(list[tuple[int, Any]]):
         """Says at the hang-up that no node runs, and a little later that one does again."""
@@ -288,13 +290,13 @@ def command(node: DataDirectory, *arguments: str) -> list[str]:
 
 def interrupted(process: subprocess.Popen[str], rest: Answers) -> str:
     """Standard error of *process*, sent SIGINT once it has looked at its transfer."""
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + DEADLINE
     while not rest.asked:
         assert process.poll() is None, process.communicate()
         assert time.monotonic() < deadline
         time.sleep(0.02)
     process.send_signal(signal.SIGINT)
-    return process.communicate(timeout=120)[1]
+    return process.communicate(timeout=DEADLINE)[1]
 
 
 def start(node: DataDirectory, *arguments: str) -> subprocess.Popen[str]:
@@ -353,8 +355,8 @@ def test_a_terminal_gets_a_bar_that_is_gone_at_the_end(node: DataDirectory, rest
         drawn: list[bytes] = []
         reader = threading.Thread(target=read_all, args=(main_end, drawn))
         reader.start()
-        out = process.communicate(timeout=120)[0].decode()
-        reader.join(60)
+        out = process.communicate(timeout=DEADLINE)[0].decode()
+        reader.join(DEADLINE)
     finally:
         os.close(main_end)
     shown = b"".join(drawn).decode()

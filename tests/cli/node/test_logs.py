@@ -16,6 +16,7 @@ import pytest
 from novacron.cli.node.logs import LogFiles, NoLogError
 from novacron.data_directory import DataDirectory
 from novacron.log.writer import LogWriter
+from tests.waiting import DEADLINE
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -170,4 +171,4 @@ def test_follow_prints_what_comes_until_it_is_interrupted(data_directory: DataDi
         write(data_directory, line(2))
         assert "message 2" in process.stdout.readline()
         process.send_signal(signal.SIGINT)
-        assert process.wait(60) == 130
+        assert process.wait(DEADLINE) == 130

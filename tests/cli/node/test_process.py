@@ -16,6 +16,7 @@ from novacron.cli.node import process
 from novacron.data_directory import DataDirectory
 from novacron.files.lock import DataDirectoryLock
 from tests.integration.node_process import NodeProcess
+from tests.waiting import DEADLINE
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -104,7 +105,7 @@ def test_a_stop_that_takes_too_long_is_said_and_no_second_signal_forces_it(
             assert " 1 s" in err
             assert "--force" in err
         assert run("stop", "--force", *at)[0] == 0
-        assert node.wait(60) == 0
+        assert node.wait(DEADLINE) == 0
 
 
 def test_another_users_node_is_named_with_who_may(

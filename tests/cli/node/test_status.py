@@ -24,6 +24,7 @@ from novacron.cli.parser import build_parser
 from novacron.data_directory import DataDirectory
 from novacron.errors import NovaCronError
 from tests.cli.conftest import Answers, write_node
+from tests.waiting import DEADLINE
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -212,7 +213,7 @@ def test_no_node_is_said_with_what_to_do(run: Run, tmp_path: Path, error_codes: 
 
 def test_a_file_left_by_a_dead_node_is_recognised(run: Run, node: DataDirectory) -> None:
     dead = subprocess.Popen([sys.executable, "-c", ""])
-    dead.wait(60)
+    dead.wait(DEADLINE)
     write_node(node, dead.pid, "127.0.0.1:1")
     assert f"stale: process {dead.pid}" in fails(run, *at(node))
 

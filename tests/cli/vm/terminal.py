@@ -9,6 +9,8 @@ import subprocess
 import sys
 import termios
 
+from tests.waiting import DEADLINE
+
 COMMAND = [sys.executable, "-m", "novacron"]
 
 
@@ -37,7 +39,7 @@ class Terminal:
         os.write(self.ours, keys)
 
     def wait_exit(self) -> int:
-        status = self.process.wait(60)
+        status = self.process.wait(DEADLINE)
         while select.select([self.ours], [], [], 0.2)[0]:
             self.shown += os.read(self.ours, 65536)
         return status

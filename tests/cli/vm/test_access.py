@@ -21,6 +21,7 @@ from tests.cli.node.test_status import at
 from tests.cli.streams import Peer
 from tests.cli.vm.stand_in import VM, vm_view
 from tests.cli.vm.terminal import COMMAND, Terminal
+from tests.waiting import DEADLINE
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -134,7 +135,7 @@ def test_a_port_is_standard_input_and_output(node: DataDirectory, rest: Answers)
     rest.streams[f"{VMS}/web/port/80"] = answer
     command = [*COMMAND, "vm", "port", "web", "80", *at(node)]
     content = os.urandom(300_000)
-    done = subprocess.run(command, input=content, capture_output=True, timeout=60, check=True)
+    done = subprocess.run(command, input=content, capture_output=True, timeout=DEADLINE, check=True)
     expected = b"".join(content[start : start + 1000][::-1] for start in range(0, 300_000, 1000))
     assert done.stdout == expected
     assert done.stderr == b""
@@ -144,7 +145,7 @@ def test_a_stream_that_breaks_says_the_nodes_reason(node: DataDirectory, rest: A
     rest.streams[f"{VMS}/web/port/80"] = lambda peer: peer.close(1011, "the guest reset it")
     command = [*COMMAND, "vm", "port", "web", "80", *at(node)]
     done = subprocess.run(
-        command, stdin=subprocess.DEVNULL, capture_output=True, timeout=60, text=True
+        command, stdin=subprocess.DEVNULL, capture_output=True, timeout=DEADLINE, text=True
     )
     assert done.returncode == 1
     assert (
@@ -189,7 +190,7 @@ def test_a_command_reads_what_is_piped_to_it(node: DataDirectory, rest: Answers)
     answer = {"exit_code": 0, "stdout": encoded, "stderr": "", "truncated": False}
     rest.by_path[f"{VMS}/web/exec"] = (200, answer)
     command = [*COMMAND, "vm", "exec", *at(node), "web", "cat"]
-    done = subprocess.run(command, input=content, capture_output=True, timeout=60, check=True)
+    done = subprocess.run(command, input=content, capture_output=True, timeout=DEADLINE, check=True)
     assert rest.posted[0][1]["input"] == encoded
     assert done.stdout == content
 
@@ -226,7 +227,7 @@ def test_ssh_is_run_with_the_node_as_its_way(
     ):
         command = [*COMMAND, "vm", "ssh", *at(node), *line]
         done = subprocess.run(
-            command, env=environment, capture_output=True, text=True, timeout=60, check=True
+            command, env=environment, capture_output=True, text=True, timeout=DEADLINE, check=True
         )
         assert done.stdout.splitlines() == [shown.replace("ID", VM), "HELLO"]
 
@@ -252,7 +253,7 @@ def test_a_screen_is_a_port_for_viewers(node: DataDirectory, rest: Answers) -> N
                     viewer.sendall(b"ABC")
                     assert viewer.recv(100) == b"abc"
             process.send_signal(signal.SIGINT)
-            assert process.wait(60) == 130
+            assert process.wait(DEADLINE) == 130
         finally:
             process.kill()
 

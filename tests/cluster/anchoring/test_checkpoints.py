@@ -23,6 +23,7 @@ from tests.api.cluster import Clock, Shared, postgresql_store, sqlite_store
 from tests.security.rewriting import cut, records, rewrite
 from tests.security.stand_ins import NODE_ID, OTHER_ID, prepared
 from tests.servers import Cluster
+from tests.waiting import DEADLINE
 
 SCHEMA = re.search(r"CREATE TABLE audit_anchor \(.*?\n\)", SQLITE_SNAPSHOT.read_text(), re.DOTALL)
 
@@ -72,7 +73,7 @@ async def opened(engine: str, request: pytest.FixtureRequest, path: Path) -> Asy
 
 @pytest.fixture(params=["sqlite", "postgresql"])
 async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Node]:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with opened(request.param, request, tmp_path) as store:
             assert SCHEMA is not None
             await store.execute(SCHEMA.group().replace("DOUBLE", "DOUBLE PRECISION"))

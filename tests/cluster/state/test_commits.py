@@ -20,6 +20,7 @@ from novacron.cluster.state.errors import (
 )
 from novacron.cluster.state.store import Delete, Expect, Put
 from novacron.data_directory import DataDirectory
+from tests.waiting import DEADLINE
 
 
 class Faulty:
@@ -75,12 +76,12 @@ async def test_each_commit_applies_once_despite_lost_and_late_messages(
             entry = await store.get(key)
             value = int(entry.value) if entry is not None else 0
             expected = [Expect(key, None if entry is None else entry.revision)]
-            if await store.commit(expected, [Put(key, str(value + 1).encode())], within=60):
+            if await store.commit(expected, [Put(key, str(value + 1).encode())], within=DEADLINE):
                 made[key] += 1
 
     async def write(store: StateClient, key: str) -> None:
         for number in range(12):
-            await store.put(key, str(number).encode(), within=60)
+            await store.put(key, str(number).encode(), within=DEADLINE)
 
     begin = (await StateClient("reader", lambda: [state]).list("")).revision
     async with trio.open_nursery() as nursery:

@@ -27,6 +27,7 @@ from novacron.cluster.state.voters.maintenance import reclaim_space
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
 from tests.cluster.state.stores import etcd_store
+from tests.waiting import DEADLINE
 
 
 async def test_a_watch_from_before_a_compaction_says_so(etcd: EtcdCluster) -> None:
@@ -163,7 +164,7 @@ async def test_an_answer_in_plain_text_is_repeated() -> None:
     member = Member(Address(cluster.members[0].url))
     try:
         cluster.members[0].start()
-        with trio.fail_after(60):
+        with trio.fail_after(DEADLINE):
             while True:
                 with pytest.raises(StateUnavailableError) as raised:
                     await member.get_etcd_status()

@@ -18,6 +18,7 @@ from tests.cluster.state.linearizability import Call, is_linearizable
 from tests.cluster.state.stores import etcd_store
 from tests.cluster.state.workload import Workload
 from tests.sampling import EVERY
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
@@ -86,7 +87,7 @@ async def test_without_a_majority_nothing_is_answered_but_what_may_be_old(
             assert entry is not None
             assert entry.value == b"1"
             etcd.members[1].start()
-            revision = await store.put("a", b"2", within=60)
+            revision = await store.put("a", b"2", within=DEADLINE)
             while (change := (await _next(watch))[0]).revision < revision:
                 pass
             assert change.value == b"2"

@@ -48,7 +48,7 @@ from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
 from tests.clocks import resume, slowed
 from tests.cluster.state.nodes import StateNode, state_nodes
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 @pytest.fixture(autouse=True)
@@ -131,7 +131,7 @@ async def test_the_copy_wins_over_a_restored_only_voter(tmp_path: Path) -> None:
         await first.service.voter.stop()
         shutil.copytree(state / "etcd" / "data", tmp_path / "older")
         first.restart_voter()
-        written = await first.service.store.put("a", b"1", within=60)
+        written = await first.service.store.put("a", b"1", within=DEADLINE)
         await until(lambda: second.service.status_report().revision >= written.number)
         await first.stop()
         shutil.rmtree(state / "etcd" / "data")
@@ -142,7 +142,7 @@ async def test_the_copy_wins_over_a_restored_only_voter(tmp_path: Path) -> None:
         with pytest.raises(VoterRefusedError, match="still has"):
             await reset.start_over(first.service, others_stay_off=True)
         await recover(second.service, others_stay_off=True)
-        entry = await first.service.store.get("a", within=60)
+        entry = await first.service.store.get("a", within=DEADLINE)
         assert entry is not None
         assert entry.value == b"1"
         await first.stop()
@@ -157,13 +157,13 @@ async def check_a_non_voter_changes_no_voters(voter: StateNode, other: StateNode
         recovered_list(known.origin + 9, "embedded", other.id),
     ):
         report = encode_voter_report(other.service.status_report()._replace(keepers=claimed))
-        await session.request(REPORT_METHOD, report, within=60)
+        await session.request(REPORT_METHOD, report, within=DEADLINE)
         assert voter.service.voter_list.current == known
     with pytest.raises(VoterRequiredError):
         raise_for_error(
             unpack(
                 await session.request(
-                    ASSIGN_MEMBER_METHOD, encode_message_body({"seating": None}), within=60
+                    ASSIGN_MEMBER_METHOD, encode_message_body({"seating": None}), within=DEADLINE
                 )
             )
         )

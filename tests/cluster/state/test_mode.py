@@ -19,7 +19,7 @@ from novacron.cluster.state.status import build_cluster_status
 from novacron.cluster.state.store import Put
 from novacron.cluster.state.tolerance import why_no_failover
 from tests.cluster.state.nodes import state_nodes
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 PAGE = Path(__file__).parents[3] / "docs" / "internals" / "state.md"
 
@@ -105,7 +105,7 @@ async def in_mode(node, wanted):
 
 async def write_known(nodes):
     await until(lambda: all(len(node.trust.network.nodes()) == len(nodes) for node in nodes))
-    await nodes[0].service.store.put("known", b"1", within=60)
+    await nodes[0].service.store.put("known", b"1", within=DEADLINE)
     for node in nodes:
         await node.service.store.put(prefix_of(node.id) + "known", b"1")
 

@@ -12,6 +12,7 @@ import trio
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.store import Change, Expect, Put, Revision, StateStore
 from tests.cluster.state.linearizability import Call, is_linearizable
+from tests.waiting import DEADLINE
 
 KEYS = 4
 TURN = 1000
@@ -38,7 +39,7 @@ class Workload:
                 for store in stores:
                     nursery.start_soon(self._client, store, until)
             last = await stores[0].put(f"{self.at}end", b"")
-            with trio.fail_after(60):
+            with trio.fail_after(DEADLINE):
                 while not self.seen or self.seen[-1].revision < last:
                     await trio.sleep(0.01)
             watching.cancel_scope.cancel()

@@ -13,7 +13,7 @@ from novacron.security.pki.own_material import OwnMaterial
 from novacron.security.pki.revocations import Revocations
 from novacron.security.pki.rotation import CaRotation, RotationProgress
 from tests.cluster.cluster import TrustNode
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 def rotation_of(node: TrustNode) -> CaRotation:
@@ -58,7 +58,7 @@ async def ready(node: TrustNode) -> RotationProgress:
         found[:] = [await trio.to_thread.run_sync(lambda: rotation_of(node).progress())]
         return not found[0].lagging_nodes
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         while not await look():
             await trio.sleep(0.05)
     return found[0]

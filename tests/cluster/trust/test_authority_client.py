@@ -30,6 +30,7 @@ from tests.cluster.trust.test_issuer import Holder
 from tests.cluster.trust.test_joining import grant_to, opened, prepared
 from tests.security.stand_ins import OTHER_ID
 from tests.security.tls import SECONDS_A_DAY
+from tests.waiting import DEADLINE
 
 SECRET = "ncj_0123456789abcdef_" + "s" * 43
 REQUEST = b"-----BEGIN CERTIFICATE REQUEST-----"
@@ -53,7 +54,7 @@ class Listener:
             except OSError:
                 return
             with connection:
-                connection.settimeout(60)
+                connection.settimeout(DEADLINE)
                 try:
                     self.reports += self._converse(connection) or b""
                 except OSError:
@@ -62,7 +63,7 @@ class Listener:
     def close(self) -> None:
         self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
-        self._thread.join(60)
+        self._thread.join(DEADLINE)
 
 
 @pytest.fixture

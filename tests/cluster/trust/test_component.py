@@ -23,14 +23,14 @@ from novacron.security.errors import PeerRejectedError
 from novacron.security.pki.authority_copy import VoterAuthority
 from novacron.security.pki.inspection import load_certificates
 from tests.cluster.cluster import TrustNode
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 Cluster = tuple[TrustNode, TrustNode, TrustNode]
 
 
 @asynccontextmanager
 async def running(*nodes: TrustNode) -> AsyncIterator[trio.Nursery]:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             yield nursery
             for node in nodes:
@@ -75,7 +75,7 @@ async def test_a_revoked_node_is_refused_also_where_only_another_passed_it_on(
         # It knocks again, at the third by its seed and at the second by hand, and is not let in.
         with pytest.raises(NovaCronError):
             await stranger.network.reach(second.address)
-            await stranger.network.session(second.id).request("trust.state", b"", within=60)
+            await stranger.network.session(second.id).request("trust.state", b"", within=DEADLINE)
         assert second.network.session(stranger.id) is None
         assert third.network.session(stranger.id) is None
         # Whoever is not on the list goes on.
@@ -157,7 +157,7 @@ async def test_a_list_that_is_older_or_forged_is_not_taken(tmp_path: Path) -> No
             second.network.remove_handler("trust.crl")
             second.network.register_handler("trust.crl", lie)
             session = await second.session(third)
-            await session.request(STATE, state, within=60)
+            await session.request(STATE, state, within=DEADLINE)
             await until(lambda: not third.trust._fetch_lock.locked())
             await trio.testing.wait_all_tasks_blocked(0.05)
             assert third.number == 2
@@ -201,7 +201,7 @@ async def test_nobody_valid_is_refused_while_certificates_are_renewed_again_and_
             while not stop.is_set():
                 session = await knocking.network._contacts.connect(host, int(port))
                 await session.request(
-                    STATE, encode_trust_message(knocking.trust._own_trust_state()), within=60
+                    STATE, encode_trust_message(knocking.trust._own_trust_state()), within=DEADLINE
                 )
                 made += 1
 
@@ -286,7 +286,7 @@ async def test_one_node_cannot_be_renewed_as_another(tmp_path: Path) -> None:
         session = await second.session(first)
         with pytest.raises(RequestFailedError, match=f"not signed.* {third.id}"):
             await session.request(
-                SIGN, encode_trust_message(sign._replace(certificate=der)), within=60
+                SIGN, encode_trust_message(sign._replace(certificate=der)), within=DEADLINE
             )
         # With its own certificate and proof, but a request for the other's name.
         foreign = cast(Any, type(joined))(
@@ -296,7 +296,7 @@ async def test_one_node_cannot_be_renewed_as_another(tmp_path: Path) -> None:
             authority_requests._build_renewal_request, foreign, b""
         )
         with pytest.raises(RequestFailedError, match=f"for node {third.id}"):
-            await session.request(SIGN, encode_trust_message(sign), within=60)
+            await session.request(SIGN, encode_trust_message(sign), within=DEADLINE)
 
 
 async def test_a_renewed_certificate_of_the_authority_reaches_every_node(tmp_path: Path) -> None:

@@ -18,6 +18,7 @@ from novacron.security.pki.revocations import MAX_CRL_ENTRIES, Revocations
 from tests.security.issuing import OutsideAuthority, der, pem
 from tests.security.stand_ins import NODE_ID, prepared
 from tests.security.tls import certificates
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture(scope="module")
@@ -181,6 +182,10 @@ def test_the_next_boot_knows_the_list_without_cryptography(
         "print(mine.current.number, *sorted(mine.current.entries))"
     )
     told = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, cwd=repository, timeout=120
+        [sys.executable, "-c", script],
+        capture_output=True,
+        text=True,
+        cwd=repository,
+        timeout=DEADLINE,
     )
     assert (told.stdout.split(), told.stderr) == (["2", "a", "b"], "")

@@ -26,7 +26,7 @@ from tests.cluster.cluster import TrustNode, join_directory
 from tests.cluster.trust.rotating import ready, rotation_of, step, trusting
 from tests.cluster.trust.test_component import chain, running
 from tests.security.stand_ins import make_security
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 @pytest.fixture(autouse=True)
@@ -49,10 +49,12 @@ async def knocking(visitor: TrustNode, *hosts: TrustNode) -> AsyncIterator[None]
         name, _, port = host.address.rpartition(":")
         while not stop.is_set():
             session = await visitor.network._contacts.connect(name, int(port))
-            with trio.move_on_after(70):
+            with trio.move_on_after(DEADLINE + 10):
                 try:
                     await session.request(
-                        STATE, encode_trust_message(visitor.trust._own_trust_state()), within=60
+                        STATE,
+                        encode_trust_message(visitor.trust._own_trust_state()),
+                        within=DEADLINE,
                     )
                 except NovaCronError as exc:
                     # A session is closed when another one takes its place.
@@ -279,25 +281,29 @@ async def test_nobody_reports_for_another_node_nor_takes_a_report_back(tmp_path:
             theirs._replace(proof=mine.proof),
         ):
             with pytest.raises(RequestFailedError, match=r"not signed.* node"):
-                await session.request(REPORT, encode_trust_message(forged), within=60)
+                await session.request(REPORT, encode_trust_message(forged), within=DEADLINE)
         old = await trio.to_thread.run_sync(signed_report, path, 0)
-        await session.request(REPORT, encode_trust_message(old), within=60)
+        await session.request(REPORT, encode_trust_message(old), within=DEADLINE)
         ahead = await trio.to_thread.run_sync(signed_report, path, 99)
         with pytest.raises(RequestFailedError, match="bundle 99"):
-            await session.request(REPORT, encode_trust_message(ahead), within=60)
+            await session.request(REPORT, encode_trust_message(ahead), within=DEADLINE)
         assert status.read() == before
         # By way of another it is the same; from a node that holds no key it goes on once.
         status.clear()
-        await (await third.session(second)).request(REPORT, encode_trust_message(theirs), within=60)
+        await (await third.session(second)).request(
+            REPORT, encode_trust_message(theirs), within=DEADLINE
+        )
         assert status.read()[third.id].number == 1
         with pytest.raises(RequestFailedError, match=r"not hold.*CA key"):
             passed = encode_trust_message(theirs._replace(passed_on=True))
-            await (await third.session(second)).request(REPORT, passed, within=60)
+            await (await third.session(second)).request(REPORT, passed, within=DEADLINE)
         kept = await trio.to_thread.run_sync(signed_report, path, 2)
         await step(first, "issue")
         await ready(first)
         before = status.read()
-        await (await second.session(first)).request(REPORT, encode_trust_message(kept), within=60)
+        await (await second.session(first)).request(
+            REPORT, encode_trust_message(kept), within=DEADLINE
+        )
         assert status.read() == before
         status.path.write_bytes(b"{")
         assert status.read() == {}
@@ -343,7 +349,7 @@ async def test_lists_that_are_older_foreign_unsigned_or_cut_off_change_nothing(
             second.network.register_handler(ROOTS, say)
             session = await second.session(third)
             state = second.trust._own_trust_state()._replace(roots=99)
-            await session.request(STATE, encode_trust_message(state), within=60)
+            await session.request(STATE, encode_trust_message(state), within=DEADLINE)
             await until(lambda: not third.trust._latest)
             assert path.read_bytes() == present, why
             assert third.security.certificates.material.bundle == document

@@ -29,6 +29,7 @@ from tests.cluster.cluster import join_directory, new_key
 from tests.network.authority import node_id
 from tests.security.issuing import der
 from tests.security.stand_ins import NODE_ID, prepared
+from tests.waiting import DEADLINE
 
 OTHER = node_id(2)
 REPOSITORY = Path(__file__).resolve().parents[3]
@@ -232,7 +233,7 @@ def test_a_boot_by_a_list_of_authorities_needs_no_cryptography(tmp_path: Path) -
             cwd=REPOSITORY,
             capture_output=True,
             text=True,
-            timeout=120,
+            timeout=DEADLINE,
             check=True,
         )
         assert done.stdout.split() == [str(number), "False"]

@@ -28,7 +28,7 @@ from novacron.security.pki.issuer import CertificateGrant
 from novacron.security.pki.rotation import CaRotation
 from tests.cluster.cluster import TrustNode, request_for
 from tests.network.authority import Identity, node_id
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 class Node(TrustNode):
@@ -136,7 +136,7 @@ async def test_the_authority_outlives_the_first_node(
 async def keeps_the_key_from_a_non_voter(voter: Node, spare: Node) -> None:
     session = await spare.session(voter)
     with pytest.raises(NovaCronError, match="only voters"):
-        await session.request(messages.KEY, b"", within=30)
+        await session.request(messages.KEY, b"", within=DEADLINE)
     await until(lambda: voter.id in spare.trust.statistics()["issuers"])
     with pytest.raises(NotAuthorityError) as refused:
         await spare.token()

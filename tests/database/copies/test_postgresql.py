@@ -41,6 +41,7 @@ from novacron.errors import DatabaseError
 from tests.database.copies.support import Values, content, quiet, read_all
 from tests.database.support import NODE, open_and_close
 from tests.servers import Cluster, postgresql_cluster, postgresql_settings
+from tests.waiting import DEADLINE
 
 AUTHORITY = "0f" * 32
 KILLS = int(os.environ.get("KILLS", "3"))
@@ -124,7 +125,7 @@ def writers(world: World, count: int = 2) -> Iterator[None]:
                     raw.commit()
                     turn += 1
                     if turn == 5:
-                        going.wait(60)
+                        going.wait(DEADLINE)
         except BaseException as error:
             failures.append(error)
 
@@ -132,12 +133,12 @@ def writers(world: World, count: int = 2) -> Iterator[None]:
     for thread in threads:
         thread.start()
     try:
-        going.wait(60)
+        going.wait(DEADLINE)
         yield
     finally:
         stop.set()
         for thread in threads:
-            thread.join(60)
+            thread.join(DEADLINE)
     assert failures == []
 
 
@@ -477,7 +478,7 @@ async def test_a_node_that_runs_goes_on_after_a_forced_restoration(
     world.back_up(tmp_path / "b")
     store = PostgresqlStore(PgTarget(world.settings.postgresql, query_timeout=10.0))
     count, add = "SELECT count(*) FROM node_registration", "DELETE FROM node_registration WHERE 1=1"
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(store.supervise)
             try:

@@ -31,6 +31,7 @@ from novacron.database.copies.tables import (
 from novacron.database.store import DatabaseSchemaError, DatabaseTransientError
 from tests.database.copies.support import Values, back_up, content, quiet, read_all
 from tests.database.support import NODE, change, open_and_close, rows
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture
@@ -75,7 +76,7 @@ def writers(path: Path, count: int = 2) -> Iterator[threading.Event]:
                     raw.execute("COMMIT")
                     turn += 1
                     if turn == 5:
-                        going.wait(60)
+                        going.wait(DEADLINE)
         except BaseException as error:
             failures.append(error)
 
@@ -84,13 +85,13 @@ def writers(path: Path, count: int = 2) -> Iterator[threading.Event]:
         thread.start()
     ready = threading.Event()
     try:
-        going.wait(60)
+        going.wait(DEADLINE)
         ready.set()
         yield ready
     finally:
         stop.set()
         for thread in threads:
-            thread.join(60)
+            thread.join(DEADLINE)
     assert failures == []
 
 

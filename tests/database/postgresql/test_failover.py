@@ -39,6 +39,7 @@ from tests.contracts.check_store import INSERT, TABLE, item
 from tests.database.postgresql.test_store import once_waiting, open_store
 from tests.database.support import Bench, held_connection
 from tests.servers import Cluster, postgresql_settings
+from tests.waiting import DEADLINE
 
 
 class World:
@@ -58,7 +59,7 @@ class World:
     async def opened(
         self, *, query_timeout: float = 10.0, **changes: Any
     ) -> AsyncIterator[PostgresqlStore]:
-        with trio.fail_after(120):
+        with trio.fail_after(DEADLINE):
             target = PgTarget(self.settings(**changes), query_timeout=query_timeout)
             async with open_store(target) as store:
                 yield store

@@ -23,6 +23,7 @@ from tests.clocks import slowed
 from tests.contracts.check_store import INSERT, TABLE, count, item
 from tests.database.support import held_connection
 from tests.servers import Cluster
+from tests.waiting import DEADLINE
 
 ADD = "UPDATE item SET size = size + 1 WHERE id = 1"
 
@@ -49,7 +50,7 @@ async def opened(
     cluster: Cluster, name: str, *, query_timeout: float = 60.0, **changes: Any
 ) -> AsyncIterator[PostgresqlStore]:
     settings = cluster.settings(name=name, **changes)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with open_store(PgTarget(settings, query_timeout=query_timeout)) as store:
             yield store
 
@@ -277,7 +278,7 @@ async def test_one_round_trip_reads_and_writes(cluster: Cluster, name: str) -> N
     with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
         async with opened(cluster, name, hosts=(proxy.address,), pool_max=2) as store:
             await store.execute(TABLE)
-            connection = await store.pool.acquire(None, trio.current_time() + 5)
+            connection = await store.pool.acquire(None, trio.current_time() + DEADLINE)
             store.pool.release(connection)
             sent = []
             plain = connection._flush_send_buffer

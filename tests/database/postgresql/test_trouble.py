@@ -57,6 +57,7 @@ from tests.contracts.check_store import INSERT, TABLE, item
 from tests.database.postgresql.test_store import opened
 from tests.database.support import held_connection, refusal
 from tests.servers import CERTIFIED, Cluster
+from tests.waiting import DEADLINE
 
 HUGE = "x" * 24 * 1024 * 1024
 """More than sockets and a path hold."""
@@ -101,7 +102,7 @@ def stopped(process: int) -> Iterator[None]:
 async def test_a_server_that_cannot_even_be_tried_is_away(
     cluster: Cluster, host: str, why: str
 ) -> None:
-    with trio.fail_after(120), pytest.raises(DatabaseUnreachableError) as caught:
+    with trio.fail_after(DEADLINE), pytest.raises(DatabaseUnreachableError) as caught:
         await dial(PgTarget(cluster.settings(hosts=(host,)), query_timeout=5.0))
     assert why in caught.value.why
 
@@ -113,7 +114,7 @@ async def test_a_database_that_cannot_keep_every_text_is_refused(
     made = f"CREATE DATABASE {latin} ENCODING 'LATIN1' TEMPLATE template0"
     await trio.to_thread.run_sync(partial(cluster.server.psql, made, database="postgres"))
     target = PgTarget(cluster.settings(name=latin), query_timeout=5.0)
-    with trio.fail_after(120), pytest.raises(DatabaseUnavailableError, match="LATIN1"):
+    with trio.fail_after(DEADLINE), pytest.raises(DatabaseUnavailableError, match="LATIN1"):
         await dial(target)
     with pytest.raises(DatabaseUnavailableError, match="LATIN1"):
         await trio.to_thread.run_sync(partial(open_session, target, 5.0, writable=True))
@@ -137,7 +138,7 @@ async def test_every_setting_arrives_as_it_was_sent(
         monkeypatch.setenv(variable, value)
     settings = cluster.settings(name=name, password="env:PGPASSWORD")
     target = PgTarget(settings, query_timeout=seconds)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         for _ in range(2):
             (await dial(target)).close()
         session = await trio.to_thread.run_sync(partial(open_session, target, 5.0, writable=False))
@@ -158,7 +159,7 @@ async def test_a_pooler_in_between_is_refused(
 ) -> None:
     monkeypatch.setattr(PgTarget, "_startup_options", lambda _: passed)
     target = PgTarget(cluster.settings(name=name), query_timeout=5.0)
-    with trio.fail_after(120), pytest.raises(DatabaseUnavailableError) as caught:
+    with trio.fail_after(DEADLINE), pytest.raises(DatabaseUnavailableError) as caught:
         await dial(target)
     assert "settings were dropped" in caught.value.why
     with pytest.raises(DatabaseUnavailableError, match="settings were dropped"):
@@ -197,7 +198,7 @@ async def test_certificates_of_the_node_that_do_not_do_are_named(
     ):
         changed = {"certificate": certificate, "private_key": f"file:{key.removeprefix('file:')}"}
         target = PgTarget(good.model_copy(update=changed), query_timeout=5.0)
-        with trio.fail_after(120), pytest.raises(DatabaseUnavailableError) as caught:
+        with trio.fail_after(DEADLINE), pytest.raises(DatabaseUnavailableError) as caught:
             await dial(target)
         assert said in caught.value.why
         assert caught.value.key == f"database.postgresql.{concerns}"
@@ -205,7 +206,7 @@ async def test_certificates_of_the_node_that_do_not_do_are_named(
     found = PgTarget(good, query_timeout=5.0).parameters(endpoint, None)
     assert found["sslpassword"], "nothing is asked for on the terminal"
     without = good.model_copy(update={"certificate": None, "private_key": None})
-    with trio.fail_after(120), pytest.raises(DatabaseUnavailableError) as caught:
+    with trio.fail_after(DEADLINE), pytest.raises(DatabaseUnavailableError) as caught:
         await dial(PgTarget(without, query_timeout=5.0))
     assert "client certificate" in caught.value.what
 
@@ -443,9 +444,9 @@ async def test_statements_that_the_server_forgot_are_prepared_anew(
         for forget in ("DEALLOCATE ALL", "DISCARD ALL"):
             for _ in range(3):
                 assert await store.fetch_one("SELECT :x + 1", {"x": 1}) == (2,)
-            connection = await store.pool.acquire(None, trio.current_time() + 5)
+            connection = await store.pool.acquire(None, trio.current_time() + DEADLINE)
             step = PipelineStep(BoundStatement(forget.encode()))
-            assert (await connection.exchange([step], trio.current_time() + 5)).error is None
+            assert (await connection.exchange([step], trio.current_time() + DEADLINE)).error is None
             store.pool.release(connection)
             assert await store.fetch_one("SELECT :x + 1", {"x": 1}) == (2,)
             assert await store.fetch_one("SHOW transaction_read_only") == ("on",)

@@ -23,6 +23,7 @@ from novacron.database.sqlite.snapshot import sqlite_snapshot
 from novacron.database.store import DatabaseInvalidError
 from novacron.units import NodeId
 from tests.database.support import NODE, Bench, change, open_and_close, rows
+from tests.waiting import DEADLINE
 
 REPOSITORY = Path(__file__).parents[3]
 EVERYTHING = "SELECT type, name, tbl_name, sql FROM sqlite_schema"
@@ -91,7 +92,7 @@ def test_making_a_database_imports_nothing_heavy(tmp_path: Path, there: bool) ->
         cwd=REPOSITORY,
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=False,
     )
     assert done.returncode == 0, done.stderr
@@ -107,7 +108,7 @@ def test_the_first_boot_of_a_whole_node_imports_no_alembic(tmp_path: Path) -> No
         cwd=REPOSITORY,
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=False,
     )
     assert "READY" in done.stdout + done.stderr
@@ -137,7 +138,7 @@ def test_a_kill_at_any_statement_leaves_the_database_empty_or_whole(
         cwd=REPOSITORY,
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=DEADLINE,
         check=False,
     )
     assert done.returncode == 0, done.stderr

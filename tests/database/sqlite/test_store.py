@@ -25,6 +25,7 @@ from novacron.database.store import (
     DatabaseUnavailableError,
 )
 from tests.database.support import busy_writer, rows
+from tests.waiting import DEADLINE
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 
@@ -51,7 +52,7 @@ async def test_a_cancelled_read_is_interrupted_and_its_connection_serves_again(
     store: SqliteStore,
 ) -> None:
     for _ in range(5):
-        with trio.fail_after(120), trio.move_on_after(0.02) as scope:
+        with trio.fail_after(DEADLINE), trio.move_on_after(0.02) as scope:
             await store.fetch_one(ENDLESS)
         assert scope.cancelled_caught
         assert await store.fetch_one("SELECT 1") == (1,)
@@ -59,7 +60,7 @@ async def test_a_cancelled_read_is_interrupted_and_its_connection_serves_again(
 
 
 async def test_a_cancelled_write_keeps_nothing(store: SqliteStore) -> None:
-    with trio.fail_after(120), trio.move_on_after(0.05) as scope:
+    with trio.fail_after(DEADLINE), trio.move_on_after(0.05) as scope:
         await store.execute(f"INSERT INTO item (text) {ENDLESS}")
     assert scope.cancelled_caught
     assert await store.fetch_all("SELECT id FROM item") == []
@@ -67,7 +68,7 @@ async def test_a_cancelled_write_keeps_nothing(store: SqliteStore) -> None:
 
 
 async def test_a_statement_past_its_deadline_is_interrupted_and_named(store: SqliteStore) -> None:
-    with trio.fail_after(120), pytest.raises(DatabaseLimitError) as caught:
+    with trio.fail_after(DEADLINE), pytest.raises(DatabaseLimitError) as caught:
         await store.fetch_one(ENDLESS, timeout_seconds=0.05)
     assert "timed out after 0.05 s" in str(caught.value)
     assert caught.value.key == "database.query_timeout"
@@ -103,7 +104,7 @@ async def test_no_connection_is_ever_used_by_two_threads_at_once(
                 else:
                     await store.execute("INSERT INTO item (text) VALUES ('x')")
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             for number in range(12):
                 nursery.start_soon(impatient, number)
@@ -120,7 +121,7 @@ async def test_readers_run_in_parallel_up_to_their_number(store: SqliteStore) ->
         raw = open_reader(store.path)
         raw.create_function("meet", 0, lambda: int(barrier.wait() >= 0))
         reader.adopt(raw)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(store.fetch_one, "SELECT meet()")
             nursery.start_soon(store.fetch_one, "SELECT meet()")
@@ -148,7 +149,7 @@ async def test_the_line_of_waiting_calls_is_bounded(
         except DatabaseLimitError as error:
             refused.append(error)
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery, busy_writer(store):
             for _ in range(5):
                 nursery.start_soon(write)
@@ -168,7 +169,7 @@ async def test_a_lock_of_another_process_is_waited_for(tmp_path: Path) -> None:
         await trio.sleep(0.1)
         other.execute("ROLLBACK")
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(let_go)
             await store.execute("INSERT INTO item (id) VALUES (1)")
@@ -181,7 +182,7 @@ async def test_a_lock_that_another_process_keeps_is_a_transient_error(tmp_path: 
     store = await new_store(tmp_path / "test.db", busy_timeout=0.05)
     other = sqlite3.connect(store.path, isolation_level=None)
     other.execute("BEGIN IMMEDIATE")
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         with pytest.raises(DatabaseTransientError) as caught:
             await store.execute("INSERT INTO item (id) VALUES (1)")
         assert caught.value.retryable
@@ -219,7 +220,7 @@ async def test_closing_interrupts_what_is_still_running(
             await store.fetch_one(ENDLESS)
         ended.append("read")
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(forgotten)
             await trio.testing.wait_all_tasks_blocked()
@@ -261,7 +262,7 @@ async def test_what_was_acknowledged_survives_a_kill(tmp_path: Path) -> None:
                 last = int(line)
         return last
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         acknowledged = await trio.to_thread.run_sync(write_and_die)
     found = [row[0] for row in rows(store.path, "SELECT id FROM item ORDER BY id")]
     assert found == list(range(1, len(found) + 1))
@@ -271,7 +272,7 @@ async def test_what_was_acknowledged_survives_a_kill(tmp_path: Path) -> None:
 async def test_a_full_disk_is_named_and_nothing_is_lost(small_disk: Path) -> None:
     store = await new_store(small_disk / "test.db")
     written = 0
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         with pytest.raises(DatabaseFullError) as caught:
             while True:
                 await store.execute("INSERT INTO item (text) VALUES (:t)", {"t": "x" * 10_000})

@@ -29,6 +29,7 @@ from tests.clocks import slowed
 from tests.database.sqlite.test_store import ENDLESS, new_store
 from tests.database.sqlite.test_together import all_at_once, ids
 from tests.database.support import busy_writer
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture
@@ -44,7 +45,7 @@ def hanging(store: SqliteStore, connection: SqliteConnection | None = None) -> t
     let_go = threading.Event()
     raw = (connection or store._writer)._raw
     assert raw is not None
-    raw.create_function("hang", 0, lambda: int(let_go.wait(60)))
+    raw.create_function("hang", 0, lambda: int(let_go.wait(DEADLINE)))
     return let_go
 
 
@@ -72,7 +73,7 @@ async def test_closing_while_a_thread_empties_the_line_answers_everybody(
             await store.execute(f"INSERT INTO item (id) VALUES ({value})")
         answered.append(1)
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(insert, "hang()")
             await trio.testing.wait_all_tasks_blocked()
@@ -90,7 +91,7 @@ async def test_closing_twice_at_once_waits_for_a_running_statement(
     monkeypatch.setattr(module, "CLOSE_GRACE_SECONDS", 5.0)
     interrupted: list[SqliteConnection] = []
     monkeypatch.setattr(SqliteConnection, "interrupt", interrupted.append)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery, busy_writer(store):
             for _ in range(3):
                 nursery.start_soon(store.close)
@@ -108,7 +109,7 @@ async def test_no_thread_to_be_had_is_a_limit_and_costs_no_connection(
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         with monkeypatch.context() as patch:
             patch.setattr(threading.Thread, "start", refuse)
             for _ in range(2):
@@ -128,7 +129,7 @@ def test_a_store_serves_a_second_run_of_the_loop(tmp_path: Path) -> None:
         stores.append(await new_store(tmp_path / "test.db"))
 
     async def second() -> None:
-        with trio.fail_after(120):
+        with trio.fail_after(DEADLINE):
             await stores[0].execute("INSERT INTO item (id) VALUES (1)")
             assert await ids(stores[0]) == [1]
             await stores[0].close()
@@ -141,7 +142,7 @@ def test_a_store_serves_a_second_run_of_the_loop(tmp_path: Path) -> None:
     # In a thread: who waits for an answer that never comes cannot be cancelled.
     done = threading.Event()
     threading.Thread(target=run, daemon=True).start()
-    assert done.wait(60)
+    assert done.wait(DEADLINE)
 
 
 # --- What a caller is told, and what is left of it -----------------------------------------------
@@ -175,7 +176,7 @@ async def test_one_that_waited_and_then_ran_too_long_is_told_so(
 async def test_the_number_of_those_that_wait_is_right_after_a_cancellation(
     store: SqliteStore,
 ) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with busy_writer(store), trio.open_nursery() as nursery:
             nursery.start_soon(store.execute, "INSERT INTO item (id) VALUES (1)")
             nursery.start_soon(store.execute, "VACUUM")
@@ -249,7 +250,7 @@ async def test_one_that_its_group_has_not_come_to_leaves_at_its_deadline(
     store: SqliteStore,
 ) -> None:
     let_go = hanging(store)
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             async with busy_writer(store):
                 nursery.start_soon(store.execute, "INSERT INTO item (id) VALUES (hang())")
@@ -281,7 +282,7 @@ async def test_one_that_is_slow_does_not_keep_the_answers_of_others(store: Sqlit
         with scope:
             await store.execute(f"INSERT INTO item (text) {ENDLESS}")
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             async with busy_writer(store):
                 nursery.start_soon(insert, 1)

@@ -28,6 +28,7 @@ from novacron.database.store import (
 )
 from tests.database.sqlite.test_store import ENDLESS, interrupt_early, new_store
 from tests.database.support import busy_writer, rows
+from tests.waiting import DEADLINE
 
 INSERT = "INSERT INTO item (id, text) VALUES (:id, 'x')"
 
@@ -66,7 +67,7 @@ async def all_at_once(store: SqliteStore, *works: Callable[[], Awaitable[object]
         except Exception as error:
             found[place] = error
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery, busy_writer(store):
             for place in range(len(works)):
                 nursery.start_soon(one, place)
@@ -206,7 +207,7 @@ async def test_a_cancelled_one_is_cut_and_the_others_stay(store: SqliteStore) ->
         with scope:
             await store.execute(f"INSERT INTO item (text) {ENDLESS}")
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             async with busy_writer(store):
                 for number in (1, 2):
@@ -225,7 +226,7 @@ async def test_a_cancelled_one_is_cut_and_the_others_stay(store: SqliteStore) ->
 
 
 async def test_one_that_was_cancelled_in_the_line_is_not_done(store: SqliteStore) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery, busy_writer(store):
             nursery.start_soon(store.execute, INSERT, {"id": 1})
             with trio.move_on_after(0.02) as scope:
@@ -258,8 +259,8 @@ async def test_the_line_has_a_deadline_though_the_thread_hangs(store: SqliteStor
     let_go = threading.Event()
     raw = store._writer._raw
     assert raw is not None
-    raw.create_function("hang", 0, lambda: int(let_go.wait(60)))
-    with trio.fail_after(120):
+    raw.create_function("hang", 0, lambda: int(let_go.wait(DEADLINE)))
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(store.execute, "INSERT INTO item (id) VALUES (hang())")
             await trio.testing.wait_all_tasks_blocked()
@@ -286,7 +287,7 @@ async def test_closing_answers_all_that_wait(
             refused.append(error)
 
     before = threads()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(forgotten, f"INSERT INTO item (text) {ENDLESS}")
             await trio.testing.wait_all_tasks_blocked()
@@ -306,7 +307,7 @@ async def test_closing_again_is_harmless_and_waits_for_nothing(
     monkeypatch.setattr("novacron.database.sqlite.store.CLOSE_GRACE_SECONDS", 1000.0)
     await store.fetch_one("SELECT 1")
     before = threads()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         for _ in range(3):
             await store.close()
     assert threads() == before - 2
@@ -326,7 +327,7 @@ async def test_a_lock_of_another_process_is_waited_for_by_each(tmp_path: Path) -
         except DatabaseTransientError as error:
             found.append(type(error))
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery, busy_writer(store):
             for number in (1, 2):
                 nursery.start_soon(write, number)
@@ -358,7 +359,7 @@ async def test_a_disk_that_fills_loses_nothing_that_was_acknowledged(small_disk:
                 kept.append(number)
             number += 8
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             for place in range(8):
                 nursery.start_soon(write, place)
@@ -401,7 +402,7 @@ async def test_what_many_were_told_survives_a_kill(tmp_path: Path) -> None:
                 told.append(int(line))
         return told
 
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         told = await trio.to_thread.run_sync(write_and_die)
     found = {row[0] for row in rows(store.path, "SELECT id FROM item")}
     assert len(told) >= 300
@@ -434,7 +435,7 @@ async def test_any_mixture_keeps_what_was_acknowledged_and_nothing_that_failed(
                 kept.add(number)
 
     await store.execute("INSERT INTO item (id) VALUES (-1)")
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             for plan in plans:
                 nursery.start_soon(one, *plan)

@@ -22,7 +22,7 @@ from novacron.protocol.measure import PingTracker
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
 from tests.network.conftest import MakeNode, Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 @pytest.fixture(autouse=True)
@@ -69,7 +69,7 @@ async def running(sampler: PathSampler, within: float = 120) -> AsyncIterator[No
 
 @asynccontextmanager
 async def two_nodes(make_node: MakeNode) -> AsyncIterator[tuple[Node, Node]]:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             one = await make_node(1).start(nursery)
             # No pings but the first while the test lasts, unless somebody asks for more.
@@ -85,7 +85,7 @@ async def test_a_new_peer_is_measured_by_a_burst_of_pings(make_node: MakeNode) -
         sampler = PathSampler(two.network, list, SETTINGS, judge)
         assert sampler.measure(one.id) is None
         async with running(sampler):
-            await until(lambda: (m := sampler.measure(one.id)) and m.samples == 10, within=60)
+            await until(lambda: (m := sampler.measure(one.id)) and m.samples == 10, within=DEADLINE)
         found = sampler.measure(one.id)
         assert found is not None
         assert (found.peer, found.same_host, found.rdma) == (one.id, True, True)
@@ -97,7 +97,7 @@ async def test_a_new_peer_is_measured_by_a_burst_of_pings(make_node: MakeNode) -
 
 
 async def test_a_node_without_peers_waits_and_starts_with_the_first(make_node: MakeNode) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             one = await make_node(1).start(nursery)
             judge = Judge()
@@ -107,7 +107,7 @@ async def test_a_node_without_peers_waits_and_starts_with_the_first(make_node: M
                 await trio.sleep(0.3)
                 assert (judge.reviews, judge.observed) == (1, [])
                 two = await make_node(2, seeds=(one.address,)).start(nursery)
-                await until(lambda: sampler.measure(two.id), within=60)
+                await until(lambda: sampler.measure(two.id), within=DEADLINE)
             nursery.cancel_scope.cancel()
 
 
@@ -125,7 +125,7 @@ async def test_the_kernel_measures_the_way_and_not_the_event_loop_at_its_end(
         session = two.network.session(one.id)
         assert session is not None
         for _ in range(6):
-            await session.request("test.sleepy", b"", within=60)
+            await session.request("test.sleepy", b"", within=DEADLINE)
         info = session.stream.tcp_info()
         assert info is not None
         assert info.rtt_us < slow * 1e6 / 2

@@ -23,7 +23,7 @@ from tests.dwcp.amst.memory import Faults, MemoryLink, MemoryWire
 from tests.listing import matching
 from tests.network.authority import Certificates
 from tests.network.conftest import Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 CHUNK = 65536
 
@@ -160,7 +160,7 @@ class Side:
 
     async def wait_indexed(self) -> None:
         library = self.transfers.context.blocks
-        await until(lambda: library.statistics()["files_waiting"] == 0, within=60)
+        await until(lambda: library.statistics()["files_waiting"] == 0, within=DEADLINE)
 
     async def die(self) -> None:
         """Without a word, as by kill -9."""
@@ -197,12 +197,12 @@ class Pair:
         return found
 
     async def wait_state(self, transfer: Transfer, *states: str) -> None:
-        with trio.fail_after(120):
+        with trio.fail_after(DEADLINE):
             while transfer.state not in states:
                 await transfer._changes.park()
 
     async def wait_moved(self, transfer: Transfer, size: int) -> None:
-        await until(lambda: transfer.counters.progress().moved_bytes >= size, within=60)
+        await until(lambda: transfer.counters.progress().moved_bytes >= size, within=DEADLINE)
 
     async def pause(self, transfer: Transfer) -> None:
         """Until nothing is on its way any more."""
@@ -225,7 +225,7 @@ async def pair(
     directory: Path, certificates: Callable[[int], Certificates], **settings: Any
 ) -> AsyncIterator[Pair]:
     """Two nodes that see each other; all is over after 60 s."""
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await Node(1, certificates(1)).start(nursery)
             second = await Node(2, certificates(2), seeds=(first.address,)).start(nursery)

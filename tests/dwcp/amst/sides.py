@@ -22,7 +22,7 @@ from novacron.dwcp.amst.links.v1.connections import V1Connections
 from novacron.dwcp.link import LANES, Source, Target
 from novacron.network.session import PeerSession
 from tests.network.conftest import Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 CHUNK = 65536
 
@@ -173,8 +173,8 @@ class Side:
 
 @asynccontextmanager
 async def sides(*found: Side) -> AsyncIterator[trio.Nursery]:
-    """Open them, and see to it that all is over after 60 s."""
-    with trio.fail_after(120):
+    """Open them, and see to it that all is over by the deadline."""
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             opened: list[Side] = []
             try:
@@ -222,7 +222,7 @@ async def move_in_lanes(sender: Any, receiver: Any, lanes: int, mover: str) -> N
             outgoing = sender.send_pipe(100 + lane, near, chunk_bytes=CHUNK, **terms)
             stack.push_async_callback(outgoing.aclose)
             opened.append((near, far, outgoing))
-        await until(lambda: len(carried()) == len(sender.streams()) == lanes, 60)
+        await until(lambda: len(carried()) == len(sender.streams()) == lanes)
         before = carried()
         for lane, (near, far, outgoing) in enumerate(opened):
             content = secrets.token_bytes(CHUNK - lane)

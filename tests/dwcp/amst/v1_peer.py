@@ -15,6 +15,7 @@ from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.links.wire import Ack, Frame, FrameType
 from novacron.dwcp.link import Source, Target
 from tests.network.memory import MemoryStream, memory_stream_pair
+from tests.waiting import DEADLINE
 
 CHUNK = 65536
 PATIENCE = 0.4
@@ -75,7 +76,7 @@ async def opened(**options: Any) -> AsyncIterator[tuple[V1Link, Peer]]:
         "receive_window": 4 * CHUNK,
         "stall_seconds": 60.0,
     } | options
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             link = V1Link(near, nursery=nursery, **options)
             try:

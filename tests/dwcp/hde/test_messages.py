@@ -25,6 +25,7 @@ from novacron.dwcp.hde.messages import (
 )
 from tests.dwcp.hde.samples import messages
 from tests.sampling import examples
+from tests.waiting import DEADLINE
 
 CODEC = MessageCodec()
 CODEC.load()
@@ -144,7 +145,9 @@ def test_zstandard_is_not_imported_before_a_dictionary_is_needed() -> None:
         "import sys, novacron.dwcp.amst.transfers.transfers, novacron.dwcp.hde.messages;"
         "sys.exit('zstandard' in sys.modules)"
     )
-    assert subprocess.run([sys.executable, "-c", code], timeout=120, check=False).returncode == 0
+    assert (
+        subprocess.run([sys.executable, "-c", code], timeout=DEADLINE, check=False).returncode == 0
+    )
 
 
 def test_without_zstandard_messages_go_as_they_are(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,6 +21,7 @@ from novacron.environment.path import PathMeasure
 from tests.environment.conftest import FakeView
 from tests.environment.modes.measures import FAR, NEAR
 from tests.environment.test_detection import constant, running
+from tests.waiting import DEADLINE
 
 Make = Callable[..., Environment]
 NO_RDMA = Probe("rdma", constant({"devices": [], "why_none": "none"}))
@@ -209,6 +210,10 @@ def test_the_code_of_modes_is_not_imported_before_somebody_asks() -> None:
         "print(*(m for m in sys.modules if 'environment.modes' in m or 'acp.sampling' in m or 'acp.window' in m))"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True
+        [sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE,
+        check=True,
     )
     assert done.stdout.split() == []

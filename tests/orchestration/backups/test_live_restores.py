@@ -54,6 +54,7 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.replicas import write
 from tests.vm.backups.repositories import PASSWORD
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
@@ -231,7 +232,7 @@ async def loads_before_ready(parts):
 
 
 async def wait_for_copier(copier):
-    with trio.fail_after(90):
+    with trio.fail_after(DEADLINE):
         while not await copier.is_running():
             await trio.sleep(0.02)
 

@@ -53,6 +53,7 @@ from tests.orchestration.replicas import write
 from tests.orchestration.vms.test_hardware import bring_isos, change_iso, inserted
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm.disk_files import qemu_img
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 STOP = StopVm(vm="db", force=True)
@@ -277,7 +278,7 @@ async def test_the_data_pool_counts_for_space(pair, ceph, tmp_path):
     ceph.ceph("osd", "pool", "set-quota", data, "max_bytes", 64 * MIB)
     await a.ceph.add(AddPool(**request))
     pool = a.pools.get("fast")
-    with trio.fail_after(90):  # The worker reads the new settings once it is idle.
+    with trio.fail_after(DEADLINE):  # The worker reads the new settings once it is idle.
         while (await a.pools.space(pool)).size_bytes != 64 * MIB:
             await trio.sleep(0.1)
     await filled(a)

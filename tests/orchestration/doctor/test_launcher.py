@@ -13,6 +13,7 @@ from novacron.orchestration.doctor import launcher as checks
 from novacron.orchestration.doctor.launcher import ProbeResult
 from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.launcher import Launcher
+from tests.waiting import DEADLINE
 
 
 @pytest.mark.root("runs QEMU as another user")
@@ -79,7 +80,7 @@ async def test_the_loopback_guard_is_loaded_for_a_trial(launcher, monkeypatch, t
 
 
 async def test_a_probe_that_hangs_is_killed(launcher):
-    with trio.fail_after(90):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(checks.probe, launcher, "sleep", "1000")
             while not await launcher.children():

@@ -27,6 +27,7 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.sampling import share
+from tests.waiting import DEADLINE
 
 
 async def move(parts, to, **more):
@@ -176,7 +177,7 @@ async def test_a_node_that_dies_right_behind_the_arrival_finds_the_guest_running
             with monkeypatch.context() as patched:
                 patched.setattr(destination.migration, "announce_self", hang)
                 task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
-                with trio.fail_after(60):
+                with trio.fail_after(DEADLINE):
                     while not await runs(b):
                         await trio.sleep(0.02)
                 # The old node asks again, and hears that the machine has arrived.
@@ -211,7 +212,7 @@ async def test_a_line_that_breaks_leaves_one_that_runs(hosts, monkeypatch, metho
         else:
             assert await runs(a)
         board.mend()
-        with trio.fail_after(60):
+        with trio.fail_after(DEADLINE):
             while a.tasks.list("active") or b.tasks.list("active"):
                 await trio.sleep(0.05)
         there = method == "vm.take" and lost == "answer"
@@ -268,14 +269,14 @@ async def test_a_node_that_dies_leaves_one_that_runs(hosts, monkeypatch, dies, m
             await create(a, "web")
             await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
             board.cut = (method, lost)
-            with trio.fail_after(60):
+            with trio.fail_after(DEADLINE):
                 await board.broke.wait()
         # It is gone, and its QEMUs run on.
         await trio.sleep(0.2)
         board.mend()
         back = await stack.enter_async_context(hosts[number].running())
         a, b = (back, alive) if number == 0 else (alive, back)
-        with trio.fail_after(90):
+        with trio.fail_after(DEADLINE):
             while (
                 a.tasks.list("active")
                 or b.tasks.list("active")
@@ -296,7 +297,7 @@ async def test_a_qemu_that_dies_ends_the_move(hosts, monkeypatch, dies):
         victim = next(iter((a if dies == "source" else b).power.guests.values()))
         os.kill(victim.process.pid, signal.SIGKILL)
         await failure(a, task)
-        with trio.fail_after(60):
+        with trio.fail_after(DEADLINE):
             while not await runs(a):
                 await trio.sleep(0.05)
         await until(lambda: nothing_is_left(b), "the end of what was prepared")

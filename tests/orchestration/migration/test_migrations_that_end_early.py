@@ -15,6 +15,7 @@ from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
 from tests.orchestration.qemu_host import create, ended, state, until
+from tests.waiting import DEADLINE
 
 
 @pytest.mark.slow
@@ -44,7 +45,7 @@ async def test_one_that_is_cancelled_at_any_step_leaves_nothing(hosts, step):
         if step[0] == "vm.offer":
             # The first one asks whether it could.
             reached = trio.Event()
-        with trio.fail_after(60):
+        with trio.fail_after(DEADLINE):
             await reached.wait()
         with contextlib.suppress(VmConflictError):
             await a.tasks.cancel(task.id)
@@ -58,7 +59,7 @@ async def test_one_that_is_cancelled_at_any_step_leaves_nothing(hosts, step):
 
 async def fails_and_leaves_nothing(a, b):
     task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
-    with trio.fail_after(60):
+    with trio.fail_after(DEADLINE):
         done = await a.tasks.wait_ended(task.id)
     assert done.state == "failed"
     assert done.error["code"] != "task.unexpected"

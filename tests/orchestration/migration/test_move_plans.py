@@ -1,6 +1,7 @@
 """Before anything moves an operator sees whether it fits, part by part, and how long it takes."""
 
 import pytest
+import trio
 
 from novacron.dwcp.pba.forecasts import Band
 from novacron.orchestration.migration.forecast import (
@@ -13,6 +14,7 @@ from novacron.orchestration.migration.forecast import (
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.qemu_host import MIB, boot_with_disk, create, ended, shell, state
+from tests.waiting import DEADLINE
 
 
 def wrong(plan):
@@ -24,7 +26,8 @@ async def plan_while_writing(parts, **more):
 
     A busy host may not run the guest during its measurement, or stall the probe of the link.
     """
-    for _ in range(10):
+    give_up = trio.current_time() + 2 * DEADLINE
+    while trio.current_time() < give_up:
         plan = await parts.migration.dry_run(MigrateVm(vm="web", to="b", **more))
         if MIB < plan["written_bytes_per_second"] < plan["link_bytes_per_second"] / 2:
             return plan

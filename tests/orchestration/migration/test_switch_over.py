@@ -13,6 +13,7 @@ from novacron.vm.live import migration, mirroring, overlays
 from novacron.vm.storage import block_nodes, nbd
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
 from tests.orchestration.qemu_host import create, failure, until
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
@@ -126,7 +127,7 @@ async def test_a_node_that_dies_while_the_last_pages_travel(hosts, monkeypatch, 
             take = hosts[1].peers.methods["vm.take"]
             hosts[1].peers.register_handler("vm.take", take_until_the_session_ends)
             await migrate(a)
-            with trio.fail_after(60):
+            with trio.fail_after(DEADLINE):
                 await reached.wait()
             # The destination has all of the VM and was asked to take it, but lacks the release.
             [waiting] = b.power.guests.values()

@@ -36,6 +36,7 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.vm.networks.taps import Switch
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture(autouse=True)
@@ -251,7 +252,7 @@ async def test_a_migrated_vm_is_announced_only_once_it_runs(new_data_directory, 
                 listener.recv(100)
             # QEMU has queued its announcements, and sends them as it resumes.
             await b.parts.vms.resume(OfVm(vm="web"))
-            with trio.fail_after(90):
+            with trio.fail_after(DEADLINE):
                 await trio.lowlevel.wait_readable(listener)
             assert listener.recv(100)[6:12].hex(":") == vm.nics[0].mac
 
@@ -262,7 +263,7 @@ async def test_a_guest_keeps_changed_nics_through_migration_and_restore(
     new_data_directory, tmp_path, switch, monkeypatch
 ):
     async def guest_runs(parts, line):
-        deadline = trio.current_time() + 90
+        deadline = trio.current_time() + DEADLINE
         while not (await shell(parts, f"{line} && echo yes; true")).endswith("yes"):
             assert trio.current_time() < deadline, await shell(parts, "ip address; ip route")
             await trio.sleep(0.2)
@@ -288,7 +289,7 @@ async def test_a_guest_keeps_changed_nics_through_migration_and_restore(
         with monkeypatch.context() as patch:
             patch.setattr(nic_hot_plug, "unplug", unplug_and_hang)
             task = await a.parts.nics.remove(OfNic(vm="web", nic="other"), "t")
-            with trio.fail_after(120):
+            with trio.fail_after(DEADLINE):
                 await unplugged.wait()
         await a.parts.tasks.cancel(task.id)
         assert (await a.parts.tasks.wait_ended(task.id)).state == "cancelled"

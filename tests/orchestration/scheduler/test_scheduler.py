@@ -28,6 +28,7 @@ from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.spec import Disk, Vm
 from tests.orchestration.qemu_host import MIB, Host, bring, create, ended, state, until
 from tests.orchestration.twins import Switchboard
+from tests.waiting import DEADLINE
 
 ANN = Principal("token", "ann", Role.OPERATOR)
 
@@ -64,7 +65,7 @@ async def made(parts, name, **more):
     owner = await forwarder.find_owner(watch, ANN)
     if owner is None:
         return await ended(parts, SimpleNamespace(id=task["id"]))
-    with trio.fail_after(60):
+    with trio.fail_after(DEADLINE):
         while task["state"] not in ("done", "failed"):
             task = await forwarder.forward(owner, "task.read", watch, ANN, extra_seconds=20)
     assert task["state"] == "done", task["error"]

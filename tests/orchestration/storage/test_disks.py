@@ -29,6 +29,7 @@ from tests.orchestration.qemu_host import (
     until,
     vm_directory,
 )
+from tests.waiting import DEADLINE
 
 
 async def add(parts, name, size=32 * MIB, **more):
@@ -48,7 +49,7 @@ async def remove(parts, disk):
 
 async def has(parts, **wanted):
     """Wait until the guest has found that it has these disks, with their sizes in MiB."""
-    with trio.fail_after(60):
+    with trio.fail_after(DEADLINE):
         while await disks(parts) != wanted:
             await trio.sleep(0.1)
 

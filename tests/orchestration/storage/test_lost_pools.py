@@ -29,6 +29,7 @@ from tests.orchestration.images.conftest import ANN
 from tests.orchestration.qemu_host import MIB, bring, create, empty_trash, failure, state, until
 from tests.orchestration.sharing import cluster_of
 from tests.vm.disk_files import raw_disk
+from tests.waiting import DEADLINE
 
 HINT = "novacron pool give-up old"
 CEPH_FIELDS = ("rbd_pool", "ceph_config", "keyring")
@@ -249,7 +250,7 @@ async def test_a_shared_pool_is_given_up_once_no_node_reaches_it(new_data_direct
         await until(lambda: vm.id not in b.catalog.view(), "the end of the VM's record")
         await a.parts.cluster_images.deletion.delete_everywhere("base", ANN)
         await until(lambda: not a.parts.inventory.images and not b.parts.inventory.images)
-        with trio.fail_after(90):
+        with trio.fail_after(DEADLINE):
             while (await a.parts.cluster_images.survey.collect(ANN)).copies:
                 await trio.sleep(0.02)
         await bring(b.parts, "base", tmp_path / "base.raw", "disk")

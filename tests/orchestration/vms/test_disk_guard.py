@@ -16,6 +16,7 @@ from tests.orchestration.qemu_host import MIB, Host, create, ended, failure, sta
 from tests.orchestration.replicas import hurry, next_round
 from tests.orchestration.twins import Switchboard
 from tests.prerequisites import tmpfs
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 
@@ -170,7 +171,7 @@ async def test_a_task_that_writes_to_the_full_disk_fails_and_new_ones_are_refuse
         await fill(host, parts)
         later = await parts.tasks.enqueue(Write(pool="local"), "later")
         for task in (here, later):
-            with trio.fail_after(90):
+            with trio.fail_after(DEADLINE):
                 error = await failure(parts, task)
             assert error["code"] == VmCapacityError.code
             assert f"{host.root.parent} on one" in error["what"]

@@ -9,6 +9,7 @@ from novacron.orchestration.requests import Execute, OfVm, ReadLog, StopVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnresponsiveError
 from tests.orchestration.qemu_host import MIB, boot, create, ended, run, state, until
 from tests.prerequisites import tmpfs
+from tests.waiting import DEADLINE
 
 
 async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_asked(host):
@@ -52,7 +53,7 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
             [latest] = parts.usage.latest()
             return latest["guest_memory_bytes"]
 
-        with trio.fail_after(90):
+        with trio.fail_after(DEADLINE):
             while (before := await guest_memory_bytes()) is None:
                 pass
             assert MIB < before < 128 * MIB

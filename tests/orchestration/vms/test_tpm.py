@@ -27,6 +27,7 @@ from tests.orchestration.imports.test_archives import idle, parts_of
 from tests.orchestration.qemu_host import answering, boot, create, ended, shell, until, vm_directory
 from tests.orchestration.replicas import next_round
 from tests.orchestration.tpm_guest import READ, in_pool, store, store_and_wait
+from tests.waiting import DEADLINE
 
 STATE_NAME = "tpm-state.bin"
 
@@ -85,7 +86,7 @@ async def test_only_the_owner_saves_what_the_tpm_stored_while_the_node_was_down(
         assert not await parts.power.state_saver._try_save(tpm.Tpm().working_copy(vm))
     os.kill(qemu.pid, signal.SIGKILL)
     for process in qemu, swtpm:
-        with trio.fail_after(90):
+        with trio.fail_after(DEADLINE):
             await wait_for_exit(process.pid, process.started)
     last = (await state_files.read_all(parts.pools, vm, {}))[STATE_NAME]
     file = vm_directory(parts, vm) / STATE_NAME

@@ -14,6 +14,7 @@ from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu.guest import Guest
 from tests.orchestration.qemu_host import bring, create, ended, state, until
+from tests.waiting import DEADLINE
 
 SUSPENDING_BOOT_SECTOR = bytes.fromhex("b07ee670e4713c5a740fb07ee670b05ae671ba0406b80024eff4ebfd")
 """Enters S3 once, and halts after the wake-up."""
@@ -110,7 +111,7 @@ async def test_a_forced_stop_during_a_launch_leaves_no_qemu(host, monkeypatch):
 async def test_forced_restart_and_delete_do_not_wait_for_a_graceful_stop(host):
     async with host.running() as parts:
         await create(parts, "web")
-        with trio.fail_after(90):
+        with trio.fail_after(DEADLINE):
             await stop(parts, timeout=3600)
             restart = await parts.commands.restart(RestartVm(vm="web", force=True), "test")
             await ended(parts, restart)

@@ -26,6 +26,7 @@ from novacron.security.errors import (
     TokenNotFoundError,
 )
 from tests.security.stand_ins import prepared
+from tests.waiting import DEADLINE
 
 
 class Clock:
@@ -161,7 +162,7 @@ def test_changes_at_the_same_time_are_all_kept(tmp_path: Path) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(60)
+        thread.join(DEADLINE)
     assert len(made) == 20
     assert set(made) <= {entry["id"] for entry in opened(directory).list()}
 

@@ -23,6 +23,7 @@ from novacron.security.audit.denials import (
 from novacron.security.audit.log import AuditLog
 from novacron.security.errors import AuditUnavailableError
 from tests.security.stand_ins import prepared, verified
+from tests.waiting import DEADLINE
 
 
 def records(log: AuditLog) -> list[dict[str, Any]]:
@@ -84,7 +85,7 @@ async def test_a_flood_makes_few_records_and_one_with_the_count(
 ) -> None:
     log = AuditLog(prepared(tmp_path))
     log.open_blocking()
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         for number in range(500):
             await log.append_denied("api.call", "anonymous", "/x", "192.0.2.1", {"n": number})
         assert len(records(log)) == MAX_PER_SOURCE

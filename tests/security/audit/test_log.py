@@ -19,8 +19,7 @@ from novacron.security.audit.record import GENESIS, AuditRecordError
 from novacron.security.audit.verification import AuditVerification
 from novacron.security.errors import AuditUnavailableError, StorageFailedError
 from tests.security.stand_ins import prepared, verified
-
-DEADLINE = 120.0
+from tests.waiting import DEADLINE
 
 
 def opened(directory: DataDirectory, **arguments: Any) -> AuditLog:
@@ -149,7 +148,7 @@ def test_the_node_and_the_command_line_may_write_at_the_same_time(tmp_path: Path
     for writer in writers:
         writer.start()
     for writer in writers:
-        writer.join(60)
+        writer.join(DEADLINE)
         assert writer.exitcode == 0
     verification = verified(AuditLog(directory))
     assert verification.ok, problems(verification)

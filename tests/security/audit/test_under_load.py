@@ -16,10 +16,9 @@ from novacron.security.audit.log import AuditLog
 from novacron.security.errors import AuditUnavailableError
 from novacron.security.storage import file_lock
 from tests.security.stand_ins import prepared, verified
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
-
-DEADLINE = 120.0
 
 
 def actors(directory: DataDirectory) -> list[str]:

@@ -24,6 +24,7 @@ from novacron.security.keys import pkcs11 as key_module
 from novacron.security.keys import pkcs11_failures
 from tests.leaks import leak_check
 from tests.security.modules import Bench, bench
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture
@@ -299,7 +300,7 @@ def test_a_process_whose_starter_is_gone_ends_by_itself(scene: Bench) -> None:
     with node:
         child = int(node.stdout.readline())
         # Once it has read the request: it sets its own alarm first thing.
-        deadline = time.monotonic() + 120
+        deadline = time.monotonic() + DEADLINE
         while b"pkcs11_process" not in _command_line(child) and time.monotonic() < deadline:
             time.sleep(0.01)
         time.sleep(0.3)
@@ -328,7 +329,7 @@ def test_two_processes_at_once_are_two_sessions(scene: Bench) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(60)
+        thread.join(DEADLINE)
     assert [len(result or b"") for result in results] == [32] * 3
 
 

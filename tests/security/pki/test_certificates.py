@@ -22,6 +22,7 @@ from novacron.security.pki.inspection import NODE_URI
 from tests.security.issuing import der
 from tests.security.stand_ins import NODE_ID, OTHER_ID, prepared
 from tests.security.tls import NAMES, SECONDS_A_DAY, Clock, certificates, present, shake_hands
+from tests.waiting import DEADLINE
 
 
 def test_the_first_boot_issues_a_certificate_with_the_nodes_names(tmp_path: Path) -> None:
@@ -55,7 +56,11 @@ def test_the_authority_is_known_by_the_hash_of_its_key_also_without_cryptography
         "print(*hashes)"
     )
     told = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, cwd=repository, timeout=120
+        [sys.executable, "-c", script],
+        capture_output=True,
+        text=True,
+        cwd=repository,
+        timeout=DEADLINE,
     )
     assert (told.stdout.split(), told.stderr) == ([known], "")
 

@@ -16,8 +16,9 @@ from bench.lab.netns import Lab
 from novacron.vm.errors import VmError
 from novacron.vm.networks.description import HostDescription, Port, PrivateNetwork
 from novacron.vm.networks.kernel.reconciler import Reconciler
+from tests.waiting import DEADLINE
 
-DEADLINE_SECONDS = 60.0
+DEADLINE_SECONDS = DEADLINE
 _VNET_HEADER = bytes(10)
 _EXPERIMENTAL_ETHERTYPE = b"\x88\xb5"
 

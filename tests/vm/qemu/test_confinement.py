@@ -26,6 +26,7 @@ from novacron.vm.spec import Disk, Nic, Publish, Vm
 from novacron.vm.storage.qemu_img import create
 from tests.vm.devices.lines import line
 from tests.vm.launching import nothing_left
+from tests.waiting import DEADLINE
 
 MIB = 1024**2
 as_root = pytest.mark.root("runs QEMU as another user")
@@ -164,7 +165,7 @@ def test_a_data_directory_in_a_closed_place_keeps_its_guests_with_the_node(tmp_p
 
 @asynccontextmanager
 async def monitor(place: Path) -> AsyncIterator[QmpMonitor]:
-    with trio.fail_after(60):
+    with trio.fail_after(DEADLINE):
         while not (place / "qmp").exists():
             await trio.sleep(0.01)
     async with trio.open_nursery() as nursery:

@@ -8,6 +8,7 @@ import trio
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.qemu import freeze
 from novacron.vm.qemu.freeze import FilesystemFreezer
+from tests.waiting import DEADLINE
 
 
 class Agent:
@@ -89,7 +90,7 @@ async def test_a_failed_thaw_is_retried(tmp_path, monkeypatch, node_restarts):
         if node_restarts:
             nursery.start_soon(FilesystemFreezer(agent, tmp_path, "web").run)
         agent.reachable = True
-        with trio.fail_after(120):
+        with trio.fail_after(DEADLINE):
             while True:
                 if not await trio.Path(tmp_path / freeze.MARKER).exists():
                     break

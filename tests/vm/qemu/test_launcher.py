@@ -22,6 +22,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.launcher import MAX_LOG_BYTES, PROGRAM, Child, Launch, Launcher
+from tests.waiting import DEADLINE
 
 MIB = 1024**2
 
@@ -68,7 +69,7 @@ async def test_the_memory_of_a_large_guest_is_freed_after_its_end(
     def holds_memory() -> bool:
         return any("memfd:guest" in os.path.realpath(one) for one in (process / "fd").iterdir())
 
-    with trio.fail_after(60):
+    with trio.fail_after(DEADLINE):
         while holds_memory() or len(os.listdir(process / "task")) > 1:
             await trio.sleep(0.02)
     assert [one.status for one in await launcher.children()] == ["exit 0"]
@@ -117,7 +118,7 @@ async def test_the_guests_memory_is_shared_with_whoever_asks_for_it(
     memory = await launcher.open_memory("machine")
     try:
         assert os.fstat(memory).st_size == MIB
-        with trio.fail_after(60):
+        with trio.fail_after(DEADLINE):
             while os.pread(memory, 5, 0) != b"hello":
                 await trio.sleep(0.01)
     finally:
@@ -289,7 +290,7 @@ def _state(child: Child) -> str:
 
 
 async def _until_state(child: Child, *, stopped: bool) -> None:
-    with trio.fail_after(60):
+    with trio.fail_after(DEADLINE):
         while (_state(child) == "T") != stopped:
             await trio.sleep(0.005)
 
@@ -318,6 +319,6 @@ async def test_what_has_a_watchdog_dies_with_it(launcher: Launcher, place: Path)
     bound = await launcher.start(shell(place, "sleep 1000", bound=True))
     free = await launcher.start(shell(place, "sleep 1000", id="free"))
     os.kill(await launcher_pid(launcher), signal.SIGKILL)
-    with trio.fail_after(60):
+    with trio.fail_after(DEADLINE):
         await processes.wait_for_exit(bound.pid, bound.started)
     assert processes.is_running(free.pid, free.started)

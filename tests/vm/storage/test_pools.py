@@ -18,6 +18,7 @@ from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableEr
 from novacron.vm.storage import pools as module
 from novacron.vm.storage.pools import Pools
 from tests.vm.disk_files import imported, raw_disk, ready_pools, settings
+from tests.waiting import DEADLINE
 
 
 async def test_what_never_became_whole_goes_and_the_rest_stays(
@@ -83,7 +84,7 @@ async def test_a_pool_that_is_missing_is_reported_and_the_others_work(
     (tmp_path / "gone").mkdir()  # mounted since
     await pools.require_space(pools.get("gone"), 1, "x")
     assert pools.unusable_at_start.keys() == {"gone", "file", "relative"}
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         await pools.wait_usable("gone")
 
 
@@ -128,7 +129,7 @@ async def test_a_directory_that_does_not_answer_holds_nobody_for_ever(
     pools = await ready_pools(data_directory)
     over = threading.Event()
     monkeypatch.setattr(module, "TIMEOUT_SECONDS", 0.05)
-    monkeypatch.setattr(module, "read_pool_disk_space", lambda pool: over.wait(60))
+    monkeypatch.setattr(module, "read_pool_disk_space", lambda pool: over.wait(DEADLINE))
     try:
         for _ in range(4):
             with pytest.raises(VmUnavailableError, match="not responding"):

@@ -24,7 +24,7 @@ from novacron.cluster.state.voters import addresses, exec_child, maintenance
 from novacron.cluster.state.voters.exit_reason import describe_exit
 from tests.cluster.cluster import TrustNode
 from tests.cluster.state.nodes import StateNode, state_nodes
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 def accepts(voter: StateNode, peer: TrustNode) -> bool:
@@ -48,7 +48,7 @@ async def until_refused(voter: StateNode, revoked: TrustNode, *, but: TrustNode)
     def look() -> bool:
         return accepts(voter, but) and not accepts(voter, revoked) and accepts(voter, but)
 
-    with trio.fail_after(60):
+    with trio.fail_after(DEADLINE):
         while not await trio.to_thread.run_sync(look):
             await trio.sleep(0.1)
 
@@ -84,7 +84,7 @@ async def test_three_voters_refuse_other_nodes_and_follow_new_addresses(
         await until(lambda: not any(node.service.voter.uses_proxy for node in nodes))
         for node in nodes:
             # Of the same epoch: nothing was forced.
-            assert await node.service.store.get("a", within=60) == ("a", b"1", written)
+            assert await node.service.store.get("a", within=DEADLINE) == ("a", b"1", written)
 
         await first.trust.revoke(third.trust)
         await until_refused(second, third.trust, but=first.trust)
@@ -118,7 +118,7 @@ async def move_all(nodes: list[StateNode]) -> None:
 
 
 async def set_peer_url(member: Member, id: int, url: str) -> None:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         while url not in [row.peer_url for row in await member.seats()]:
             # Raft drops a change that follows another closely.
             with contextlib.suppress(StateError):
@@ -159,7 +159,9 @@ def test_the_reason_is_taken_from_the_last_run_alone(
     offset = log.write_text('{"level":"fatal","msg":"of an earlier run"}\n')
     with log.open("ab") as file:
         argv = ["etcd", "--logger=zap", "--log-level=warn", flag]
-        status = subprocess.run(argv, cwd=tmp_path, stderr=file, check=False, timeout=60).returncode
+        status = subprocess.run(
+            argv, cwd=tmp_path, stderr=file, check=False, timeout=DEADLINE
+        ).returncode
     assert reason in describe_exit(status, log, offset)
     assert describe_exit(-9, log, offset) == "killed by signal 9"
 
@@ -175,7 +177,7 @@ def test_a_child_ends_with_its_parent() -> None:
             assert parent.stdout.readline() == b"started\n"
             parent.kill()
             # The pipe is closed when the child is gone too.
-            assert parent.communicate(timeout=60)[0] == b""
+            assert parent.communicate(timeout=DEADLINE)[0] == b""
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(parent.pid, signal.SIGKILL)
@@ -183,5 +185,5 @@ def test_a_child_ends_with_its_parent() -> None:
 
 def test_a_child_whose_parent_has_died_already_is_not_started() -> None:
     argv = [sys.executable, exec_child.__file__, str(os.getpid() + 1), "/bin/echo", "started"]
-    done = subprocess.run(argv, capture_output=True, check=False, timeout=60)
+    done = subprocess.run(argv, capture_output=True, check=False, timeout=DEADLINE)
     assert (done.returncode, done.stdout) == (1, b"")

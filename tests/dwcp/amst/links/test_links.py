@@ -20,7 +20,7 @@ from tests.clocks import slowed
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
 from tests.network.conftest import Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 MakeSide = Callable[..., Side]
 
@@ -503,5 +503,5 @@ async def test_a_bad_ask_is_refused_and_leaves_nothing(make_side: MakeSide) -> N
     async with sides(a, b):
         session = await a.node.network.reach(b.node.address)
         with pytest.raises(Exception, match="invalid LinkRequest"):
-            await session.request("amst.link", b"\x80", within=60)
+            await session.request("amst.link", b"\x80", within=DEADLINE)
         assert len(b.links) == 0

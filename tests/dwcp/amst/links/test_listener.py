@@ -19,6 +19,7 @@ from novacron.dwcp.amst.links.wire import HELLO_BYTES, FrameType
 from novacron.dwcp.errors import LinkLostError, StreamDeniedError
 from novacron.environment.ports import AddressInvalidError, PortTakenError
 from tests.dwcp.amst.v1_peer import write_hello
+from tests.waiting import DEADLINE
 
 LINK = bytes(range(16))
 HELLO = write_hello(FrameType.HELLO, 1, LINK, bytes(16), 0).ljust(HELLO_BYTES, b"\0")
@@ -70,7 +71,7 @@ class Bench:
 
 @asynccontextmanager
 async def bench() -> AsyncIterator[Bench]:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             found = Bench(await open_data_listener("127.0.0.1", 0))
 

@@ -11,6 +11,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from novacron.dwcp.amst.links.native_objects import EventDispatcher
+from tests.waiting import DEADLINE
 
 
 class Spoken:
@@ -54,7 +55,7 @@ async def test_two_that_wait_are_both_told_though_a_third_listens_next(spoken: S
     events, polling = EventDispatcher(spoken.event_fd, spoken.poll), trio.CancelScope()
     objects = {tag: Listener() for tag in range(1, 10)}
     events.handlers = {tag: one.handle for tag, one in objects.items()}
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(poll_within, polling, events)
             await wait_all_tasks_blocked()
@@ -76,7 +77,7 @@ async def test_somebody_listens_when_the_one_who_did_is_cancelled(spoken: Spoken
     events, polling = EventDispatcher(spoken.event_fd, spoken.poll), trio.CancelScope()
     objects = {tag: Listener() for tag in range(1, 10)}
     events.handlers = {tag: one.handle for tag, one in objects.items()}
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(poll_within, polling, events)
             await wait_all_tasks_blocked()

@@ -92,7 +92,7 @@ async def test_a_link_goes_over_to_rdma_where_both_nodes_have_it(
         assert near.statistics().streams[0].sent_bytes >= 3_000_000
         # The acceptor sends, but the initiator adds the channels, and retires them afterwards.
         await move_in_lanes(far, near, 3, "rdma")
-        await until(lambda: len(near.streams()) == len(far.streams()) == 1, 60)
+        await until(lambda: len(near.streams()) == len(far.streams()) == 1)
         await move_in_lanes(near, far, 2, "rdma")
         assert shown(a)["rdma"] == shown(b)["rdma"] == ON
         assert (a.relay.open, b.relay.open) == (0, 0)

@@ -24,7 +24,7 @@ from novacron.dwcp.link import Source, Target
 from tests.clocks import SLOWED_RATE, slowed
 from tests.dwcp.amst.v1_peer import CHUNK, PATIENCE, Peer, opened, receive, send
 from tests.network.memory import memory_stream_pair
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 @pytest.fixture(autouse=True)
@@ -199,7 +199,7 @@ async def test_what_was_read_before_belongs_to_the_link() -> None:
         )
         moving, _ = receive(link, CHUNK)
         await far.send_all(early[30:])
-        with trio.fail_after(120):
+        with trio.fail_after(DEADLINE):
             await moving.wait()
         await far.aclose()
         await link.aclose()
@@ -229,7 +229,7 @@ async def test_the_end_of_the_stream_ends_the_link() -> None:
 
 async def test_a_cancelled_nursery_loses_what_moves(tmp_path: Path) -> None:
     near, far = memory_stream_pair("a:0", b"a", "b:0", b"b")
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             link = V1Link(
                 near,

@@ -30,7 +30,7 @@ from tests.dwcp.hde.samples import messages
 from tests.listing import contents
 from tests.network.authority import Certificates
 from tests.network.conftest import Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 LONG = max(messages(50), key=len)
 
@@ -71,7 +71,9 @@ class End:
     async def ask(self, other: End, message: bytes = LONG) -> bytes:
         """Returns the answer as it came."""
         session = self.session(other)
-        return await session.request("test.echo", self.bodies.encode(session, message), within=60)
+        return await session.request(
+            "test.echo", self.bodies.encode(session, message), within=DEADLINE
+        )
 
     def agreed(self, other: End) -> int:
         peers: dict[str, int] = self.bodies.statistics()["peers"]
@@ -84,7 +86,7 @@ async def ends(
     one: MessageCompressor | None = None,
     two: MessageCompressor | None = None,
 ) -> AsyncIterator[tuple[End, End]]:
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             first = await Node(1, certificates(1)).start(nursery)
             second = await Node(2, certificates(2), seeds=(first.address,)).start(nursery)
@@ -207,7 +209,7 @@ async def test_what_cannot_be_decoded_is_refused_to_the_peer_that_sent_it(
     async with ends(certificates) as (a, b):
         session = a.session(b)
         with pytest.raises(Exception, match="invalid compressed message"):
-            await session.request("test.echo", b"\xc1\x01\x00\x01" + bytes(50), within=60)
+            await session.request("test.echo", b"\xc1\x01\x00\x01" + bytes(50), within=DEADLINE)
         # The session goes on.
         assert await a.ask(b)
     with pytest.raises(CodedMessageError):

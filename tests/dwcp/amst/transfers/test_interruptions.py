@@ -21,7 +21,7 @@ from tests.dwcp.amst.memory import MemoryLink
 from tests.dwcp.amst.pair import CHUNK, OneSide, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
 from tests.sampling import share
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 MakeCertificates = Callable[[int], Certificates]
 
@@ -36,7 +36,9 @@ def eager_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def wait_recorded(nodes: Pair, size: int) -> None:
     """Until the receiver's journals are of so many bytes."""
-    await until(lambda: sum(path.stat().st_size for path in nodes.b.journals()) >= size, within=60)
+    await until(
+        lambda: sum(path.stat().st_size for path in nodes.b.journals()) >= size, within=DEADLINE
+    )
 
 
 async def test_a_lost_link_is_made_again_and_only_what_is_missing_moves(
@@ -258,7 +260,7 @@ async def test_files_that_are_finished_are_not_sent_again(
     async with pair(tmp_path, certificates) as nodes:
         nodes.wires.faults.chunk_delay = 0.005
         transfer = await nodes.send(root)
-        await until(lambda: transfer.counters.files_done >= 5, within=60)
+        await until(lambda: transfer.counters.files_done >= 5, within=DEADLINE)
         await nodes.b.die()
         await nodes.revive(nodes.b)
         await transfer.wait()

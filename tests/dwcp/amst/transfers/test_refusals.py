@@ -38,7 +38,7 @@ from novacron.errors import NotFoundError
 from novacron.network.errors import RequestFailedError
 from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 MakeCertificates = Callable[[int], Certificates]
 
@@ -325,7 +325,7 @@ async def test_what_breaks_the_protocol_is_refused(
         session = nodes.a.node.network.session(nodes.b.id)
         assert session is not None
         with pytest.raises(RequestFailedError, match="invalid Begin"):
-            await session.request("amst.begin", b"\x80", within=60)
+            await session.request("amst.begin", b"\x80", within=DEADLINE)
         stranger = await by_hand.offer(path="f")
         assert stranger.trouble is not None
         assert stranger.trouble.code == "dwcp.transfer_unknown"
@@ -382,7 +382,7 @@ class ByHand:
 
     async def ask(self, method: str, message: Any, answer: type[Any]) -> Any:
         assert self._session is not None
-        body = await self._session.request(method, pack(message), within=60)
+        body = await self._session.request(method, pack(message), within=DEADLINE)
         return unpack(answer, await self._bodies.decode(body))
 
     async def begin(self, path: str) -> Begun:
@@ -404,7 +404,7 @@ class ByHand:
     async def send(self, data: bytes) -> None:
         moving = self.link.send_object(7000, 0, Source(len(data), memory=data), chunk_bytes=CHUNK)
         try:
-            with trio.fail_after(120):
+            with trio.fail_after(DEADLINE):
                 await moving.wait()
         finally:
             await moving.aclose()

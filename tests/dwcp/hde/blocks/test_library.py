@@ -18,14 +18,14 @@ from novacron.dwcp.hde.blocks.core import FileStamp
 from novacron.dwcp.hde.blocks.index import index_file_name
 from novacron.dwcp.hde.blocks.library import BlockLibrary
 from novacron.units import MIB
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 @asynccontextmanager
 async def running(directory: Path, **settings: object) -> AsyncIterator[BlockLibrary]:
     found = HdeSettings.model_validate({"dedup_min_bytes": 256 * 1024, **settings})
     library = BlockLibrary(directory / "blocks", found, *load_chunker())
-    with trio.fail_after(120):
+    with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(library.run)
             yield library
@@ -34,7 +34,7 @@ async def running(directory: Path, **settings: object) -> AsyncIterator[BlockLib
 
 
 async def idle(library: BlockLibrary) -> None:
-    await until(lambda: library.statistics()["files_waiting"] == 0, within=60)
+    await until(lambda: library.statistics()["files_waiting"] == 0, within=DEADLINE)
 
 
 def make(path: Path, size: int, seed: int = 1) -> Path:

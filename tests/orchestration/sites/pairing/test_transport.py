@@ -31,7 +31,7 @@ from novacron.security.access.policy import RULES
 from novacron.vm.errors import VmCapacityError, VmInvalidError, VmNotFoundError
 from tests.orchestration.sites.memory_sites import memory_sites
 from tests.orchestration.sites.paired import paired_sites
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 DATA = os.urandom(300_000) + bytes(900_000)
 
@@ -193,7 +193,7 @@ async def nothing_of_the_cluster_is_reached(main, dr):
     }
     for method in {name for name, rule in RULES.items() if rule.node} - served:
         with pytest.raises(RequestFailedError) as refusal:
-            await session.request(method, b"{}", within=60)
+            await session.request(method, b"{}", within=DEADLINE)
         assert refusal.value.status == STATUS_UNKNOWN_METHOD, method
 
     peers = main[0].sites.peers("dr")
@@ -248,14 +248,14 @@ async def messages_and_windows_are_limited(main, dr):
     session = channel.session(dr[0].id)
     dense = b'{"roots_number":0,"revoked_number":0,"x":[%s[]]}' % (b"[]," * MAX_MESSAGE_VALUES)
     with pytest.raises(RequestFailedError, match="invalid message"):
-        await session.request("site.report", zlib.compress(dense), within=60)
+        await session.request("site.report", zlib.compress(dense), within=DEADLINE)
     # The first fragment of a long message is refused before the rest is fetched.
     first = b"\x01" + bytes(8) + MAX_MESSAGE_BYTES.to_bytes(8)
     with (
         patch.object(budget, "MAX_HELD_BYTES", MAX_MESSAGE_BYTES),
         pytest.raises(RequestFailedError, match="too many messages"),
     ):
-        await session.request("site.call", first, within=60)
+        await session.request("site.call", first, within=DEADLINE)
     with pytest.raises(NovaCronError, match="window of a stream between sites is limited"):
         await channel.transport.streams.open(
             dr[0].id, "test.echo", window_bytes=MAX_WINDOW_BYTES + 1

@@ -12,6 +12,7 @@ from ipaddress import ip_address
 
 from novacron.vm.networks.description import port_name
 from novacron.vm.networks.kernel.commands import run
+from tests.waiting import DEADLINE
 
 SYN, ACK = 0x02, 0x10
 _SO_SNDBUFFORCE = 32
@@ -107,7 +108,7 @@ class Hub(contextlib.ExitStack):
         with contextlib.suppress(BlockingIOError):
             while True:
                 listener.recv(1)
-        listener.settimeout(60)
+        listener.settimeout(DEADLINE)
         # The kernel keeps frames in order only on one CPU.
         cpus = os.sched_getaffinity(0)
         os.sched_setaffinity(0, {min(cpus)})
@@ -119,7 +120,7 @@ class Hub(contextlib.ExitStack):
 
 
 def wait_until_forwarding(ports: int) -> None:
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + DEADLINE
     while run("bridge", "link").count("state forwarding") < ports:
         assert time.monotonic() < deadline, "the bridge's ports do not come up"
         time.sleep(0.01)

@@ -10,6 +10,7 @@ from novacron.vm.networks.kernel.port_filter import PortFilter
 from tests.prerequisites import require_root
 from tests.vm.networks.kernel.frames import wait_until_forwarding
 from tests.vm.networks.kernel.test_port_filter import DB, WEB, described, rule
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +44,7 @@ def guests():
 def open_socket(guest, address, kind):
     with guest.entered():
         opened = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind)
-    opened.settimeout(60)
+    opened.settimeout(DEADLINE)
     return opened
 
 

@@ -36,6 +36,7 @@ from tests.vm.networks.kernel.gateway_site import (
     reservation,
 )
 from tests.vm.networks.reconciled_hosts import as_user
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
 UDP = socket.SOCK_DGRAM
@@ -145,7 +146,7 @@ def test_the_user_network_reaches_only_published_ports(
         with direct, published:
             with pytest.raises(PermissionError):
                 direct.sendto(b"x", (private(v, 5), 7000))
-            published.settimeout(60)
+            published.settimeout(DEADLINE)
             published.connect((lan(v, 11), 8080))
             listener.accept()[0].close()
 
@@ -166,7 +167,7 @@ def test_tunnels_accept_only_peers(site: Site) -> None:
         site.send(sender, to, 4789, b"\x08\0\0\0" + vni.to_bytes(3) + b"\0" + frame)
 
     with wire:
-        wire.settimeout(60)
+        wire.settimeout(DEADLINE)
         send(site.outside, BACKEND, b"stranger")
         send(site.outside, 99, b"not ours")
         assert wire.recv(100)[14:] == b"not ours"

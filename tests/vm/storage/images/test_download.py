@@ -30,6 +30,7 @@ from novacron.vm.storage.images.download import (
 from novacron.vm.storage.images.store import accept
 from tests.forward_proxy import clear_variables, forward_proxy
 from tests.vm.disk_files import raw_disk, ready_pools
+from tests.waiting import DEADLINE
 
 BODY = hashlib.shake_256(b"x").digest(3_000_000)
 
@@ -228,7 +229,7 @@ async def test_a_stalled_download_can_be_cancelled_and_times_out(
     def answer(handler: Handler) -> None:
         handler.send(200, BODY[:1000], Content_Length=str(len(BODY)))
         handler.wfile.flush()
-        over.wait(60)
+        over.wait(DEADLINE)
 
     server.answer = answer
     try:
