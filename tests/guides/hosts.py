@@ -21,6 +21,7 @@ from pathlib import Path
 import yaml
 
 from bench.lab.netns import Lab
+from novacron.pacing import timeouts
 from tests.guides.terminal import Result, Terminal
 from tests.integration.node_process import PATIENT_BOOT
 from tests.waiting import DEADLINE, wait_until
@@ -89,6 +90,7 @@ class Host:
             "TERM": "dumb",
             "NO_COLOR": "1",
             "LANG": "C.UTF-8",
+            timeouts.VARIABLE: str(timeouts.FACTOR),
         }
         self.namespace = lan.lab.namespace("host")
         port = f"to-{address.rpartition('.')[2]}"

@@ -14,13 +14,15 @@ from tests.guides.hosts import Host, Lan, open_lan
 from tests.guides.stories import BEFORE, NOT_RUN, Story
 from tests.guides.terminal import Result
 from tests.host import manual
+from tests.waiting import DEADLINE
 
 GUIDES = manual.CHECKOUT / "docs/guide"
 FILE_NAME = re.compile(r"# (\S+)\n")
 """A block that begins with such a comment is that file."""
-ONLY_LOOKS = re.compile(r"novacron (doctor|nodes|peers|pool$|vm exec|(\w+ )?(list|show|status)\b)")
+ONLY_LOOKS = re.compile(
+    r"novacron (doctor|nodes|peers|pool$|vm exec|cluster .* --dry-run$|(\w+ )?(list|show|status)\b)"
+)
 """These are repeated while their output differs, as a reader on a slow host would do."""
-PATIENCE_SECONDS = 60
 
 
 @dataclass
@@ -91,7 +93,7 @@ def follow_page(lan: Lan, page: str, patience_seconds: float) -> Iterator[Outcom
     assert not waiting, f"{page} no longer has {[*waiting]}"
 
 
-def follow(story: Story, patience_seconds: float = PATIENCE_SECONDS) -> Iterator[Outcome]:
+def follow(story: Story, patience_seconds: float = DEADLINE) -> Iterator[Outcome]:
     with open_lan() as lan:
         story.prepare(lan)
         for page in story.pages:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import gc
 import json
+import math
 import os
 import pkgutil
 import re
@@ -24,8 +25,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 import novacron.cli
+from novacron.cli.output import progress_bar
+from novacron.pacing.timeouts import hang_timeout
 
-SILENCE_SECONDS = 300
+SILENCE_SECONDS = max(hang_timeout(150), 300)
 """Only against what hangs."""
 
 
@@ -102,6 +105,9 @@ def _serve() -> None:
     for module in pkgutil.walk_packages(novacron.cli.__path__, "novacron.cli."):
         import_module(module.name)
     import_module("novacron.config").load((), {"api.port": 0}, {})
+    # The reader's terminal shows a bar that vanishes. This dumb one would keep a line for each few
+    # seconds of waiting, so that the output would depend on the machine's speed.
+    progress_bar.LINE_INTERVAL_SECONDS = math.inf
     gc.freeze()
     for request in sys.stdin:
         if (pid := os.fork()) == 0:
