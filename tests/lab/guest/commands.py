@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
-COMMAND_SECONDS = 30.0
+from tests.waiting import DEADLINE
 
 
 def run(*command: str, given: str | None = None) -> str:
@@ -18,7 +18,7 @@ def run(*command: str, given: str | None = None) -> str:
         input=given,
         capture_output=True,
         text=True,
-        timeout=COMMAND_SECONDS,
+        timeout=DEADLINE,
         check=False,
     )
     assert done.returncode == 0, (

@@ -12,9 +12,10 @@ from contextlib import closing
 from typing import Any
 
 from novacron._native import rdma
+from novacron.pacing.timeouts import hang_timeout
 from tests._native.bindings import readable, receive, send
 
-SILENCE_SECONDS = 60.0
+SILENCE_SECONDS = hang_timeout(60)
 
 
 def to_json(peer: rdma.Peer) -> str:

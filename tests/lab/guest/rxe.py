@@ -12,9 +12,6 @@ from tests import waiting
 from tests.lab.guest.commands import run
 from tests.lab.guest.veth import VethEnd, open_veth_pair
 
-WAIT_SECONDS = 30.0
-"""The kernel changes states, addresses and devices from work queues, slow under emulation."""
-
 RDMA = Path("/sys/class/infiniband")
 PORT = 1
 """An rxe device has one port."""
@@ -69,7 +66,7 @@ def open_rxe_pair() -> Iterator[RxePair]:
     wait_until(lambda: not pair.left.exists() and not pair.right.exists(), "both devices are gone")
 
 
-wait_until = partial(waiting.wait_until, within=WAIT_SECONDS, every=0.05)
+wait_until = partial(waiting.wait_until, every=0.05)
 """For what the kernel does in its own time."""
 
 

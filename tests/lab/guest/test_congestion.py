@@ -20,12 +20,11 @@ from novacron.dwcp.link import Source, Target
 from novacron.environment.path import PathMeasure
 from tests.lab.guest.commands import run
 from tests.lab.guest.veth import VethEnd, VethPair, open_netem
+from tests.waiting import DEADLINE
 
 SIZE = 4 << 20
 CHUNK = 65536
 WINDOW = 4 << 20
-PATIENCE = 90.0
-"""Everything takes its time under emulation."""
 EXCHANGES = 40
 STREAMS = 2
 
@@ -76,7 +75,7 @@ async def connect(
     if listens:
         assert answering.prepare_listener(listener.fileno()) == ""
     near = trio.socket.socket()
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(DEADLINE):
         choice = asking.apply(near.fileno(), pair.right.address, "far")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(near.connect, listener.getsockname())
@@ -135,7 +134,7 @@ async def joined(
 
 async def read_hello(sock: socket.socket) -> bytes:
     hello = b""
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(DEADLINE):
         while len(hello) < HELLO_BYTES:
             await trio.lowlevel.wait_readable(sock)
             hello += sock.recv(HELLO_BYTES - len(hello))
@@ -150,7 +149,7 @@ async def exchange(connection: Connection) -> PathMeasure:
             (connection.far, connection.near),
         ):
             one.sendall(b"x")
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(DEADLINE):
                 await trio.lowlevel.wait_readable(other)
             assert other.recv(1) == b"x"
     found = tcp.info(connection.near.fileno())
@@ -177,7 +176,7 @@ async def test_dctcp_is_used_on_both_ends_and_its_marks_are_counted(veth_pair: V
         async with joined(veth_pair, datacenter(), datacenter()) as (near, far):
             incoming = far.receive_object(1, 0, Target(SIZE, memory=memory), chunk_bytes=CHUNK)
             outgoing = near.send_object(1, 0, Source(SIZE, memory=content), chunk_bytes=CHUNK)
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(DEADLINE):
                 await outgoing.wait()
                 await incoming.wait()
             sending, receiving = near.streams(), far.streams()
@@ -197,7 +196,7 @@ async def test_a_link_is_paced_over_a_wire_with_delay(veth_pair: VethPair) -> No
         with open_netem(veth_pair.left, "delay", "10ms", "limit", "10000"):
             incoming = far.receive_object(1, 0, Target(SIZE, memory=memory), chunk_bytes=CHUNK)
             outgoing = near.send_object(1, 0, Source(SIZE, memory=content), chunk_bytes=CHUNK)
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(DEADLINE):
                 await outgoing.wait()
                 await incoming.wait()
             rates = [stream.pacing_rate for stream in near.streams()]

@@ -6,7 +6,6 @@ import fcntl
 import os
 import resource
 import socket
-import statistics
 import struct
 import tempfile
 import time
@@ -15,6 +14,7 @@ from pathlib import Path
 from novacron._native import tcp
 from tests.lab.guest.commands import run
 from tests.lab.guest.veth import VethPair, open_netem
+from tests.waiting import DEADLINE
 
 TUNSETIFF = 0x400454CA
 IFF_TUN, IFF_NO_PI = 0x0001, 0x1000
@@ -22,7 +22,8 @@ IFF_TUN, IFF_NO_PI = 0x0001, 0x1000
 ROUND_TRIPS = 5
 EXCHANGES = 50
 """Far more than the handful of packets that a new interface sends by itself."""
-TIMEOUT = 20.0
+RESEND_SECONDS = 2.0
+DELAY_SECONDS = 0.25
 
 
 def test_memory_may_be_locked_without_limit() -> None:
@@ -82,12 +83,12 @@ def test_what_is_sent_to_the_other_end_crosses_the_wire(veth_pair: VethPair) -> 
     before = left.sent_packets(), right.sent_packets()
     with (
         socket.create_server((right.address, 0)) as server,
-        socket.create_connection(server.getsockname(), TIMEOUT) as client,
+        socket.create_connection(server.getsockname(), DEADLINE) as client,
     ):
         accepted, peer = server.accept()
         with accepted:
             assert peer[0] == left.address
-            accepted.settimeout(TIMEOUT)
+            accepted.settimeout(DEADLINE)
             for _ in range(EXCHANGES):
                 client.sendall(b"x")
                 assert accepted.recv(1) == b"x"
@@ -102,12 +103,11 @@ def exchange(here: socket.socket, there: socket.socket, message: bytes) -> float
 
     The kernel drops a datagram whose neighbour is slow to say where it is: it is sent again.
     """
-    give_up = time.monotonic() + TIMEOUT
+    started = time.monotonic()
     for end in (here, there):
-        end.settimeout(TIMEOUT / 10)
+        end.settimeout(RESEND_SECONDS)
     while True:
         try:
-            started = time.monotonic()
             here.sendto(message, there.getsockname())
             heard, sender = there.recvfrom(16)
             while heard != message:
@@ -117,31 +117,29 @@ def exchange(here: socket.socket, there: socket.socket, message: bytes) -> float
                 pass
             return time.monotonic() - started
         except TimeoutError:
-            if time.monotonic() > give_up:
+            if time.monotonic() > started + DEADLINE:
                 raise
 
 
-def round_trip_time(pair: VethPair) -> float:
-    """Seconds of a datagram to the right end and back, the median of some."""
+def shortest_round_trip(pair: VethPair) -> float:
+    """Seconds of a datagram to the right end and back, the least of some."""
     with (
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as there,
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as here,
     ):
         there.bind((pair.right.address, 0))
         here.bind((pair.left.address, 0))
-        taken = [exchange(here, there, b"%d" % number) for number in range(ROUND_TRIPS + 1)]
-    return statistics.median(taken[1:])  # the first one also asked for the neighbour's address
+        taken = [exchange(here, there, b"%d" % number) for number in range(ROUND_TRIPS)]
+    return min(taken)
 
 
 def test_a_delay_of_the_wire_shows_in_the_round_trip(veth_pair: VethPair) -> None:
-    without = round_trip_time(veth_pair)
     with (
-        open_netem(veth_pair.left, "delay", "250ms"),
-        open_netem(veth_pair.right, "delay", "250ms"),
+        open_netem(veth_pair.left, "delay", f"{DELAY_SECONDS}s"),
+        open_netem(veth_pair.right, "delay", f"{DELAY_SECONDS}s"),
     ):
-        delayed = round_trip_time(veth_pair)
-    # Emulated, an undelayed round trip takes a few milliseconds, and a hundred on a bad day.
-    assert delayed > 3 * without
+        # More than one end's delay. A busy machine makes it later, never earlier.
+        assert shortest_round_trip(veth_pair) > 1.5 * DELAY_SECONDS
 
 
 def test_a_lossy_wire_loses_what_is_sent_and_nothing_else(veth_pair: VethPair) -> None:
@@ -154,12 +152,14 @@ def test_a_lossy_wire_loses_what_is_sent_and_nothing_else(veth_pair: VethPair) -
         # This also learns the neighbours' addresses: without them the kernel would keep what is lost
         # below, and send it afterwards.
         exchange(here, there, b"before")
-        there.settimeout(TIMEOUT)
+        there.settimeout(DEADLINE)
         with open_netem(veth_pair.left, "loss", "100%"):
             for _ in range(ROUND_TRIPS):
                 here.sendto(b"lost", there.getsockname())
         here.sendto(b"after", there.getsockname())
-        assert there.recv(16) == b"after"
+        while (heard := there.recv(16)) == b"before":  # It may have been sent twice.
+            pass
+        assert heard == b"after"
 
 
 def test_dctcp_can_be_chosen_and_is_read_back() -> None:

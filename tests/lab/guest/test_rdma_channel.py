@@ -17,14 +17,14 @@ import pytest
 from novacron._native import rdma
 from novacron._native.ffi import NativeFailureError, NativeUnavailableError
 from tests._native.bindings import readable, receive, send
-from tests.lab.guest.commands import COMMAND_SECONDS, run
+from tests.lab.guest.commands import run
 from tests.lab.guest.rdma_peer import from_json, to_json
 from tests.lab.guest.rxe import RxeEnd, RxePair
+from tests.waiting import DEADLINE
 
 SLOTS = 8
 SLOT_BYTES = 64 << 10
 TOTAL_BYTES = 4 << 20
-DEADLINE_SECONDS = 60.0
 """For anything that has to happen. The retries take 2 s, and emulation makes all else slow."""
 LIMITED_BYTES = 256 << 10
 
@@ -80,7 +80,7 @@ def exchange(
 ) -> tuple[Stream, Stream]:
     """Both ends send at once until each has sent *limit_bytes*, or *until* says so."""
     streams = (Stream(channels[0]), Stream(channels[1]))
-    deadline = time.monotonic() + DEADLINE_SECONDS
+    deadline = time.monotonic() + DEADLINE
     while not until() and min(stream.received_bytes for stream in streams) < limit_bytes:
         for stream in streams:
             stream.send(limit_bytes)
@@ -94,7 +94,7 @@ def exchange(
 
 def fails(channel: rdma.RdmaChannel) -> str:
     """Waits for the channel's failure, sending where there is room; its reason."""
-    deadline = time.monotonic() + DEADLINE_SECONDS
+    deadline = time.monotonic() + DEADLINE
     try:
         while True:
             send(channel, b"is anybody there?")
@@ -123,7 +123,7 @@ def removal(channels: tuple[rdma.RdmaChannel, rdma.RdmaChannel], *command: str) 
     finally:
         for channel in channels:
             channel.device.close()
-        output, _ = process.communicate(timeout=DEADLINE_SECONDS)
+        output, _ = process.communicate(timeout=DEADLINE)
     assert process.returncode == 0, output
 
 
@@ -172,7 +172,7 @@ def test_a_peer_that_is_gone_is_missed_by_whoever_only_waits(rxe_pair: RxePair) 
     with open_channels(rxe_pair) as channels:
         exchange(channels, 1 << 20, lambda: False)
         channels[1].close()
-        deadline = time.monotonic() + DEADLINE_SECONDS
+        deadline = time.monotonic() + DEADLINE
         with pytest.raises(NativeFailureError, match="peer is not responding"):
             while readable([channels[0]], max(0, deadline - time.monotonic())):
                 receive(channels[0])
@@ -211,7 +211,7 @@ def test_a_process_that_is_killed_is_missed_by_its_peer(rxe_pair: RxePair) -> No
         stream = Stream(channel)
         while stream.received_bytes < 1 << 20:
             stream.send(1 << 20)
-            assert readable([channel], DEADLINE_SECONDS)
+            assert readable([channel], DEADLINE)
             stream.check(receive(channel))
         process.send_signal(signal.SIGKILL)
         # At once: the device of a process that is being ended still acknowledges the last writes, and
@@ -239,7 +239,7 @@ def test_a_process_that_may_not_lock_memory_is_told_the_limit(rxe_pair: RxePair)
         ],
         capture_output=True,
         text=True,
-        timeout=COMMAND_SECONDS,
+        timeout=DEADLINE,
         check=False,
         preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_MEMLOCK, limits),
     )

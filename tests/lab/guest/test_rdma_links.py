@@ -28,7 +28,7 @@ from tests.dwcp.amst.sides import Side, move, move_in_lanes, sides
 from tests.lab.guest.rxe import RxePair
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import Node
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 SLOTS = 4
 SLOT_BYTES = MAX_CHUNK + 4096
@@ -99,7 +99,7 @@ async def test_links_over_rdma_alone_keep_the_contract(
         for number, case in enumerate(cases):
             directory = tmp_path / case.__name__
             directory.mkdir()
-            with trio.fail_after(120):
+            with trio.fail_after(DEADLINE):
                 async with links(near, far, encrypt=number % 2 == 0) as pair:
                     await case(pair, directory)
 
@@ -107,8 +107,6 @@ async def test_links_over_rdma_alone_keep_the_contract(
 # --- Nodes that agree on it ----------------------------------------------------------------------
 
 MakeSide = Callable[..., Side]
-PATIENCE = 60.0
-"""Everything takes its time under emulation."""
 SIZE = 8 << 20
 CAP_IPC_LOCK = 14
 LIMITED = 1 << 20
@@ -143,9 +141,9 @@ def carried(side: Side) -> set[str]:
 async def connect(a: Side, b: Side, *, usable: tuple[Side, ...]) -> tuple[Any, Any]:
     """Both ends of the link that *a* asks for, when the devices of those were found."""
     for side in usable:
-        await until(lambda side=side: side.rdma.usable, PATIENCE)
+        await until(lambda side=side: side.rdma.usable)
     near = await a.links.link_to(b.node.address)
-    await until(lambda: len(b.links), PATIENCE)
+    await until(lambda: len(b.links))
     return near, b.supervisor().link
 
 
@@ -165,9 +163,9 @@ async def test_nodes_with_devices_find_out_by_themselves(
         near, far = await connect(a, b, usable=(a, b))
         on = {"wanted": "auto", "got": "on", "why": ""}
         for side in (a, b):
-            await until(lambda side=side: shown(side)["rdma"] == on, PATIENCE)
+            await until(lambda side=side: shown(side)["rdma"] == on)
             # The connections over TCP that carried until then are of no use any more.
-            await until(lambda side=side: carried(side) == {"rdma"}, PATIENCE)
+            await until(lambda side=side: carried(side) == {"rdma"})
             assert shown(side)["mover"] == "rdma"
         packets = rxe_pair.left.counter("sent_pkts"), rxe_pair.right.counter("sent_pkts")
         await move(near, far, SIZE)
@@ -186,12 +184,14 @@ async def test_a_device_that_is_removed_in_mid_transfer_leaves_it_to_tcp(
     async with sides(a, b):
         near, far = await connect(a, b, usable=(a, b))
         for side in (a, b):
-            await until(lambda side=side: carried(side) == {"rdma"}, PATIENCE)
+            await until(lambda side=side: carried(side) == {"rdma"})
         incoming = far.receive_object(1, 0, Target(SIZE, memory=memory), chunk_bytes=65536)
         outgoing = near.send_object(
             1, 0, Source(SIZE, memory=content), chunk_bytes=65536, limit_bps=SIZE // 4
         )
-        await until(lambda: incoming.progress().done_bytes > SIZE // 16, PATIENCE)
+        await until(lambda: incoming.progress().done_bytes > SIZE // 16)
+        # A trickle, so that the transfer outlasts the removal however long that takes.
+        outgoing.limit(int(SIZE / DEADLINE))
         # Returns when nobody has the device open any more.
         await trio.to_thread.run_sync(rxe_pair.left.remove)
         assert not rxe_pair.left.exists()
@@ -202,14 +202,14 @@ async def test_a_device_that_is_removed_in_mid_transfer_leaves_it_to_tcp(
         await outgoing.aclose()
         await incoming.aclose()
         assert memory == content
-        await until(lambda: carried(b) == carried(a) == {"tcp"}, PATIENCE)
+        await until(lambda: carried(b) == carried(a) == {"tcp"})
         for side in (a, b):
             # The stream is gone a little before its supervisor hears of it.
-            await until(lambda side=side: shown(side)["rdma"]["got"] == "off", PATIENCE)
+            await until(lambda side=side: shown(side)["rdma"]["got"] == "off")
         assert "RDMA device rxe0 was removed" in shown(a)["rdma"]["why"]
         assert "not responding" in shown(b)["rdma"]["why"]
         assert shown(a)["mover"] == shown(b)["mover"] == "tcp"
-        await until(lambda: not a.rdma.usable, PATIENCE)
+        await until(lambda: not a.rdma.usable)
         assert a.rdma.why == "device rxe0 was removed or failed"
         assert b.rdma.usable
     said = warnings(caplog)
@@ -253,7 +253,7 @@ async def limited_nodes(directory: Path) -> None:
     a, b = make(1, "rxe0"), make(2, "rxe1")
     async with sides(a, b):
         near, far = await connect(a, b, usable=(a, b))
-        await until(lambda: shown(a)["rdma"]["why"] != SETTING_UP, PATIENCE)
+        await until(lambda: shown(a)["rdma"]["why"] != SETTING_UP)
         assert f"RLIMIT_MEMLOCK is {LIMITED} bytes" in shown(a)["rdma"]["why"]
         await move(near, far, SIZE // 8)
         assert carried(a) == carried(b) == {"tcp"}
@@ -274,7 +274,7 @@ def test_memory_that_may_not_be_locked_leaves_it_to_tcp(rxe_pair: RxePair, tmp_p
             logging.getLogger().exception("in the child")
         finally:
             os._exit(status)
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + DEADLINE
     while (ended := os.waitpid(child, os.WNOHANG)) == (0, 0):
         assert time.monotonic() < deadline
         time.sleep(0.1)

@@ -12,8 +12,9 @@ import pytest
 
 from novacron._native import verbs
 from novacron._native.ffi import NativeUnavailableError
-from tests.lab.guest.commands import COMMAND_SECONDS, run
+from tests.lab.guest.commands import run
 from tests.lab.guest.rxe import RxeEnd, RxePair, wait_until
+from tests.waiting import DEADLINE
 
 MESSAGES = 50
 PINGPONG_PORT = 18515
@@ -61,7 +62,7 @@ def test_the_two_ends_talk_to_each_other(rxe_pair: RxePair) -> None:
         wait_listening(PINGPONG_PORT)
         with pingpong(right, left.address) as client:
             for process in (client, server):
-                output, _ = process.communicate(timeout=COMMAND_SECONDS)
+                output, _ = process.communicate(timeout=DEADLINE)
                 assert process.returncode == 0, output
                 assert f"{MESSAGES} iters" in output
     # Both devices are in one kernel, which could have copied from one to the other.

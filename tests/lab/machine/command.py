@@ -24,6 +24,9 @@ SLOW_CLOCK = "tsc_early_khz=10000000 tsc=reliable clocksource=tsc no_timer_check
 """The guest takes the host's cycle counter for one of 10 GHz, so its second lasts three to five.
 That stretches the deadlines and leases inside a node, which no setting does."""
 
+TIMEOUT_FACTOR = 8
+"""Twice that of the other tests, because the processor is emulated."""
+
 IOMMU_DEVICES = (
     "intel-iommu,intremap=on",
     "edu,addr=0x10",
@@ -127,6 +130,7 @@ def guest_script(laboratory: Laboratory, arguments: Sequence[str]) -> str:
     command = [
         *("bash", str(enter), str(laboratory.checkout), str(laboratory.modules)),
         *("env", "LAB_GUEST=1", "CI=true", "PYTHONUNBUFFERED=1", "PYTHONDONTWRITEBYTECODE=1"),
+        f"NOVACRON_TIMEOUT_FACTOR={TIMEOUT_FACTOR}",
         *(str(laboratory.python), "-m", "pytest", *arguments),
     ]
     return f"{shlex.join(command)} 2>&1\nexit $(($? + {STATUS_BASE}))\n"
