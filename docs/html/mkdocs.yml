@@ -133,6 +133,7 @@ nav:
       - reference/data-directory.md
       - reference/figures.md
       - reference/figures-clusters.md
+      - reference/figures-trials.md
       - reference/environment.md
       - reference/boot-report.md
       - reference/peer-protocol.md
