@@ -25,6 +25,17 @@ NOT_A_SOURCE = re.compile(
 )
 """Names that only look like ours: a system header, an example, data files, units, the gRPC package."""
 MAX_PAGE_WORDS = 1_800
+TUNING_LOG = re.compile(
+    r"""\bgoals?\b
+    | \b(was|were)\s+(not\s+)?tried\b
+    | \b(was|were)\s+not\s+kept\b
+    | \bwe\s+tried\b
+    | \[missed\] | [|,]\ *missed\ *\|
+    | ^\#+\ (profile|where\ the\ time\ goes)$
+    """,
+    re.IGNORECASE | re.MULTILINE | re.VERBOSE,
+)
+"""Not "missed", "attempt" or "profile" alone: nodes miss heartbeats, and Ceph has profiles."""
 
 DOCUMENTS = [path for path in files() if path.suffix == ".md"]
 
@@ -114,6 +125,41 @@ def test_every_hand_written_page_stays_short() -> None:
     assert words["README.md"], "a hand-written page was taken for a generated one"
     too_long = {page: count for page, count in words.items() if count > MAX_PAGE_WORDS}
     assert not too_long, f"split these pages by subject: {too_long}"
+
+
+def tuning_log_phrases(text: str) -> list[str]:
+    """The phrases outside code in *text* that report a goal or an attempt."""
+    return [match[0] for match in TUNING_LOG.finditer(CODE.sub("", text))]
+
+
+def test_the_manual_states_no_goals_and_logs_no_attempts() -> None:
+    readmes = (Path("README.md"), Path("bench/README.md"))
+    pages = [page for page in DOCUMENTS if page.parts[0] == "docs" or page in readmes]
+    found = [f"{page}: {one}" for page in pages for one in tuning_log_phrases(hand_written(page))]
+    assert not found, f"keep the rule and its reason; attempts go in the commit message: {found}"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "It takes 58 ms; the goal is 40.",
+        "| restore | 1.23, missed |",
+        "That is [missed](figures.md).",
+        "Two changes were\ntried together.",
+        "It was not kept, because it delays a revocation.",
+        "# Lists\n\n## Profile\n",
+    ],
+)
+def test_a_goal_or_an_attempt_is_noticed(text: str) -> None:
+    assert tuning_log_phrases(text)
+
+
+def test_a_description_of_the_product_is_not_taken_for_a_tuning_log() -> None:
+    text = (
+        "A node that missed a switch gets one attempt. No further connections are tried.\n"
+        "The AppArmor profile must allow `--goal`.\n```\n3 addresses were tried\n```\n"
+    )
+    assert not tuning_log_phrases(text)
 
 
 @cache
