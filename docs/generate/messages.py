@@ -209,6 +209,14 @@ def _string_variables(function: ast.AST) -> dict[str, ast.expr]:
     }
 
 
+def _unstretched(node: ast.expr) -> ast.expr:
+    """Return the argument of ``hang_timeout(…)``, which is its value on most hosts, or else *node*."""
+    match node:
+        case ast.Call(func=ast.Name(id="hang_timeout"), args=[seconds]):
+            return seconds
+    return node
+
+
 def _tidy(text: str) -> str:
     return re.sub(f"{OTHER_TEXT}( ?{OTHER_TEXT})+", OTHER_TEXT, " ".join(text.split()))
 
@@ -218,11 +226,11 @@ def messages_in(source: str, package: str) -> set[Message]:
     found = set()
     tree = ast.parse(source)
     constants = {
-        node.targets[0].id: node.value
+        node.targets[0].id: value
         for node in tree.body
         if isinstance(node, ast.Assign)
         and isinstance(node.targets[0], ast.Name)
-        and isinstance(node.value, ast.Constant | ast.JoinedStr)
+        and isinstance(value := _unstretched(node.value), ast.Constant | ast.JoinedStr)
     }
     scopes = [n for n in ast.walk(tree) if isinstance(n, ast.FunctionDef | ast.AsyncFunctionDef)]
     for scope in scopes:

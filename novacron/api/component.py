@@ -141,7 +141,7 @@ class Api(ReloadableComponent, ObservableComponent):
             self._services,
             self._buckets,
             max_request_bytes=settings.max_request_bytes,
-            request_timeout=settings.request_timeout,
+            request_timeout=settings.hang_timeout("request_timeout"),
         )
         self._gate = gate
         self._serve_forwarded_calls()

@@ -26,6 +26,7 @@ from novacron.orchestration.nodes.calls import (
     ForwardedRequest,
     ForwardedResponse,
 )
+from novacron.pacing.timeouts import hang_timeout
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
 
@@ -43,7 +44,7 @@ log = logging.getLogger("novacron.api")
 MAX_FORWARDED_ROLE: Final = Role.OPERATOR
 """No forwarded operation needs more, and a stolen node certificate must not grant admin rights.
 The one exception is ``gathered`` reads, such as the audit log."""
-AUDIT_TIMEOUT_SECONDS: Final = 2.0  # For recording the outcome of a change.
+AUDIT_TIMEOUT_SECONDS: Final = hang_timeout(2.0)  # For recording the outcome of a change.
 MAX_PENDING_STREAMS: Final = 64  # Requested but not yet opened; beyond this the oldest is dropped.
 _MAX_CALLER_FIELD_CHARS: Final = 200
 

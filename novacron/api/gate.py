@@ -62,6 +62,7 @@ from novacron.http.asgi import (
 )
 from novacron.log import spans
 from novacron.pacing.rates import Buckets, address_key
+from novacron.pacing.timeouts import hang_timeout
 from novacron.security import Principal, Role
 from novacron.security.access.policy import CONFIDENTIAL_ACTIONS, RULES, decide
 from novacron.security.access.resources import is_member
@@ -78,7 +79,8 @@ log = logging.getLogger("novacron.api")
 DENIAL_COST_TOKENS = 10.0
 """Charged to the address of a denied call, so guessing is ten times slower than valid use."""
 
-AUDIT_TIMEOUT_SECONDS = 2.0  # For recording a change's outcome, even past its deadline or shutdown.
+# For recording a change's outcome, even past its deadline or shutdown.
+AUDIT_TIMEOUT_SECONDS = hang_timeout(2.0)
 
 ASK_FOR_ROLE_REMEDY = "`novacron whoami` shows your roles; ask an administrator for a higher one"
 FOREIGN_SITE_REMEDY = "use a page served by this node; a reverse proxy must pass the Host header with its port, or send X-Forwarded-Host from an address in api.trusted_proxies"

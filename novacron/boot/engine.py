@@ -40,11 +40,13 @@ from novacron.component import (
     Phase,
 )
 from novacron.files import disk_full
+from novacron.pacing.timeouts import hang_timeout
 from novacron.system import exits
 
 _log = logging.getLogger("novacron.boot")
 
-SAVE_TIMEOUT_SECONDS = 5.0  # how long a stop waits for the boot report, in case the disk hangs
+# how long a stop waits for the boot report, in case the disk hangs
+SAVE_TIMEOUT_SECONDS = hang_timeout(5.0)
 
 SaveReport = Callable[[JsonObject], str | None]  # saves durably and returns the path; blocks
 

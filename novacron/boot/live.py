@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING, Final, TextIO
 
 from novacron.boot import events
 from novacron.boot.summary import Style, sanitize
+from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.text import format_count
 
 if TYPE_CHECKING:
     from rich.text import Text
 
 _FRAME_SECONDS: Final = 0.1
-_STOP_TIMEOUT_SECONDS: Final = 1.0  # for the thread to clear the view: a frame, or importing rich
+# for the thread to clear the view: a frame, or importing rich
+_STOP_TIMEOUT_SECONDS: Final = hang_timeout(1.0)
 
 _STATE_STYLES: Final = {
     "failed": ("red", "✗", "x"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from novacron.component import Phase
+from novacron.component import Component, Phase
 from novacron.pacing.retry import RetryPolicy
 from novacron.record import Record
 
@@ -40,3 +40,12 @@ class EngineOptions(Record):
     stop: StopBudget = StopBudget()
     health: HealthOptions | None = HealthOptions()  # None disables periodic health checks
     start_timeouts: Mapping[str, float] = MappingProxyType({})  # override seconds, by component
+    timeout_factor: float = 1.0  # stretches the components' own start and stop timeouts
+
+    def start_timeout(self, name: str, component: Component) -> float:
+        """Return the seconds that one start attempt of *component* may take."""
+        return self.start_timeouts.get(name, component.start_timeout * self.timeout_factor)
+
+    def stop_timeout(self, component: Component) -> float:
+        """Return the seconds that the shutdown of *component* may take."""
+        return component.stop_timeout * self.timeout_factor

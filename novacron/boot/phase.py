@@ -153,4 +153,5 @@ class PhaseRun:
     @property
     def max_stop_seconds(self) -> float:
         """The longest stop timeout among the units that are still starting."""
-        return max((u.component.stop_timeout for u in self._starting), default=0.0)
+        options = self._runtime.options
+        return max((options.stop_timeout(u.component) for u in self._starting), default=0.0)

@@ -19,10 +19,7 @@ def plan(
     by_name = {one.name: one for one in definitions}
     retry = options.retry
     sleeping = sum(retry.schedule()) * (1 + retry.jitter)
-    timeout = {
-        name: options.start_timeouts.get(name, one.component.start_timeout)
-        for name, one in by_name.items()
-    }
+    timeout = {name: options.start_timeout(name, one.component) for name, one in by_name.items()}
     slowest = {name: round(retry.attempts * timeout[name] + sleeping, 3) for name in by_name}
     took = {name: (durations or {}).get(name, 0.0) for name in by_name}
     phases: list[JsonObject] = []

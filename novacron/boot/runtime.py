@@ -63,7 +63,7 @@ class Runtime:
 
     def start_timeout(self, unit: Unit) -> float:
         """Return the seconds that one start attempt of a component may take."""
-        return self.options.start_timeouts.get(unit.name, unit.component.start_timeout)
+        return self.options.start_timeout(unit.name, unit.component)
 
     def advance(self, unit: Unit, message: str, extend: float) -> None:
         """Extend a unit's startup deadline to *extend* seconds from now, within its phase."""
@@ -121,7 +121,10 @@ class Runtime:
                 unit.set_state(ComponentState.STARTING)
             self.publish(events.ComponentEntered(unit.name, unit.phase, number, began))
             invocation = unit.invocation = Invocation(
-                unit.name, component.initialize, component.shutdown, component.stop_timeout
+                unit.name,
+                component.initialize,
+                component.shutdown,
+                self.options.stop_timeout(component),
             )
 
             def on_component_ready(number: int = number, began: float = began) -> None:
@@ -216,7 +219,7 @@ class Runtime:
             unit.name,
             component.initialize_fallback,
             component.shutdown_fallback,
-            component.stop_timeout,
+            self.options.stop_timeout(component),
         )
         began = self.uptime()
 

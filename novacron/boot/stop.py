@@ -100,7 +100,8 @@ class OrderedStop:
             unit.request_stop(self._reason)
         if self._forced:
             unit.force_stop()
-        allowed = FORCED_STOP_SECONDS if self._forced else unit.component.stop_timeout
+        options = self._runtime.options
+        allowed = FORCED_STOP_SECONDS if self._forced else options.stop_timeout(unit.component)
         if unit.fallback is not None and unit.invocation is not None:
             allowed *= 2
         heapq.heappush(

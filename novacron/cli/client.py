@@ -25,6 +25,7 @@ from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
 from novacron.cli.project_selection import selected_project
 from novacron.errors import ApiError
+from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.address import connectable_host, is_loopback, join_address
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.system import rights
@@ -34,11 +35,13 @@ if TYPE_CHECKING:
     import http.client
 
 
-TIMEOUT_SECONDS = 10.0  # Per response; a full health check takes up to 5 s.
+TIMEOUT_SECONDS = hang_timeout(10.0)  # Per response; a full health check takes up to 5 s.
 
-WRITE_TIMEOUT_SECONDS = 35.0  # Just above api.request_timeout: the node may have to ask a peer.
+# Just above api.request_timeout: the node may have to ask a peer.
+WRITE_TIMEOUT_SECONDS = hang_timeout(35.0)
 
-UPLOAD_TIMEOUT_SECONDS = 300.0  # Per step; in the last one the node flushes everything to disk.
+# Per step; in the last one the node flushes everything to disk.
+UPLOAD_TIMEOUT_SECONDS = hang_timeout(300.0)
 
 MAX_RESPONSE_BYTES = 128 * 1024 * 1024  # The list of VMs takes up to 1 KiB for each.
 

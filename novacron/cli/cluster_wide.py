@@ -10,11 +10,13 @@ from urllib.parse import urlencode
 from novacron.cli.client import NodeClient, ResourceMissingError
 from novacron.cli.options import Option, flag
 from novacron.cli.output.tables import cell
+from novacron.pacing.timeouts import hang_timeout
 
 if TYPE_CHECKING:
     from novacron import responses
 
-TIMEOUT_SECONDS = 20.0  # Covers a long poll on the node plus its wait for the other nodes.
+# Covers a long poll on the node plus its wait for the other nodes.
+TIMEOUT_SECONDS = hang_timeout(20.0)
 
 
 def all_nodes_option(rows: str) -> Option:

@@ -17,6 +17,7 @@ from novacron.cli.client_errors import (
 )
 from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError
+from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing import address as addresses
 from novacron.parsing import urls
 from novacron.system import rights
@@ -32,7 +33,8 @@ if TYPE_CHECKING:
 
 DEFAULT_PORT = 7400  # The default of api.port, used for an address without scheme and port.
 
-_CONNECT_TIMEOUT_SECONDS = 10.0  # For WebSockets and for the probe of a certificate's dates.
+# For WebSockets and for the probe of a certificate's dates.
+_CONNECT_TIMEOUT_SECONDS = hang_timeout(10.0)
 _NAME_MISMATCH = (62, 64)  # OpenSSL's verification codes for a host name or IP address mismatch.
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
 _OLD_TLS = ("TLSV1_ALERT_PROTOCOL_VERSION", "UNSUPPORTED_PROTOCOL")

@@ -11,6 +11,7 @@ from novacron.cli.client import NodeClient, NodeNotRunningError, NodeUnreachable
 from novacron.cli.client_errors import GatewayError
 from novacron.cli.output.progress import ENDED, Screen
 from novacron.errors import ApiError
+from novacron.pacing.timeouts import hang_timeout
 
 if TYPE_CHECKING:
     import argparse
@@ -21,7 +22,7 @@ T = TypeVar("T")
 
 POLL_INTERVAL_SECONDS = 0.25  # Smooth enough for a bar; a tenth of what api.rate_limit allows.
 
-RECONNECT_TIMEOUT_SECONDS = 120.0
+RECONNECT_TIMEOUT_SECONDS = hang_timeout(120.0)
 """A boot takes at most ``boot.deadlines.total`` (30 s), and systemd waits before a restart."""
 
 RETRY_INTERVAL_SECONDS = 0.5

@@ -76,6 +76,7 @@ GENERAL_SECTIONS: dict[str, Any] = {
         "NOVACRON_CONTEXT": "the context, unless --context is given",
         "NOVACRON_DATA_DIR": "the node's data directory (system.data_dir)",
         "NOVACRON_PROJECT": "the project, unless --project is given",
+        "NOVACRON_TIMEOUT_FACTOR": "from 1 to 100; stretches timeouts on a slow host",
     },
 }
 

@@ -14,13 +14,14 @@ from novacron.cli.client import (
     NodeUnreachableError,
 )
 from novacron.errors import ApiError, TransientError
+from novacron.pacing.timeouts import hang_timeout
 
 if TYPE_CHECKING:
     from trio_websocket import CloseReason, WebSocketConnection
 
 T = TypeVar("T")
 
-OPEN_TIMEOUT_SECONDS = 15.0  # Covers the connection, TLS and the WebSocket handshake.
+OPEN_TIMEOUT_SECONDS = hang_timeout(15.0)  # Covers the connection, TLS and the WebSocket handshake.
 CLOSE_TIMEOUT_SECONDS = 2.0
 PING_INTERVAL_SECONDS = 20.0  # Shorter than the idle timeout of NAT routers and firewalls.
 MAX_RECEIVE_BYTES = 16 * 1024 * 1024

@@ -28,11 +28,12 @@ from novacron.errors import (
     TransientError,
     UnavailableError,
 )
+from novacron.pacing.timeouts import FACTOR, hang_timeout
 from novacron.record import Record
 
 log = logging.getLogger("novacron.config")
 
-READ_TIMEOUT_SECONDS = 20.0
+READ_TIMEOUT_SECONDS = hang_timeout(20.0)
 """For reading files at a reload. The node handles no other signal meanwhile, not even SIGTERM."""
 
 _Model = TypeVar("_Model", bound=BaseModel)
@@ -147,6 +148,8 @@ class Configuration(Component):
         ):
             await trio.to_thread.run_sync(self._create_data_directories)
         self._log_config_warnings()
+        if FACTOR != 1:
+            log.info("timeouts that guard against a hang are stretched", extra={"factor": FACTOR})
         for path, reason in (await self._changed_files()).items():
             log.warning(
                 "a configuration file changed during startup; using the version that was read first",

@@ -17,6 +17,7 @@ from novacron.config.documents import Node, to_python
 from novacron.config.errors import ConfigProblem, closest_match
 from novacron.config.profiles import PROFILES
 from novacron.config.provenance import OTHER_VARIABLES, Entry, Override, Path, Source
+from novacron.pacing import timeouts
 
 Layer = dict[Path, Entry]
 
@@ -56,6 +57,8 @@ class Layers:
     def add_environment(self, environ: Mapping[str, str], *, warn: bool = True) -> None:
         """Add the ``NOVACRON_…`` variables as a layer; unknown ones (Kubernetes sets some) warn."""
         self.stack.append({})
+        if warn and timeouts.parse_factor(environ.get(timeouts.VARIABLE, "")) is None:
+            self._ignored.append(_invalid_timeout_factor_warning())
         names = {name for name in environ if name.startswith(keys.PREFIX)} - OTHER_VARIABLES
         # Short names first, so that long names can be checked against them.
         for name in sorted(names, key=lambda name: (name not in keys.SHORT_VARIABLES, name)):
@@ -213,6 +216,15 @@ def unknown_key(path: Path, source: Source) -> ConfigProblem:
             # The right key in the wrong section is the other common mistake.
             guess = next((".".join(p) for p in siblings if p[-1] == path[-1]), "")
     return ConfigProblem(name, source, "unknown key", nearest=guess)
+
+
+def _invalid_timeout_factor_warning() -> ConfigProblem:
+    return ConfigProblem(
+        "",
+        Source("environment", timeouts.VARIABLE),
+        "the value is invalid and is ignored",
+        f"a number from 1 to {timeouts.MAX_FACTOR:g}",
+    )
 
 
 def _unknown_env_var_warning(name: str, source: Source) -> ConfigProblem:

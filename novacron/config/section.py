@@ -5,6 +5,8 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, ConfigDict, Field
 from pydantic.config import JsonDict
 
+from novacron.pacing import timeouts
+
 # The string names the unit. novacron.config.keys uses it for parsing; Pydantic ignores it.
 Seconds = Annotated[float, Field(gt=0, le=86400 * 366), "seconds"]
 Port = Annotated[int, Field(ge=0, le=65535)]
@@ -38,3 +40,8 @@ class Section(BaseModel):
         allow_inf_nan=False,
         defer_build=True,
     )
+
+    def hang_timeout(self, key: str) -> float:
+        """Return the seconds of *key*, a guard against a hang, stretched unless it is configured."""
+        seconds: float = getattr(self, key)
+        return seconds if key in self.model_fields_set else timeouts.hang_timeout(seconds)

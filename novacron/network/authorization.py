@@ -11,12 +11,13 @@ from novacron.errors import NovaCronError, SecurityError
 from novacron.network.errors import PeerForbiddenError, TlsError
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.observe import Counter
+from novacron.pacing.timeouts import hang_timeout
 from novacron.security import AuditLog, Principal, Role
 from novacron.security.access.policy import RULES, decide
 
 logger = logging.getLogger("novacron.network")
 
-AUDIT_TIMEOUT_SECONDS: Final = 2.0
+AUDIT_TIMEOUT_SECONDS: Final = hang_timeout(2.0)
 """For recording a request's outcome, even if the session has ended."""
 
 _CERTIFICATE_FAILURES: Final = frozenset({"untrusted", "expired", "no_certificate"})

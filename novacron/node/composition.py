@@ -20,6 +20,7 @@ from novacron.node.ready.metrics import StartupMetrics
 from novacron.node.ready.signal import ReadyFile, ReadySignal
 from novacron.node.ready.system_health import SystemHealth
 from novacron.pacing.retry import RetryPolicy
+from novacron.pacing.timeouts import FACTOR
 
 
 def component_classes() -> list[type[Component]]:
@@ -118,11 +119,16 @@ def boot_engine_options(settings: Settings) -> EngineOptions:
         schedule=boot.schedule,
         max_concurrency=boot.max_concurrency,
         retry=RetryPolicy(**dict(boot.retry)),
-        deadlines={phase: getattr(boot.deadlines, phase) for phase in Phase},
-        total=boot.deadlines.total,
-        stop=StopBudget(**dict(boot.stop)),
+        deadlines={phase: boot.deadlines.hang_timeout(phase) for phase in Phase},
+        total=boot.deadlines.hang_timeout("total"),
+        stop=StopBudget(
+            drain=boot.stop.drain,  # Not stretched: a stop waits it out for work that goes on.
+            cleanup=boot.stop.hang_timeout("cleanup"),
+            force=boot.stop.hang_timeout("force"),
+        ),
         health=HealthOptions(**dict(boot.health)),
         start_timeouts=dict(boot.start_timeout),
+        timeout_factor=FACTOR,
     )
 
 

@@ -184,7 +184,7 @@ class NodeProcess:
         log_event(event)
         self._notifier.listen(event)
         if isinstance(event, events.NodeStopping | events.RollbackStarted):
-            stop = self._loaded.settings.boot.stop
+            stop = self._engine.runtime.options.stop
             self._notifier.extend_timeout(stop.drain + stop.cleanup + stop.force)
         if isinstance(event, events.NodeReady):
             self._finish_boot_when_ready(event)

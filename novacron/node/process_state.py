@@ -9,10 +9,11 @@ from typing import Any
 from novacron.component import JsonObject
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
+from novacron.pacing.timeouts import hang_timeout
 
 FILE_NAME = "process.json"
 
-_WRITE_TIMEOUT_SECONDS = 2.0  # a hung disk must not delay signal handling
+_WRITE_TIMEOUT_SECONDS = hang_timeout(2.0)  # a hung disk must not delay signal handling
 
 
 class ProcessState:

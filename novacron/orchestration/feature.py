@@ -28,6 +28,7 @@ from novacron.component import (
 )
 from novacron.orchestration.peer_routes import serve_on_demand
 from novacron.orchestration.peers import PeerStartingError
+from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
@@ -152,12 +153,13 @@ class Feature(ObservableComponent, Generic[Services]):
         if self._built is None:
             await self._import_wiring()
             self._built = self.build()
-        with trio.move_on_after(self.start_timeout) as scope:
+        timeout_seconds = hang_timeout(self.start_timeout)
+        with trio.move_on_after(timeout_seconds) as scope:
             await self._built.open()
         if scope.cancelled_caught:
             raise VmUnavailableError(
                 f"{self.name} did not load its records",
-                why=f"timed out after {self.start_timeout:g} s",
+                why=f"timed out after {timeout_seconds:g} s",
             )
         self.loaded, self._work = self._built, self._built.background_work()
         self._notify_waiters()

@@ -23,6 +23,7 @@ from novacron.network.fragments import Fragments, max_fragment_bytes
 from novacron.network.session import STATUS_UNKNOWN_METHOD, PeerSession
 from novacron.network.starting import find_not_serving, retry_while_starting
 from novacron.orchestration import peer_messages
+from novacron.pacing.timeouts import hang_timeout
 from novacron.protocol.codes import FEATURE_LZ4
 from novacron.record import Record
 from novacron.units import MIB
@@ -33,7 +34,7 @@ NO_DWCP = "the dwcp component is not running"
 
 WINDOW_BYTES = 32 * MIB
 """Bytes in flight per stream. Streams are ordered, so a lost packet delays all that follows."""
-TIMEOUT_SECONDS = 90.0
+TIMEOUT_SECONDS = hang_timeout(90.0)
 """The peer may have to start a QEMU on a busy host before it responds."""
 CONTINUATION_METHOD: Final = "peers.rest"
 """The method that fetches the remaining fragments of a long message."""

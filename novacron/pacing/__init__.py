@@ -1,1 +1,1 @@
-"""How often and how fast: token buckets and back-off. Pure."""
+"""How often, how fast and how long: token buckets, back-off and timeouts."""

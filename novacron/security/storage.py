@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
 from novacron.files import documents
+from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.security.errors import LockedError, storage_failure
 
@@ -32,7 +33,7 @@ _CONVERTERS: dict[str, Callable[[Any], Any]] = {
 }
 """Converters from JSON values to record fields, by field annotation."""
 
-_LOCK_TIMEOUT_SECONDS = 5.0
+_LOCK_TIMEOUT_SECONDS = hang_timeout(5.0)
 """A lock holder writes one small file; taking longer means that its disk hangs."""
 
 

@@ -23,13 +23,14 @@ from novacron.cli.task_progress import (
     task_error,
 )
 from novacron.errors import ApiError, VmConflictError
+from novacron.pacing.timeouts import hang_timeout
 from novacron.system import exits
 
 if TYPE_CHECKING:
     from novacron import responses
 
 
-STOP_SECONDS = 60.0
+STOP_SECONDS = hang_timeout(60.0)
 POLL_SECONDS = 0.25
 
 

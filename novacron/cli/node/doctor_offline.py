@@ -30,12 +30,13 @@ from novacron.orchestration.doctor.findings import (
     skipped,
     warning,
 )
+from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.text import format_size
 from novacron.system import rights
 from novacron.units import MIB
 
 SERVICE_DATA = Path("/var/lib/novacron")  # The data directory of the shipped unit.
-COMMAND_TIMEOUT_SECONDS = 5.0
+COMMAND_TIMEOUT_SECONDS = hang_timeout(5.0)
 MIN_FREE_BYTES = 16 * MIB
 _FOREIGN_ENTRIES = ("vm", "lost+found")  # In the data directory, but owned by QEMU's user or root.
 

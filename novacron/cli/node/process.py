@@ -23,13 +23,14 @@ from novacron.config.options import add_configuration_options, find_data_directo
 from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError, ConflictError, DeniedError, TransientError
 from novacron.node.process_state import read_process_state
+from novacron.pacing.timeouts import hang_timeout
 from novacron.system import rights
 from novacron.system.exits import FAILED
 from novacron.system.installation import start_command
 from novacron.system.system_calls import pidfd_open, pidfd_send_signal
 
 _QUIET_SECONDS = 2.0  # How long a stop may take before a progress message is printed.
-_RELOAD_TIMEOUT_SECONDS = 30.0
+_RELOAD_TIMEOUT_SECONDS = hang_timeout(30.0)
 _POLL_INTERVAL_SECONDS = 0.05
 
 

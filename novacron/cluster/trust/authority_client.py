@@ -27,6 +27,7 @@ from novacron.cluster.errors import (
 )
 from novacron.egress import outbound, proxies
 from novacron.errors import NovaCronError
+from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.address import join_address
 from novacron.security.errors import CertificateError, ClockSetBackError
 from novacron.security.pki import inspection
@@ -34,9 +35,9 @@ from novacron.security.pki.join_tokens import JoinTokenText
 
 CONNECT_TIMEOUT_SECONDS: Final = 10.0
 """Applies separately to the TCP connection and the TLS handshake."""
-RESPONSE_TIMEOUT_SECONDS: Final = 35.0
+RESPONSE_TIMEOUT_SECONDS: Final = hang_timeout(35.0)
 """Slightly more than the server's ``api.request_timeout``."""
-TOTAL_TIMEOUT_SECONDS: Final = 60.0
+TOTAL_TIMEOUT_SECONDS: Final = hang_timeout(60.0)
 """Overall limit after connecting; the other timeouts restart with every byte received."""
 MAX_RESPONSE_BYTES: Final = 2 * 1024 * 1024
 """A certificate is 2 KiB; the CRL can reach 650 KiB as PEM."""

@@ -43,6 +43,7 @@ from novacron.orchestration.nodes.missing import (
 from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbours
 from novacron.orchestration.peer_calls import Empty, PeerCall
 from novacron.orchestration.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
+from novacron.pacing.timeouts import hang_timeout
 from novacron.security import Principal
 from novacron.security.access.resources import is_member
 from novacron.security.access.scope import ProjectScope
@@ -58,7 +59,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.vms.trash.store import TrashStore
     from novacron.tasks.queue import Tasks
 
-TIMEOUT_SECONDS: Final = 28.0
+TIMEOUT_SECONDS: Final = hang_timeout(28.0)
 """Shorter than ``api.request_timeout``, so that the caller learns which node timed out."""
 MAX_CALLS: Final = 32
 """Concurrent calls per node: half a session's limit, leaving room for migrations and others."""

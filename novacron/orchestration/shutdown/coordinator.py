@@ -15,6 +15,7 @@ from novacron.orchestration.shutdown import calls
 from novacron.orchestration.shutdown.local import LocalShutdown
 from novacron.orchestration.shutdown.requests import ShutDownCluster
 from novacron.orchestration.vms.host_shutdown import dependents
+from novacron.pacing.timeouts import hang_timeout
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 
@@ -25,7 +26,7 @@ CALL_SECONDS: Final = 10.0
 POLL_SECONDS: Final = 0.5
 SILENCE_SECONDS: Final = 30.0
 """How long a node may stay silent while its guests shut down."""
-STOP_SECONDS: Final = 60.0
+STOP_SECONDS: Final = hang_timeout(60.0)
 """Above the longest stop of a node."""
 WAYS_ON: Final = (
     "run `novacron cluster shutdown` again to continue, or add --cancel to start the VMs again"

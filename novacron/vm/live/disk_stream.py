@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
+from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError, VmUnresponsiveError
@@ -29,7 +30,7 @@ from novacron.vm.storage.pool import sync
 from novacron.vm.storage.pools import Pools
 
 COPIER_MONITOR: Final = "copier"
-START_TIMEOUT_SECONDS: Final = 60.0
+START_TIMEOUT_SECONDS: Final = hang_timeout(60.0)
 QUIT_SECONDS: Final = 5.0
 KILL_SECONDS: Final = 30.0
 POLL_INTERVAL_SECONDS: Final = 0.02

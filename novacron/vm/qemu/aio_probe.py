@@ -7,6 +7,7 @@ import os
 
 import trio
 
+from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmError
 from novacron.vm.qemu import disk_io
 from novacron.vm.qemu.command_line import SANDBOX
@@ -22,7 +23,7 @@ from novacron.vm.storage.pools import Pools
 log = logging.getLogger("novacron.vm")
 
 MODE = "native"
-TIMEOUT_SECONDS = 20.0
+TIMEOUT_SECONDS = hang_timeout(20.0)
 
 
 class AioProbe:

@@ -15,6 +15,7 @@ from typing import Any
 import trio
 
 from novacron.component import JsonObject
+from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.qemu.command_line import CPU_MODEL, SANDBOX
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error
@@ -24,7 +25,7 @@ from novacron.vm.qemu.launcher import Launcher
 
 log = logging.getLogger("novacron.vm")
 
-TIMEOUT_SECONDS = 20.0
+TIMEOUT_SECONDS = hang_timeout(20.0)
 FIRST_VCPU = "/machine/unattached/device[0]"
 """The QOM path of vCPU 0 on the ``pc`` machine type."""
 MONITOR_DESCRIPTOR = 4

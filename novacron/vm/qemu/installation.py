@@ -8,6 +8,7 @@ import shutil
 
 import trio
 
+from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.cpu_models import read_model_names
@@ -15,7 +16,7 @@ from novacron.vm.qemu.cpu_models import read_model_names
 PROGRAM = "qemu-system-x86_64"
 PACKAGE = "qemu-system-x86"
 MIN_QEMU_VERSION = (6, 2)  # Ubuntu 22.04's
-TIMEOUT_SECONDS = 20.0
+TIMEOUT_SECONDS = hang_timeout(20.0)
 UEFI_FILES = (
     ("/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"),
     ("/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"),

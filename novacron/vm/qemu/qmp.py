@@ -13,11 +13,12 @@ from typing import Any
 import trio
 
 from novacron.component import JsonObject
+from novacron.pacing.timeouts import hang_timeout
 from novacron.system.unix_sockets import connect
 from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
 
-TIMEOUT_SECONDS = 5.0
+TIMEOUT_SECONDS = hang_timeout(5.0)
 """Per command. A healthy QEMU responds in milliseconds, or tenths of a second on a busy host."""
 MAX_LINE_BYTES = 16 * 1024 * 1024
 CHUNK_BYTES = 65536

@@ -9,6 +9,8 @@ from tests.orchestration.qemu_host import MIB, boot, ended, shell
 
 pytestmark = pytest.mark.slow
 
+COMMAND_SECONDS = 5.0
+
 
 async def test_it_is_slowed_down_until_it_has_moved(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
@@ -27,7 +29,9 @@ async def test_it_is_slowed_down_until_it_has_moved(hosts):
         assert (await shell(b, "memory check")).startswith("good")
 
 
-async def test_a_switch_over_may_outlast_the_deadline_of_a_monitor_command(hosts):
+async def test_a_switch_over_may_outlast_the_deadline_of_a_monitor_command(hosts, monkeypatch):
+    # Stretched, the deadline would outlast the switch-over.
+    monkeypatch.setitem(qmp.QmpMonitor.execute.__kwdefaults__, "within", COMMAND_SECONDS)
     async with hosts[0].running() as a, hosts[1].running() as b:
         await boot(a, memory_bytes=128 * MIB)
         await shell(a, "memory fill 16 random")
@@ -43,5 +47,5 @@ async def test_a_switch_over_may_outlast_the_deadline_of_a_monitor_command(hosts
         source.execute = send_everything_at_the_end
         wanted = MigrateVm(vm="web", to="b", limit_bps=4 * MIB, max_downtime=60)
         result = await ended(a, await a.migration.migrate(wanted, "test"))
-        assert result["sent_bytes"] > wanted.limit_bps * qmp.TIMEOUT_SECONDS
+        assert result["sent_bytes"] > wanted.limit_bps * COMMAND_SECONDS
         assert (await shell(b, "memory check")).startswith("good")
