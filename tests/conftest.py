@@ -16,6 +16,7 @@ from trio.testing import MockClock
 
 from novacron.data_directory import DataDirectory
 from novacron.log import redaction
+from novacron.pacing import timeouts
 from novacron.security.access.policy import RULES, Rule
 from tests.ceph import Ceph, ceph_cluster
 from tests.leaks import leak_check
@@ -26,7 +27,7 @@ collect_ignore = ["host"]
 
 # A test reads only the environment it sets itself. Done at import, because a test's own
 # subprocesses and session fixtures inherit what is here.
-for _name in list(os.environ):
+for _name in os.environ.keys() - {timeouts.VARIABLE}:
     if _name.startswith("NOVACRON_") or _name in {
         "NOTIFY_SOCKET",
         "WATCHDOG_USEC",
@@ -133,7 +134,7 @@ def peer_methods(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 
 @pytest.fixture
 def steered_clock() -> MockClock:
-    """Trio's clock, at the real pace until :func:`tests.clocks.throttled` changes it."""
+    """Trio's clock, at the real pace until :func:`tests.clocks.slowed` changes it."""
     return MockClock(rate=1)
 
 

@@ -46,8 +46,9 @@ DEFAULT_SETTINGS: Mapping[str, Any] = {
     "boot.stop.cleanup": 60,
     "boot.stop.force": 60,
 }
-START_TIMEOUT_SECONDS = 60.0
-STOP_TIMEOUT_SECONDS = 45.0
+START_TIMEOUT_SECONDS = 15.0
+STOP_TIMEOUT_SECONDS = 11.0
+"""The engine stretches both by the tests' factor."""
 
 
 class BootFailedError(Exception):
