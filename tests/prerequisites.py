@@ -30,7 +30,7 @@ PROGRAMS_OF_NODES = {
     "bench/test_fleet_nodes.py": (*_QEMU, "etcd"),
     "cluster/state/": ("etcd",),
     "guest/": _QEMU,
-    "guides/test_stories.py": (*_QEMU, "etcd", "restic", "swtpm", "ceph-mon", "npm"),
+    "guides/test_story_": (*_QEMU, "etcd", "restic", "swtpm", "ceph-mon", "npm"),
     "integration/test_logins.py": ("etcd",),
     "integration/test_migration": _QEMU,
     "integration/test_monitoring.py": _QEMU,

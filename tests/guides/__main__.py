@@ -6,9 +6,9 @@ import argparse
 import signal
 import sys
 
+from tests.guides.catalog import STORIES
 from tests.guides.comparison import shows_failure
 from tests.guides.reader import follow, paste
-from tests.guides.stories import STORIES
 
 
 def main() -> int:
@@ -18,11 +18,11 @@ def main() -> int:
     )
     parser.add_argument("--write", action="store_true", help="also paste the output into the pages")
     args = parser.parse_args()
-    known = {page for story in STORIES.values() for page in story.pages}
+    known = {page for story in STORIES for page in story.pages}
     if unknown := set(args.pages) - known:
         parser.error(f"no story has {', '.join(unknown)}")
     wanted, differs = set(args.pages or known), False
-    for story in STORIES.values():
+    for story in STORIES:
         if not wanted & set(story.pages):
             continue
         for outcome in follow(story.until_last_of(wanted), patience_seconds=0):

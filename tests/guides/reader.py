@@ -100,6 +100,17 @@ def follow(story: Story, patience_seconds: float = DEADLINE) -> Iterator[Outcome
             yield from follow_page(lan, page, patience_seconds)
 
 
+def assert_pages_hold(story: Story) -> None:
+    """`python -m tests.guides --write PAGE` pastes the real output into a page that differs."""
+    differences = []
+    for outcome in follow(story):
+        print(outcome.real(), end="")
+        if difference := outcome.difference():
+            print(difference)  # A later preparation may fail because of it.
+            differences.append(difference)
+    assert not differences, "\n\n".join(differences)
+
+
 def paste(outcome: Outcome) -> None:
     """Replace a step of the page with its real course."""
     file, indent = GUIDES / outcome.page, outcome.block.indent

@@ -1,4 +1,4 @@
-"""Which pages are followed on which hosts, what they take for granted, and what cannot be run.
+"""The hosts that the guides are followed on, what pages take for granted, and what cannot be run.
 
 `debian-13.qcow2` is the guest of a few sectors from `tests/model/cluster`. A VM that needs a guest
 agent boots the small Linux instead.
@@ -76,12 +76,12 @@ def _download(lan: Lan) -> None:
         (home / name).write_text(SSH_KEY)
 
 
-def _checkout(lan: Lan) -> None:
+def checkout(lan: Lan) -> None:
     _download(lan)
     lan.add_host("desk")
 
 
-def _one_host(lan: Lan) -> None:
+def one_host(lan: Lan) -> None:
     _download(lan)
     host = lan.add_host("node-a")
     host.install()
@@ -95,7 +95,7 @@ def _add_installed_host(lan: Lan, name: str) -> Host:
     return host
 
 
-def _three_hosts(lan: Lan) -> None:
+def three_hosts(lan: Lan) -> None:
     _download(lan)
     lan.lab.enter(stand_ins.serving(lan))
     for letter in "abc":
@@ -130,7 +130,7 @@ def _add_desk(first: Host) -> None:
     )
 
 
-def _host_and_servers(lan: Lan) -> None:
+def host_and_servers(lan: Lan) -> None:
     """A node beside Ceph and an identity provider."""
     _download(lan)
     install_provider()  # npm reaches no registry from the LAN.
@@ -163,7 +163,7 @@ def _host_and_servers(lan: Lan) -> None:
     host.boot()
 
 
-def _two_sites(lan: Lan) -> None:
+def two_sites(lan: Lan) -> None:
     """As in tests/host/test_two_sites.py, which follows some of the same steps."""
     _download(lan)
     dr, main = lan.add_host("dr-1"), lan.add_host("main-1")
@@ -179,35 +179,6 @@ def _two_sites(lan: Lan) -> None:
         f"novacron vm create db {LINUX} {common} --no-start",
         f"novacron vm create web {TINY} {common}",
     )
-
-
-def _pages(names: str) -> list[str]:
-    return [f"{name}.md" for name in names.split()]
-
-
-STORIES = {
-    "quick start": Story(_checkout, _pages("quick-start")),
-    "VMs": Story(
-        _one_host,
-        _pages(
-            "images virtual-machines snapshots pools importing hardware guest-networks firewalls"
-        ),
-    ),
-    "backups": Story(_one_host, _pages("backups backup-schedules restoring live-restore apply")),
-    "administration": Story(
-        _one_host,
-        _pages(
-            "projects project-names access logins command-line configuration monitoring audit "
-            "security confinement database"
-        ),
-    ),
-    "cluster": Story(
-        _three_hosts,
-        _pages("cluster shared-storage availability migration maintenance transfers shutdown"),
-    ),
-    "servers": Story(_host_and_servers, _pages("ceph identity-provider")),
-    "sites": Story(_two_sites, _pages("sites-pairing sites-protection sites-recovery sites-apply")),
-}
 
 
 def _delete_vms(host: Host) -> None:

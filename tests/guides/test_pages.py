@@ -16,12 +16,13 @@ import pytest
 from novacron.cli.manual import subcommand_parsers
 from novacron.cli.parser import build_parser, with_action
 from novacron.node import arguments
+from tests.guides.catalog import STORIES
 from tests.guides.reader import GUIDES, is_run, names
-from tests.guides.stories import NOT_RUN, STORIES
+from tests.guides.stories import NOT_RUN
 from tests.host import manual
 
 PAGES = sorted(page.name for page in GUIDES.glob("*.md"))
-FOLLOWED = [page for story in STORIES.values() for page in story.pages]
+FOLLOWED = [page for story in STORIES for page in story.pages]
 parser = cache(build_parser)
 
 
