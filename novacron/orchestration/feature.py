@@ -1,8 +1,9 @@
 """The base of the components of the VM layer; docs/internals/architecture.md shows how to add one.
 
 A feature is a package with a light ``component`` module, which every boot imports, and a ``wiring``
-module, which imports and constructs the rest. With records on this node it loads before READY.
-Without any it loads on first use, and at the latest shortly after READY.
+module, which imports and constructs the rest. It loads before READY if ``has_records`` is true, if
+such a feature requires it, or if a task is unfinished. Otherwise it loads on first use, and at the
+latest shortly after READY, even if it has records in the cluster state.
 """
 
 from __future__ import annotations
