@@ -3,6 +3,8 @@
 
 PYTHON ?= python3
 ARGS ?=
+# Options of pytest that, unlike ARGS, choose no tests: make test OPTIONS=--costs=20.
+OPTIONS :=
 REPOSITORY ?= dist/repository
 # Most tests wait for subprocesses, so run more workers than there are CPUs.
 JOBS ?= $(shell echo $$(($$(nproc) * 2)))
@@ -52,7 +54,7 @@ packages: ## Like run-packages, plus the packages that the tests use.
 # Precompile bytecode, or every worker and test subprocess would compile the tests again.
 define pytest
 @$(BIN)/python -m guest || echo 'Tests that boot a guest cannot run.' >&2
-@PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -rsfE -n $(JOBS) $(1) $(ARGS)
+@PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -rsfE -n $(JOBS) $(1) $(OPTIONS) $(ARGS)
 endef
 # Each file runs on one worker, so that its shared fixtures are set up once.
 BY_FILE := --dist loadfile --no-loadscope-reorder --slow-first
@@ -88,7 +90,7 @@ test-guest: lab ## Test PCI passthrough, WireGuard and VLANs in the guest kernel
 define pytest_on_hosts
 @tests/install-packages --only mmdebstrap:mmdebstrap systemd-nspawn:systemd-container
 @$(BIN)/python -m guest
-@exec $(BIN)/python -m pytest -q -rsfE -n 3 --dist loadfile $(1) $(or $(ARGS),tests/host)
+@exec $(BIN)/python -m pytest -q -rsfE -n 3 --dist loadfile $(1) $(OPTIONS) $(or $(ARGS),tests/host)
 endef
 
 test-host: packages develop ## Install the package on hosts with real systemd, and follow the manual (as root).

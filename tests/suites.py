@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import tomllib
 import zlib
 from collections.abc import Iterable
@@ -41,6 +42,8 @@ class Table:
 
 
 TABLE = pytest.StashKey[Table]()
+LISTED = pytest.StashKey[set[str]]()
+"""The files of `--files-from`, and their directories."""
 
 
 def _with_parents(path: str) -> Iterable[str]:
@@ -65,18 +68,34 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="run only these tests; a path, -k or -m overrides quick",
     )
     parser.addoption(
+        "--files-from", type=Path, metavar="FILE", help="run only the test files that FILE lists"
+    )
+    parser.addoption(
         "--slow-first", action="store_true", help="begin with the files that take longest"
     )
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[TABLE] = Table.read(config.rootpath)
+    if listed := config.option.files_from:
+        config.stash[LISTED] = {
+            path for file in listed.read_text().splitlines() for path in _with_parents(file)
+        }
+
+
+def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
+    """The listed files need not have a test of the suite."""
+    if LISTED in session.config.stash and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        session.exitstatus = pytest.ExitCode.OK
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spares each worker the import of files that have no quick test."""
+    """Spares each worker the import of files that have no test to run."""
+    path = Path(os.path.relpath(collection_path, config.rootpath)).as_posix()
+    if LISTED in config.stash and path not in config.stash[LISTED]:
+        return True
     if _suite(config) == "quick":
-        table, path = config.stash[TABLE], collection_path.relative_to(config.rootpath).as_posix()
+        table = config.stash[TABLE]
         if table.is_slow_path(path) and not table.has_main_path(path):
             return True
     return None

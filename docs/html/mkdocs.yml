@@ -143,6 +143,7 @@ nav:
   - Change NovaCron:
       - internals/architecture.md
       - internals/contributing.md
+      - internals/gate.md
       - internals/features.md
       - internals/vms.md
       - internals/migration-speed.md

@@ -51,6 +51,12 @@ BLOCKING = {
     "input",
     "asyncio.run",
 }
+MAY_BLOCK = re.compile(
+    "|".join(
+        rf"(?:import|from) {name.partition('.')[0]}\b" if "." in name else rf"{name}\("
+        for name in BLOCKING
+    )
+)
 IN_A_WORKER = "runs in a worker thread, as its caller's docstring says"
 IN_THE_SERVICE = "the network service has no event loop; the node calls it in a worker thread"
 ALLOWED_BLOCKING = {
@@ -124,6 +130,8 @@ def _imported_names(tree: ast.AST) -> dict[str, str]:
 
 def blocking_calls(source: str) -> list[tuple[int, str]]:
     """Line and dotted name of each call in *source* that would stop the event loop."""
+    if not MAY_BLOCK.search(source):  # Most files are spared the parser.
+        return []
     tree = ast.parse(source)
     names = _imported_names(tree)
     found = []
@@ -175,7 +183,7 @@ def _lines_matching(pattern: re.Pattern[str], paths: list[Path]) -> list[str]:
     return [
         f"{path}:{number}: {line.strip()[:120]}"
         for path in paths
-        if (text := text_of(path)) is not None
+        if (text := text_of(path)) is not None and pattern.search(text)
         for number, line in enumerate(text.splitlines(), 1)
         if pattern.search(line)
     ]
@@ -234,6 +242,7 @@ MIRRORS_NO_PACKAGE = {
     "lab",
     "packaging",
     "bench",
+    "gate",
     "guest",
     "guides",
     "host",

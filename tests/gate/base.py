@@ -1,0 +1,113 @@
+"""The commit that a change is compared with, and the record of passed checks that moves it."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+BASE = ".ci/base"
+PROGRESS = ".lab/gate.json"
+
+_HEADER = (
+    "# Every check has passed at this commit or a later one. Only `.ci/run --all` writes this.\n"
+)
+
+
+class Checkout:
+    def __init__(self, root: Path) -> None:
+        self.root = root
+
+    def _git(self, *arguments: str) -> str:
+        return subprocess.check_output(["git", *arguments], cwd=self.root, text=True)
+
+    def _paths(self, command: str, *arguments: str) -> set[str]:
+        return set(self._git(command, "-z", *arguments).split("\0")) - {""}
+
+    def _untracked(self) -> set[str]:
+        return self._paths("ls-files", "--others", "--exclude-standard")
+
+    def files(self) -> set[str]:
+        listed = self._paths("ls-files") | self._untracked()
+        return {path for path in listed if (self.root / path).is_file()}
+
+    def head(self) -> str:
+        return self._git("rev-parse", "HEAD").strip()
+
+    def descends_from(self, commit: str) -> bool:
+        command = ["git", "merge-base", "--is-ancestor", commit, "HEAD"]
+        return subprocess.run(command, cwd=self.root, capture_output=True).returncode == 0
+
+    def oldest(self, commits: Iterable[str]) -> str:
+        return self._git("merge-base", "--octopus", *commits).strip()
+
+    def changed_since(self, commit: str) -> set[str]:
+        """With what is not committed, and with what was changed back.
+
+        The parts of a full run may have passed at different commits, so a check may have seen
+        only the content in between.
+        """
+        names = "--name-only", "--no-renames"
+        committed = self._paths("log", "--format=", *names, f"{commit}..HEAD")
+        return (committed | self._paths("diff", *names, commit) | self._untracked()) - {BASE}
+
+    def base(self) -> str | None:
+        """None if there is none in this clone's history, as in a shallow one."""
+        file = self.root / BASE
+        commit = file.read_text().strip().rpartition("\n")[2] if file.exists() else ""
+        is_hash = re.fullmatch("[0-9a-f]{40}", commit)
+        return commit if is_hash and self.descends_from(commit) else None
+
+
+class Progress:
+    """The commit at which each check has passed or failed in a full run, which may go in parts."""
+
+    def __init__(self, checkout: Checkout) -> None:
+        self._checkout = checkout
+        self._file = checkout.root / PROGRESS
+        self._commit = checkout.head()
+        self._began_clean = not checkout.changed_since(self._commit)
+        stored = json.loads(self._file.read_text()) if self._file.exists() else {}
+        passed: dict[str, str] = stored.get("passed", {})
+        # After a rebase, what passed is no longer part of this history.
+        ancestors = set(filter(checkout.descends_from, set(passed.values())))
+        self.passed = {check: commit for check, commit in passed.items() if commit in ancestors}
+        self._failed: dict[str, str] = stored.get("failed", {})
+
+    def counts(self) -> bool:
+        """Whether the checks ran on the commit, and on nothing else."""
+        return self._began_clean and not self._checkout.changed_since(self._commit)
+
+    def record(self, passed: Collection[str], failed: Collection[str]) -> None:
+        """A check that has failed at this commit does not pass by being run again."""
+        if not self.counts():
+            return
+        for check in failed:
+            self._failed[check] = self._commit
+            self.passed.pop(check, None)
+        for check in passed:
+            if self._failed.get(check) != self._commit:
+                self.passed[check] = self._commit
+        self._save()
+
+    def move_base(self, checks: Collection[str]) -> str | None:
+        """Move the base and return it, if all *checks* have passed.
+
+        The base is the oldest commit at which one passed. Whatever has changed since then, such as
+        the fix of a failed check, still counts as a change.
+        """
+        if not self.counts() or not self.passed.keys() >= set(checks):
+            return None
+        base = self._checkout.oldest({self.passed[check] for check in checks})
+        (self._checkout.root / BASE).write_text(f"{_HEADER}{base}\n")
+        self.passed.clear()
+        self._save()
+        return base
+
+    def _save(self) -> None:
+        self._file.parent.mkdir(exist_ok=True)
+        new = self._file.with_suffix(".new")
+        new.write_text(json.dumps({"passed": self.passed, "failed": self._failed}, indent=1))
+        new.replace(self._file)

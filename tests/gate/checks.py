@@ -1,0 +1,50 @@
+"""The checks of the gate: a few that run whole, and one for each file of slow tests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from fnmatch import fnmatch
+
+from tests.gate.selection import Selection
+
+LINT, QUICK, HOSTS, NATIVE = WHOLE = "lint", "quick", "hosts", "native"
+ALWAYS = LINT, QUICK, HOSTS
+
+LAB = "tests/lab/guest/"
+_LAB_RUNNERS = "tests/lab/machine/__main__.py", "tests/lab/prepare"
+
+
+class UnknownPartError(Exception):
+    pass
+
+
+def all_checks(files: Iterable[str]) -> list[str]:
+    tests = (path for path in files if path.startswith("tests/") and fnmatch(path, "*/test_*.py"))
+    return [*WHOLE, *sorted(path for path in tests if not path.startswith("tests/host/"))]
+
+
+def for_change(checks: Iterable[str], selection: Selection) -> dict[str, str]:
+    """Return the checks that a change needs, each with its reason."""
+
+    def reason(check: str) -> str | None:
+        if check in ALWAYS:
+            return "always"
+        if check == NATIVE:
+            return selection.native_reason()
+        return selection.reason(check, *(_LAB_RUNNERS if check.startswith(LAB) else ()))
+
+    return {check: why for check in checks if (why := reason(check))}
+
+
+def of_parts(checks: list[str], parts: Iterable[str], passed: Mapping[str, str]) -> dict[str, str]:
+    """Return the checks of *parts*, each with its part."""
+    chosen = {}
+    for part in parts:
+        if part == "rest":
+            found = [check for check in checks if check not in passed]
+        elif not (found := [one for one in checks if f"{one}/".startswith(f"{part.rstrip('/')}/")]):
+            raise UnknownPartError(
+                f"there is no part {part}: name {', '.join(WHOLE)}, rest, or a path of slow tests"
+            )
+        chosen |= dict.fromkeys(found, part)
+    return chosen

@@ -1,0 +1,105 @@
+"""Only a full run that has passed moves the base, also one that went in parts."""
+
+import subprocess
+
+import pytest
+
+from tests.gate import checks
+from tests.gate.base import BASE, Checkout, Progress
+
+CHECKS = ["lint", "tests/vm/test_a.py", "tests/vmx/test_b.py"]
+LINT, A, B = CHECKS
+
+
+def git(checkout, *arguments):
+    identity = "-c", "user.name=Test", "-c", "user.email=test@example.org"
+    subprocess.run(["git", *identity, *arguments], cwd=checkout.root, check=True)
+
+
+def commit(checkout, **files):
+    for name, text in files.items():
+        (checkout.root / name).write_text(text)
+    git(checkout, "add", "--all")
+    git(checkout, "commit", "--quiet", "--allow-empty", "--no-gpg-sign", "--message=Change")
+    return checkout.head()
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    checkout = Checkout(tmp_path)
+    git(checkout, "init", "--quiet")
+    (tmp_path / ".ci").mkdir()
+    commit(checkout, **{".gitignore": ".lab/\n", "one": "1", "two": "2"})
+    return checkout
+
+
+def run_part(checkout, passed=(), failed=()):
+    progress = Progress(checkout)
+    progress.record(passed, failed)
+    return progress.move_base(CHECKS)
+
+
+def test_the_base_moves_when_the_last_part_has_passed(checkout):
+    assert run_part(checkout, [LINT, A]) is None
+    assert checkout.base() is None
+    assert list(checks.of_parts(CHECKS, ["rest"], Progress(checkout).passed)) == [B]
+    assert run_part(checkout, [B]) == checkout.head() == checkout.base()
+    commit(checkout)
+    assert checkout.changed_since(checkout.base()) == set()
+    assert run_part(checkout, [B]) is None, "the next full run begins anew"
+
+
+def test_a_failed_check_does_not_pass_by_running_again(checkout):
+    assert run_part(checkout, [LINT, A], failed=[B]) is None
+    assert run_part(checkout, CHECKS) is None
+
+
+def test_a_fix_between_the_parts_still_counts_as_a_change(checkout):
+    first = checkout.head()
+    run_part(checkout, [LINT, A], failed=[B])
+    commit(checkout, one="fixed")
+    assert run_part(checkout, [B]) == first
+    assert checkout.changed_since(first) == {"one"}
+
+
+def test_a_later_failure_withdraws_a_pass(checkout):
+    run_part(checkout, [LINT, A])
+    commit(checkout, one="broken")
+    assert run_part(checkout, [B], failed=[A]) is None
+
+
+def test_a_checkout_that_is_edited_during_the_run_does_not_move_the_base(checkout):
+    progress = Progress(checkout)
+    (checkout.root / "one").write_text("edited")
+    progress.record(CHECKS, ())
+    assert progress.move_base(CHECKS) is None
+    assert not Progress(checkout).counts()
+
+
+def test_a_pass_at_an_abandoned_commit_does_not_count(checkout):
+    commit(checkout, one="abandoned")
+    run_part(checkout, [LINT, A])
+    git(checkout, "reset", "--quiet", "--hard", "HEAD~")
+    assert run_part(checkout, [B]) is None
+
+
+def test_a_change_includes_renamed_reverted_and_uncommitted_files(checkout):
+    base = commit(checkout, three="3", four="4")
+    commit(checkout, one="between")
+    git(checkout, "mv", "two", "renamed")
+    commit(checkout, one="1")
+    (checkout.root / "three").write_text("edited")
+    (checkout.root / "new file").write_text("")
+    assert checkout.changed_since(base) == {"one", "two", "renamed", "three", "new file"}
+
+
+@pytest.mark.parametrize("text", ["", "0" * 40, "# only a comment\n", "HEAD", "--help"])
+def test_a_base_that_is_no_commit_of_this_history_is_none(checkout, text):
+    (checkout.root / BASE).write_text(text)
+    assert checkout.base() is None
+
+
+def test_a_part_is_a_check_or_a_directory():
+    assert list(checks.of_parts(CHECKS, ["tests/vm/", "lint"], {})) == [A, LINT]
+    with pytest.raises(checks.UnknownPartError, match="tests/v:"):
+        checks.of_parts(CHECKS, ["tests/v"], {})

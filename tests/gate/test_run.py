@@ -1,0 +1,102 @@
+"""`.ci/run` in a small checkout, whose Makefile runs pytest or only notes its targets."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.gate.base import Checkout
+from tests.gate.test_base import commit, git
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parents[2]
+COPIED = ".ci/run", "tests/costs.py", "tests/outcomes.py", "tests/suites.py"
+
+NOTE = "\t@echo $@ >>$$NOTES; test ! -e $$NOTES.$@\n"
+SAMPLE = {
+    ".gitignore": ".lab/\n.venv/\n__pycache__/\n",
+    "Makefile": f"develop lab lint test test-host test-lab:\n{NOTE}"
+    "test-slow:\n\t@.venv/bin/python -m pytest -q -n 1 --suite slow $(OPTIONS)\n",
+    "native/tests/Makefile": f"sanitize thread:\n{NOTE}",
+    "native/fuzz/Makefile": f"fuzz:\n{NOTE}",
+    "pytest.ini": "[pytest]\ntestpaths = tests\naddopts = -p no:cacheprovider -p xdist.plugin "
+    "-p tests.costs -p tests.outcomes -p tests.suites\n",
+    "tests/__init__.py": "",
+    "tests/install-packages": "#!/bin/sh\n",
+    "tests/host/builds.py": "",
+    "tests/suites.toml": "slow_paths = ['test_a.py', 'test_b.py']\nmain_paths = {}\n",
+    "tests/test_a.py": "def test_a(): pass\n",
+    "tests/test_b.py": "def test_b(): pass\ndef test_fault(): assert False\n",
+    "tests/test_quick.py": "def test_quick(): pass\n",
+    ".venv/bin/python": f'#!/bin/sh\nexec {sys.executable} "$@"\n',
+}
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    root = tmp_path / "checkout"
+    shutil.copytree(
+        ROOT / "tests/gate", root / "tests/gate", ignore=shutil.ignore_patterns("test_*")
+    )
+    for name, text in (SAMPLE | {name: (ROOT / name).read_text() for name in COPIED}).items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+        (root / name).chmod(0o755)
+    checkout = Checkout(root)
+    git(checkout, "init", "--quiet")
+    commit(checkout)
+    return checkout
+
+
+def gate(checkout, *arguments):
+    """Return the exit status, the output and the targets that ran."""
+    notes = checkout.root.parent / "notes"
+    notes.write_text("")
+    environment = {"PATH": os.environ["PATH"], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    done = subprocess.run(
+        [checkout.root / ".ci/run", *arguments],
+        env={**environment, "NOTES": str(notes)},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+    print(done.stdout)
+    return done.returncode, done.stdout, set(notes.read_text().split())
+
+
+def test_a_full_run_goes_on_after_a_fix_and_then_spares_unchanged_tests(checkout):
+    first = checkout.head()
+    status, output, targets = gate(checkout, "--all")
+    assert (status, checkout.base()) == (1, None)
+    assert "== FAILED: tests/test_b.py\n" in output
+    assert targets >= {"lint", "test", "test-host", "sanitize", "thread", "fuzz"}
+
+    commit(checkout, **{"tests/test_b.py": "def test_b(): pass\n"})
+    status, output, targets = gate(checkout, "--all", "rest")
+    assert (status, checkout.base()) == (0, first)
+    assert "lint" not in targets
+
+    commit(checkout)
+    status, output, targets = gate(checkout)
+    assert (status, checkout.base()) == (0, first)
+    assert "  tests/test_b.py\n" in output
+    assert "test_a.py" not in output
+    assert targets == {"develop", "lab", "lint", "test", "test-host"}
+
+
+@pytest.mark.parametrize("target", ["develop", "lint", "sanitize", "fuzz", "test", "test-host"])
+def test_a_failed_stage_fails_the_gate_and_keeps_the_base(checkout, target):
+    commit(checkout, **{"tests/test_b.py": "def test_b(): pass\n"})
+    (checkout.root.parent / f"notes.{target}").touch()
+    assert gate(checkout, "--all", "lint", "native", "quick", "hosts")[0] == 1
+    assert checkout.base() is None
+
+
+def test_a_test_file_that_cannot_be_imported_fails_the_gate(checkout):
+    commit(checkout, **{"tests/test_b.py": "import nothing_of_this_name\n"})
+    assert gate(checkout, "--all")[0] == 1
+    assert checkout.base() is None
