@@ -8,13 +8,15 @@ import pytest
 
 from bench.backends.cluster import run_outages
 from bench.backends.proxied import MAX_STALENESS_SECONDS
+from tests.chaos.nodes import pace_load
 
 pytestmark = pytest.mark.slow
 
 
 def test_nothing_acknowledged_is_lost_and_nothing_revoked_outlives_the_bound(
-    tmp_path: Path, attentive: None
+    tmp_path: Path, attentive: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    pace_load(monkeypatch)  # Uses tests.sampling, the name by which `make soak` finds this file.
     # Redis is away for longer than the bound, and each server goes while a token is being revoked.
     found = run_outages(tmp_path, rounds=1, outage=MAX_STALENESS_SECONDS + 0.5, calm=1.5)
     assert found["writes_acknowledged"] > 0
