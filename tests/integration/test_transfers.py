@@ -17,14 +17,15 @@ from tests.integration.two_nodes import Pair, digest, left_over, sparse_image
 
 @pytest.fixture
 def image(tmp_path: Path) -> Path:
-    """256 MiB, of which 24 hold something."""
-    blocks = ((0, MIB), (70 * MIB + 5, 3 * MIB), (200 * MIB, 20 * MIB))
-    return sparse_image(tmp_path / "disk.img", 256 * MIB, *blocks)
+    """A small image with holes, for tests in which the size does not matter."""
+    return sparse_image(tmp_path / "disk.img", 8 * MIB, (0, MIB), (5 * MIB + 5, MIB))
 
 
 @pytest.mark.slow
-def test_a_sparse_image_arrives_whole_and_sparse(nodes: Pair, image: Path) -> None:
+def test_a_sparse_image_arrives_whole_and_sparse(nodes: Pair, tmp_path: Path) -> None:
     one, two = nodes
+    blocks = ((0, MIB), (70 * MIB + 5, 3 * MIB), (200 * MIB, 20 * MIB))
+    image = sparse_image(tmp_path / "disk.img", 256 * MIB, *blocks)
     os.utime(image, ns=(10**18, 10**18 + 7))
     image.chmod(0o640)
     out = one.run("send", str(image), f"{two.peer}:")
