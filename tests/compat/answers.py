@@ -18,7 +18,8 @@ from novacron import cli
 from tests.api.routes import OPERATIONS
 from tests.compat.members import Members, members
 from tests.integration.joining_nodes import Machine
-from tests.integration.node_process import ANY_HOST, DEADLINE, NodeProcess, command, wait_until
+from tests.integration.node_process import ANY_HOST, NodeProcess, command
+from tests.waiting import DEADLINE, wait_until
 
 PREFIX = "/api/v1"
 

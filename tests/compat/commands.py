@@ -83,12 +83,12 @@ def _values(action: argparse.Action) -> dict[str, Any]:
 
 
 def parses(example: str) -> bool:
-    """Whether the command line *example* is taken; what follows a pipe is the shell's."""
+    """Whether the command line *example* is taken; pipes and redirections are the shell's."""
     example = re.sub(r"\$\([^)]*\)", "printed", example)
-    lexer = shlex.shlex(example, posix=True, punctuation_chars="|>")
+    lexer = shlex.shlex(example, posix=True, punctuation_chars="|<>")
     lexer.whitespace_split = True
     words = list(iter(lexer.get_token, None))
-    words = words[: next((i for i, word in enumerate(words) if word[0] in "|>"), len(words))]
+    words = words[: next((i for i, word in enumerate(words) if word[0] in "|<>"), len(words))]
     if example.startswith(NODE) or words[1:2] == ["boot"]:
         try:
             boot_arguments.parse(words[3 if example.startswith(NODE) else 2 :])

@@ -18,9 +18,13 @@ from pathlib import Path
 import pytest
 
 from tests.integration.node_process import REPOSITORY
+from tests.waiting import DEADLINE
 
 ROOT = Path("/media")
 """Every system has this directory, and keeps nothing in it that a node needs."""
+
+_RUN_SECONDS = 7 * DEADLINE
+"""A run is many waits, each with its own deadline and a better message."""
 
 # The shell stays as the namespace's first process, which has to reap orphans.
 _SCRIPT = 'ip link set lo up; hostname host; mount --bind "$1" "$2"; shift 2; "$@"; exit'
@@ -50,9 +54,9 @@ def skip_without_enclosure() -> None:
         pytest.skip(f"these nodes need their own paths and ports: {why}")
 
 
-def run_enclosed(directory: Path, *arguments: str, within: float) -> str:
+def run_enclosed(directory: Path, *arguments: str) -> str:
     """What ``python -m`` *arguments* prints, with *directory* at :data:`ROOT`. It and all it started
-    are gone when this returns, after *within* seconds at the latest."""
+    are gone when this returns, also if it hangs."""
     there = ["sh", "-ec", _SCRIPT, "sh", str(directory), str(ROOT)]
     process = subprocess.Popen(
         [*_unshare(), *there, sys.executable, "-m", *arguments],
@@ -63,7 +67,7 @@ def run_enclosed(directory: Path, *arguments: str, within: float) -> str:
         start_new_session=True,
     )
     try:
-        output, _ = process.communicate(timeout=within)
+        output, _ = process.communicate(timeout=_RUN_SECONDS)
     finally:
         if process.poll() is None:
             os.killpg(process.pid, signal.SIGKILL)

@@ -19,7 +19,8 @@ from bench.servers.postgresql import PostgreSQL
 from tests.compat.enclosure import ROOT, run_enclosed
 from tests.compat.stored_data import DATA, expectations, pack, release_name, run_on
 from tests.compat.stored_nodes import NAMES, StoredNode, killed_at_the_end
-from tests.integration.node_process import boot_once, wait_until
+from tests.integration.node_process import boot_once
+from tests.waiting import wait_until
 
 _YEAR = 31_622_400
 _SLOW = 300_000
@@ -206,9 +207,7 @@ def make() -> dict[str, Any]:
 def main() -> None:
     archive = DATA / f"{release_name()}.tar.gz"
     with tempfile.TemporaryDirectory() as directory:
-        made = json.loads(
-            run_enclosed(Path(directory), "tests.compat.make_data", "--make", within=600)
-        )
+        made = json.loads(run_enclosed(Path(directory), "tests.compat.make_data", "--make"))
         pack(archive, Path(directory), [*_PACKED, "node-a.ncb", "shared.ncb"])
     ask(archive, made)
 

@@ -9,7 +9,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from tests.integration.node_process import DEADLINE
+from tests.waiting import DEADLINE
 
 
 def call(

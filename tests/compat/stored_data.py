@@ -16,6 +16,7 @@ from tests.integration.node_process import REPOSITORY
 
 DATA = Path(__file__).with_name("data")
 STORED_VMS = DATA / "vms"
+STORED_SITES = DATA / "sites"
 
 _KEPT = ("--numeric-owner", "--xattrs", "--xattrs-include=user.*")
 
@@ -57,7 +58,7 @@ def run_on(archive: Path, program: str) -> Any:
     with tempfile.TemporaryDirectory() as directory:
         unpack(archive, Path(directory))
         expected = str(expectations(archive))
-        return json.loads(run_enclosed(Path(directory), program, expected, within=500))
+        return json.loads(run_enclosed(Path(directory), program, expected))
 
 
 def release_name() -> str:

@@ -17,8 +17,9 @@ from typing import Any
 from bench.lab.netns import Namespace
 from tests.compat.enclosure import ROOT
 from tests.compat.rest import call
-from tests.integration.node_process import DEADLINE, REPOSITORY, NodeProcess, wait_until
+from tests.integration.node_process import REPOSITORY, NodeProcess
 from tests.integration.two_nodes import digest
+from tests.waiting import DEADLINE, wait_until
 
 NAMES = ("node-a", "node-b")
 """The first has the authority."""
@@ -46,10 +47,15 @@ class StoredNode:
         found: str = json.loads((self.data / "identity.json").read_text())["node_id"]
         return found
 
-    def start(self, *arguments: str) -> None:
+    def start(self, *arguments: str, module: str = "novacron.boot") -> None:
         with self._on_its_host():
             self.process = NodeProcess(
-                self.data, "--config", str(self.configuration), *arguments, ports=()
+                self.data,
+                "--config",
+                str(self.configuration),
+                *arguments,
+                ports=(),
+                module=(module,),
             )
         self.addresses = self.process.wait_ready()["addresses"]
 

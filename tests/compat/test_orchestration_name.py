@@ -12,7 +12,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.integration.joining_nodes import Machine
-from tests.integration.node_process import ANY_HOST, ask, command, wait_until
+from tests.integration.node_process import ANY_HOST, ask, command
+from tests.waiting import wait_until
 
 SETTINGS = {"boot.criticality.orchestration": "warning", "boot.start_timeout.orchestration": "77"}
 METRICS = {

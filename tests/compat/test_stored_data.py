@@ -12,7 +12,6 @@ from tests.compat.stored_data import DATA, expectations, run_on
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("archive", sorted(DATA.glob("*.tar.gz")), ids=lambda path: path.name)
 def test_nodes_know_everything_that_a_release_stored_and_finish_its_transfers(
     archive: Path,

@@ -17,8 +17,6 @@ from tests.compat.stored_data import STORED_VMS, expectations, run_on
 from tests.compat.vms.cluster import qemu_version
 from tests.prerequisites import require_root
 
-pytestmark = pytest.mark.timeout(600)
-
 
 class Opened(NamedTuple):
     made: dict[str, Any]

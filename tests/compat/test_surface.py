@@ -41,13 +41,11 @@ def test_everything_that_was_released_is_still_offered() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 def test_two_nodes_still_answer_what_they_did(tmp_path: Path) -> None:
     _all_kept(_lost({"answer": _described(answers(tmp_path))}))
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 def test_commands_for_vms_still_print_what_they_did() -> None:
     skip_without_enclosure()
     _all_kept(_lost({"VM answer": _described(vm_answers())}))
@@ -56,9 +54,9 @@ def test_commands_for_vms_still_print_what_they_did() -> None:
 def test_every_example_of_the_released_help_still_parses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # The parser of `context add` looks for the files that its example names.
+    # The parsers of `context add` and `login` look for the files that their examples name.
     monkeypatch.chdir(tmp_path)
-    for name in ("prod.token", "prod.pem", "lab.token"):
+    for name in ("prod.token", "prod.pem", "lab.token", "ca.pem"):
         (tmp_path / name).touch()
     examples = sorted({example for release in recorded() for example in release["example"]})
     _all_kept(f"{example}: no longer parses" for example in examples if not parses(example))

@@ -13,14 +13,14 @@ from tests.compat.answers import Talk, meet, talk
 from tests.compat.enclosure import ROOT, run_enclosed
 from tests.compat.members import Members, members
 from tests.compat.vms.guest import build_image
-from tests.integration.node_process import wait_until
+from tests.waiting import wait_until
 
 _SUBJECTS = tuple(f"novacron {word}" for word in ("vm", "image", "task", "pool", "node "))
 
 
 def vm_answers() -> dict[str, Members]:
     with tempfile.TemporaryDirectory() as directory:
-        printed = run_enclosed(Path(directory), "tests.compat.vms.answers", within=500)
+        printed = run_enclosed(Path(directory), "tests.compat.vms.answers")
     found: dict[str, Members] = json.loads(printed)
     return found
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from tests.compat.enclosure import ROOT
 from tests.compat.stored_nodes import StoredNode
-from tests.integration.node_process import wait_until
+from tests.waiting import wait_until
 
 NAMES = ("node-a", "node-b", "node-c")
 """The first has the authority and most VMs; the last has the VM whose replica is cloned."""

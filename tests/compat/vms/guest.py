@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from novacron.units import MIB
 from tests.compat.stored_nodes import StoredNode
-from tests.integration.node_process import DEADLINE, wait_until
+from tests.waiting import DEADLINE, wait_until
 
 _LINE = re.compile(rb"#([0-7]{5}) ([0-7]{5}) ([0-7]{5})(?: ([0-7]{5}))?\n")
 _PCI_DEVICE = re.compile(

@@ -28,7 +28,7 @@ from tests.compat.vms.cluster import (
 from tests.compat.vms.guest import next_report, pci_devices
 from tests.compat.vms.hosts import connect_hosts
 from tests.compat.vms.look_at_site import look_at_site
-from tests.integration.node_process import wait_until
+from tests.waiting import wait_until
 
 _SETTINGS = (
     *("id", "cpus", "memory_bytes", "image", "publish", "wanted", "restart", "autostart", "after"),

@@ -8,7 +8,7 @@ from typing import Any
 from tests.compat.stored_nodes import Known, StoredNode, only
 from tests.compat.vms.cluster import SITE_FILE, run_task, running
 from tests.compat.vms.guest import disk_digests, next_report, pci_devices
-from tests.integration.node_process import wait_until
+from tests.waiting import wait_until
 
 _NETWORK = (
     *("id", "kind", "created_at", "bridge", "vlan", "subnets", "gateways", "dns", "domain", "mtu"),

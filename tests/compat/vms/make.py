@@ -37,7 +37,7 @@ from tests.compat.vms.cluster import (
 from tests.compat.vms.guest import build_image, next_report
 from tests.compat.vms.hosts import SWITCH_ADDRESS, connect_hosts, host_address
 from tests.compat.vms.make_site import apply_site, save_ceph_pool, use_vault
-from tests.integration.node_process import wait_until
+from tests.waiting import wait_until
 
 CENTURY_DAYS = 36500
 SMALL = ("--image", "guest", "--memory", "64M")
@@ -191,7 +191,7 @@ def main() -> None:
     archive = STORED_VMS / f"{release_name()}.tar.gz"
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
-        made = json.loads(run_enclosed(directory, "tests.compat.vms.make", "--make", within=800))
+        made = json.loads(run_enclosed(directory, "tests.compat.vms.make", "--make"))
         drop_logs(directory)
         nodes = sorted(path.name for path in directory.glob("node-*"))
         pack(archive, directory, [*nodes, "safe", SITE_FILE.name])

@@ -17,7 +17,7 @@ from tests.compat.enclosure import ROOT
 from tests.compat.stored_nodes import Known, StoredNode
 from tests.compat.vms.cluster import SITE_FILE, running
 from tests.compat.vms.guest import disk_digests, next_report
-from tests.integration.node_process import wait_until
+from tests.waiting import wait_until
 
 _CEPH_KEY = b"\1\0" + bytes(8) + b"\x10\0" + bytes(16)
 
