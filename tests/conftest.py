@@ -40,6 +40,9 @@ for _name in os.environ.keys() - {timeouts.VARIABLE}:
 os.environ["NOVACRON_CONTEXT"] = "local"
 os.environ.pop("NOVACRON_PROJECT", None)
 
+# For a whole test: many times what any takes, also where others share the machine.
+os.environ.setdefault("PYTEST_TIMEOUT", f"{timeouts.hang_timeout(300):g}")
+
 # A shell that starts the tests in the background ignores SIGINT, and so would every process they
 # start, unless it is caught here: then the children begin with the default again.
 signal.signal(signal.SIGINT, signal.default_int_handler)

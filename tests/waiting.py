@@ -15,8 +15,7 @@ from novacron.pacing.timeouts import hang_timeout
 
 T = TypeVar("T")
 
-DEADLINE = max(hang_timeout(30), 120.0)
-"""The floor is for programs that run without pytest, which sets the factor: models and soaks."""
+DEADLINE = hang_timeout(30.0)
 
 
 def poll(condition: Callable[[], T], *, is_last: bool = False) -> T | None:

@@ -27,6 +27,7 @@ from novacron.environment.host_files import HostFiles
 from novacron.environment.path import PathMeasure
 from novacron.environment.probes import PROBES
 from novacron.environment.probes.network import fastest_bps
+from novacron.pacing.timeouts import hang_timeout
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("novacron.environment")
 
-READY_WAIT_SECONDS = 30.0
+READY_WAIT_SECONDS = hang_timeout(30.0)
 """How long deferred probes wait for READY; the default of ``boot.deadlines.total``."""
 
 READY_POLL_SECONDS = 0.1

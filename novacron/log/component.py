@@ -22,6 +22,7 @@ from novacron.config.schema import SystemSettings
 from novacron.data_directory import DataDirectory
 from novacron.log import early, formatters
 from novacron.log.writer import LogWriter
+from novacron.pacing.timeouts import hang_timeout
 
 log = logging.getLogger("novacron.log")
 
@@ -102,7 +103,7 @@ class Logger(ReloadableComponent, ObservableComponent):
             logging.getLogger().removeHandler(handler)
         if writer is not None:
             # The thread's own deadline is within stop_timeout: a hung disk costs that, no more.
-            await trio.to_thread.run_sync(writer.close, self.stop_timeout / 2)
+            await trio.to_thread.run_sync(writer.close, hang_timeout(self.stop_timeout / 2))
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Report degraded health while the log file cannot be written."""

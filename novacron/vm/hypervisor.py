@@ -20,6 +20,7 @@ import trio
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_atomically
+from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
 from novacron.system.unix_sockets import listener_pid
@@ -69,7 +70,8 @@ from novacron.vm.storage.volumes import directory_of
 
 log = logging.getLogger("novacron.vm")
 
-START_TIMEOUT_SECONDS = 30.0  # how long a new QEMU may make no progress before it responds
+# how long a new QEMU may make no progress before it responds
+START_TIMEOUT_SECONDS = hang_timeout(30.0)
 OLDER_LAUNCHER_MAX_DESCRIPTORS = 15  # what one below version 4 passes to QEMU
 START_MARKER = "starting"
 """In the run directory while a new QEMU is paused, until its disks are set up."""

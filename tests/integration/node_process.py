@@ -17,10 +17,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from tests.waiting import wait_until  # noqa: F401  (for tests/compat)
+from novacron.pacing import timeouts
+from tests.waiting import DEADLINE, wait_until  # noqa: F401  (for tests/compat)
 
-DEADLINE = 120.0
-"""Seconds for anything a node is waited for; a hundred times what it takes on a quiet machine."""
 FREE_PORTS = tuple(
     argument
     for key in ("api.port", "network.port", "monitoring.port", "dwcp.amst.port")
@@ -66,8 +65,11 @@ class NodeProcess:
         command = [sys.executable, "-m", *module, "--data-dir", str(data), *ports]
         if log_format is not None:
             command += ["--log-format", log_format]
+        inherited = dict(os.environ)
         if repository == REPOSITORY:  # Thousands of nodes share one disk.
-            environment = {"NOVACRON_RESOURCES__DISK_RESERVE_BYTES": "0", **(environment or {})}
+            inherited["NOVACRON_RESOURCES__DISK_RESERVE_BYTES"] = "0"
+        else:  # An earlier release warns about the variable, which it does not know.
+            inherited.pop(timeouts.VARIABLE, None)
         self.process = subprocess.Popen(
             [*command, *arguments],
             stdin=subprocess.DEVNULL,
@@ -75,7 +77,7 @@ class NodeProcess:
             stderr=subprocess.PIPE,
             text=True,
             cwd=repository,
-            env={**os.environ, "HOME": str(data.parent), **PATIENT_BOOT, **(environment or {})},
+            env={**inherited, "HOME": str(data.parent), **PATIENT_BOOT, **(environment or {})},
         )
         self._readers = [
             threading.Thread(target=self._read, args=(stream, lines))

@@ -24,12 +24,13 @@ from novacron.cli.admin.channel import lookup_admin_group
 from novacron.cli.admin.dispatch import node_user
 from novacron.cli.local_node import describe_access
 from novacron.config.provenance import Override
+from novacron.pacing.timeouts import hang_timeout
 from novacron.system import exits, installation, locales, rights
 
 _SO_PEERGROUPS = 59
 _GROUPS_BYTES = 1024  # The largest buffer that Python's getsockopt accepts: 256 groups.
 _MAX_REQUEST_BYTES = 4 * 1024 * 1024
-_REQUEST_TIMEOUT_SECONDS = 30.0
+_REQUEST_TIMEOUT_SECONDS = hang_timeout(30.0)
 
 
 def main() -> int:

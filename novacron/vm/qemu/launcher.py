@@ -22,6 +22,7 @@ import trio
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
+from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.system.system_calls import memfd_create
 from novacron.system.unix_sockets import connect_socket
@@ -41,7 +42,7 @@ UNIT = "novacron-launcher.service"
 
 FIRST_CONFINING_VERSION = 7
 """From this version on, the launcher filters system calls and takes a directory as a descriptor."""
-REQUEST_TIMEOUT_SECONDS = 30.0
+REQUEST_TIMEOUT_SECONDS = hang_timeout(30.0)
 KILL_TIMEOUT_SECONDS = 1.0
 """How long a cancelled caller waits for the launcher to kill its program."""
 LINGER_SECONDS = 10

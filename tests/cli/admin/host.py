@@ -22,6 +22,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from novacron.pacing import timeouts
 from tests.waiting import DEADLINE
 
 NODE, MEMBER, OUTSIDER = 61001, 61002, 61003
@@ -127,7 +128,11 @@ def boot(data: Path, configuration: Path, uid: int) -> subprocess.Popen[bytes]:
         group=uid,
         extra_groups=[],
         cwd="/",
-        env={"PATH": os.environ["PATH"], "HOME": str(data)},
+        env={
+            "PATH": os.environ["PATH"],
+            "HOME": str(data),
+            timeouts.VARIABLE: str(timeouts.FACTOR),
+        },
         stdout=subprocess.DEVNULL,
     )
     deadline = time.monotonic() + DEADLINE
