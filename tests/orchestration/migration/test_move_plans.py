@@ -1,7 +1,6 @@
 """Before anything moves an operator sees whether it fits, part by part, and how long it takes."""
 
 import pytest
-import trio
 
 from novacron.dwcp.pba.forecasts import Band
 from novacron.orchestration.migration.forecast import (
@@ -14,7 +13,6 @@ from novacron.orchestration.migration.forecast import (
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.qemu_host import MIB, boot_with_disk, create, ended, shell, state
-from tests.waiting import DEADLINE
 
 
 def wrong(plan):
@@ -26,8 +24,7 @@ async def plan_while_writing(parts, **more):
 
     A busy host may not run the guest during its measurement, or stall the probe of the link.
     """
-    give_up = trio.current_time() + 2 * DEADLINE
-    while trio.current_time() < give_up:
+    for _ in range(10):
         plan = await parts.migration.dry_run(MigrateVm(vm="web", to="b", **more))
         if MIB < plan["written_bytes_per_second"] < plan["link_bytes_per_second"] / 2:
             return plan

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from novacron.cli import main as run_command
-from novacron.errors import NovaCronError
+from novacron.errors import NovaCronError, TransientError
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm, StopVm
 from novacron.orchestration.sites.copies import messages
@@ -23,7 +23,7 @@ from novacron.orchestration.sites.pairing.site_peers import ANY_NODE
 from novacron.orchestration.sites.protection import metrics, sender
 from novacron.orchestration.sites.protection.records import PROGRESS
 from novacron.orchestration.sites.protection.selection import DEFAULT_POLICY
-from novacron.vm.errors import VmError
+from novacron.vm.errors import VmError, VmUnavailableError
 from tests.orchestration.qemu_host import FEATURES, MIB, boot, create, ended, parts_of, shell
 from tests.orchestration.sites.paired import pair, site_nodes
 from tests.vm.launching import end_processes
@@ -87,7 +87,7 @@ class Sites:
         return copies()[0]
 
     async def round(self, node, vm, refusal=None):
-        """Send a round, or get the *refusal*. On a busy machine, an attempt may time out."""
+        """Send a round, or get the *refusal*. As the scheduler does, wait for a site that is away."""
         deadline = trio.current_time() + 3 * DEADLINE
         while True:
             try:
@@ -95,7 +95,8 @@ class Sites:
             except NovaCronError as exc:
                 if refusal and refusal in str(exc):
                     return None
-                if trio.current_time() > deadline:
+                is_temporary = isinstance(exc, TransientError | VmUnavailableError)
+                if not (refusal or is_temporary) or trio.current_time() > deadline:
                     raise
                 await trio.sleep(0.5)
             else:
