@@ -23,6 +23,10 @@ class Outcomes:
         if not self._left:
             self._left.update(one.partition("::")[0] for one in ids)
 
+    def pytest_collectreport(self, report: pytest.CollectReport) -> None:
+        if report.failed:
+            self._note(report.nodeid.partition("::")[0], passed=False)
+
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         file = report.nodeid.partition("::")[0]
         if report.failed:

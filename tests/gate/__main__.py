@@ -55,17 +55,19 @@ def _run(chosen: dict[str, str], progress: Progress | None) -> bool:
             run.stages.end()
         run.read_outcomes()
     run.stages.report()
+    failed = set(run.failed)
     if progress:
         progress.record(run.passed, run.failed)
-    if failures := sorted(run.failed) or ([stopped_by] if stopped_by else []):
+        failed |= progress.failed_here() & chosen.keys()
+    if failures := sorted(failed) or ([stopped_by] if stopped_by else []):
         print("\n== FAILED:", ", ".join(failures))
     return not failures
 
 
-def _conclude(progress: Progress, every: list[str]) -> None:
+def _conclude(progress: Progress, every: list[str], *, passed: bool) -> None:
     if not progress.counts():
         print("The checkout differs from its commit, so this run does not move the base.")
-    elif base := progress.move_base(every):
+    elif passed and (base := progress.move_base(every)):
         print(f"Every check has passed. {BASE} now names {base[:8]}: commit it.")
     else:
         left = len(set(every) - progress.passed.keys())
@@ -93,6 +95,8 @@ def main() -> int:
         print(*(f"{check}: {reason}" for check, reason in chosen.items()), sep="\n")
         return 0
     os.chdir(ROOT)
+    for narrowing in "ARGS", "MAKEFLAGS", "PYTEST_ADDOPTS":
+        os.environ.pop(narrowing, None)
     os.environ["CI"] = "true"
     os.environ.setdefault("PYTHON", sys.executable)
     # A shell ignores SIGINT for what it starts in the background, and so would the stages.
@@ -100,7 +104,7 @@ def main() -> int:
         signal.signal(number, signal.default_int_handler)
     passed = _run(chosen, progress)
     if progress:
-        _conclude(progress, every)
+        _conclude(progress, every, passed=passed)
     return 0 if passed else 1
 
 

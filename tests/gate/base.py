@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 
 BASE = ".ci/base"
+SUITES = "tests/suites.toml"
 PROGRESS = ".lab/gate.json"
 
 _HEADER = (
@@ -71,10 +72,19 @@ class Progress:
         self._began_clean = not checkout.changed_since(self._commit)
         stored = json.loads(self._file.read_text()) if self._file.exists() else {}
         passed: dict[str, str] = stored.get("passed", {})
-        # After a rebase, what passed is no longer part of this history.
-        ancestors = set(filter(checkout.descends_from, set(passed.values())))
-        self.passed = {check: commit for check, commit in passed.items() if commit in ancestors}
+        valid = set(filter(self._still_counts, set(passed.values())))
+        self.passed = {check: commit for check, commit in passed.items() if commit in valid}
         self._failed: dict[str, str] = stored.get("failed", {})
+
+    def _still_counts(self, commit: str) -> bool:
+        """Not after a rebase, nor after tests have moved from one check to another."""
+        checkout = self._checkout
+        return checkout.descends_from(commit) and SUITES not in checkout.changed_since(commit)
+
+    def failed_here(self) -> set[str]:
+        """The checks that have failed on exactly this content."""
+        failed = self._failed if self.counts() else {}
+        return {check for check, commit in failed.items() if commit == self._commit}
 
     def counts(self) -> bool:
         """Whether the checks ran on the commit, and on nothing else."""

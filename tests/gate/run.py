@@ -108,6 +108,9 @@ class Run:
     def _run_slow_tests(self) -> None:
         options = f"OPTIONS={COSTS} --files-from={self._slow_list} --outcomes={self._outcomes}"
         if not self.stages.run("Slow tests", *MAKE, "test-slow", options):
+            self.read_outcomes()
+            if self.failed.isdisjoint(self._slow):  # No file is to blame, so none counts.
+                self.failed.update(self._slow)
             raise FailedError("Slow tests")
         self.passed.update(self._slow)
 

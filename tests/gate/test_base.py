@@ -83,6 +83,13 @@ def test_a_pass_at_an_abandoned_commit_does_not_count(checkout):
     assert run_part(checkout, [B]) is None
 
 
+def test_the_parts_begin_anew_when_tests_move_between_the_suites(checkout):
+    run_part(checkout, [LINT, A])
+    (checkout.root / "tests").mkdir()
+    commit(checkout, **{"tests/suites.toml": ""})
+    assert run_part(checkout, [B]) is None
+
+
 def test_a_change_includes_renamed_reverted_and_uncommitted_files(checkout):
     base = commit(checkout, three="3", four="4")
     commit(checkout, one="between")

@@ -59,7 +59,7 @@ def gate(checkout, *arguments):
     environment = {"PATH": os.environ["PATH"], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     done = subprocess.run(
         [checkout.root / ".ci/run", *arguments],
-        env={**environment, "NOTES": str(notes)},
+        env={**environment, "NOTES": str(notes), "PYTEST_ADDOPTS": "-k nothing"},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -100,3 +100,18 @@ def test_a_test_file_that_cannot_be_imported_fails_the_gate(checkout):
     commit(checkout, **{"tests/test_b.py": "import nothing_of_this_name\n"})
     assert gate(checkout, "--all")[0] == 1
     assert checkout.base() is None
+
+
+def test_a_failure_after_the_last_test_passes_no_file(checkout):
+    late = "def pytest_sessionfinish(session): session.exitstatus = 3\n"
+    commit(checkout, **{"tests/test_b.py": "def test_b(): pass\n", "tests/conftest.py": late})
+    assert gate(checkout, "--all")[0] == 1
+    assert "tests/test_a.py: rest" in gate(checkout, "--all", "rest", "--list")[1]
+
+
+def test_a_check_that_passes_only_when_it_is_run_again_fails_the_gate(checkout):
+    fault = checkout.root.parent / "notes.lint"
+    fault.touch()
+    gate(checkout, "--all", "lint")
+    fault.unlink()
+    assert gate(checkout, "--all", "lint")[0] == 1
