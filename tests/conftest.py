@@ -8,9 +8,11 @@ import shutil
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from hypothesis import settings
+from hypothesis.internal.conjecture import providers
 from trio._core import _thread_cache
 from trio.testing import MockClock
 
@@ -56,6 +58,9 @@ if "PYTEST_XDIST_WORKER" in os.environ and os.environ.get("CI") and os.getpgrp()
 settings.register_profile("developer", deadline=None)
 settings.register_profile("gate", deadline=None, derandomize=True, database=None, print_blob=True)
 settings.load_profile("gate" if os.environ.get("CI") else "developer")
+# Hypothesis would parse every imported module of the checkout for constants to try. That costs each
+# worker seconds, and makes a seeded test depend on which other tests were collected with it.
+patch.object(providers, "is_local_module_file", lambda path: False).start()
 
 # With the default of 700 much of a test's time goes into looks for garbage that find none.
 gc.set_threshold(50_000)
