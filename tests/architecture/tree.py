@@ -6,8 +6,6 @@ import subprocess
 from functools import cache
 from pathlib import Path
 
-from tests.waiting import DEADLINE
-
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -20,7 +18,7 @@ def files() -> tuple[Path, ...]:
         check=True,
         capture_output=True,
         text=True,
-        timeout=DEADLINE,
+        timeout=120,
     ).stdout
     return tuple(
         sorted(Path(name) for name in set(listing.split("\0")) if name and (ROOT / name).is_file())
