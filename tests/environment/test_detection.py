@@ -19,6 +19,7 @@ from novacron.environment import Environment
 from novacron.environment.fact import GRACE_SECONDS, FactUnknownError, Probe
 from novacron.environment.host_files import HostFiles
 from novacron.environment.probes import PROBES
+from novacron.pacing.timeouts import hang_timeout
 from tests import waiting
 from tests.environment.conftest import FakeView
 from tests.waiting import DEADLINE
@@ -278,7 +279,7 @@ async def test_patience_ends_when_no_boot_lasts_that_long(
     environment = make(Probe("heavy", constant(1), deferred=True))
     async with running(environment):
         await wait_all_tasks_blocked()
-        mock_clock.jump(29.0)
+        mock_clock.jump(hang_timeout(30.0) - 1)
         await wait_all_tasks_blocked()
         assert environment.facts()["heavy"]["state"] == "pending"
         mock_clock.jump(1.1)
