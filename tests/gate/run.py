@@ -82,13 +82,13 @@ class Run:
 
     def _compile_tests(self) -> None:
         """Once for all workers, which would compile the same files at the same time."""
-        collect = "env", "PYTHONDONTWRITEBYTECODE=", PYTHON, "-m", "pytest", "--collect-only"
-        quiet = "-qqq", "--no-summary"
+        # What cannot be collected fails, with its error, in the stage that runs it.
+        line = f'PYTHONDONTWRITEBYTECODE= {PYTHON} -m pytest --collect-only -q "$0" | tail -n 1'
         if QUICK in self._chosen:
-            self.stages.run("Compiling the quick tests", *collect, *quiet, "--suite=quick")
+            self.stages.run("Compiling the quick tests", "sh", "-c", line, "--suite=quick")
         if self._slow:
             files = f"--files-from={self._slow_list}"
-            self.stages.run("Compiling the slow tests", *collect, *quiet, files)
+            self.stages.run("Compiling the slow tests", "sh", "-c", line, files)
 
     def _run_hosts_and_quick_tests(self) -> None:
         quick: Stage | None = None
