@@ -134,6 +134,7 @@ nav:
       - reference/figures.md
       - reference/figures-clusters.md
       - reference/figures-trials.md
+      - reference/figures-gate.md
       - reference/environment.md
       - reference/boot-report.md
       - reference/peer-protocol.md
