@@ -51,7 +51,8 @@ def public(root: Path) -> Path:
     try:
         shutil.copytree(checkout / "novacron", place / "novacron")
         shutil.copytree(checkout / "tests/database", place / "tests/database")
-        shutil.copy(checkout / "tests/__init__.py", place / "tests")
+        for name in "__init__.py", "waiting.py":
+            shutil.copy(checkout / "tests" / name, place / "tests")
         for path in place.rglob("*"):
             path.chmod(0o755 if path.is_dir() else 0o644)
         shutil.copytree(root, place / "data")
