@@ -51,6 +51,7 @@ def _run(chosen: dict[str, str], progress: Progress | None) -> bool:
             stopped_by = str(error)
         except KeyboardInterrupt:
             stopped_by = "interrupted"
+            run.note_failed_stages()
         finally:
             run.stages.end()
         run.read_outcomes()

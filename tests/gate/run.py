@@ -22,6 +22,12 @@ PACKAGES = (
 SANITIZERS = *MAKE, "-C", "native/tests", "sanitize", "thread", "FAULTS=500"
 FUZZERS = *MAKE, "-C", "native/fuzz", "RUNS=100000", "JOBS=1"
 
+_LAB_STAGE = "Tests in the guest kernel"
+_SANITIZER_STAGE = "C tests under the sanitizers"
+_QUICK_STAGE = "Quick tests"
+_HOSTS_STAGE = "Installed hosts"
+_CHECKS_OF = {_SANITIZER_STAGE: [NATIVE], _QUICK_STAGE: [QUICK], _HOSTS_STAGE: [HOSTS]}
+
 
 class FailedError(Exception):
     """Nothing more is run."""
@@ -55,11 +61,11 @@ class Run:
         if self._in_lab:
             # This takes minutes on one CPU, so the stages that start no node run beside it.
             files = " ".join(self._in_lab)
-            lab = stages.begin("Tests in the guest kernel", *MAKE, "test-lab", f"ARGS={files}")
+            lab = stages.begin(_LAB_STAGE, *MAKE, "test-lab", f"ARGS={files}")
         if LINT in self._chosen:
             self._judge(stages.run("Linters", *MAKE, "lint"), LINT)
         if NATIVE in self._chosen:
-            sanitized = stages.run("C tests under the sanitizers", *SANITIZERS)
+            sanitized = stages.run(_SANITIZER_STAGE, *SANITIZERS)
             self._judge(stages.run("Fuzzers", *FUZZERS) and sanitized, NATIVE)
         self._compile_tests()
         # If a build fails, the tests of the hosts meet the same failure and report it.
@@ -97,9 +103,9 @@ class Run:
             # Each file of the hosts' tests is one sequence that often waits, which leaves room
             # for two workers.
             jobs = ["JOBS=2"] if HOSTS in self._chosen else []
-            quick = self.stages.begin("Quick tests", *MAKE, "test", f"OPTIONS={COSTS}", *jobs)
+            quick = self.stages.begin(_QUICK_STAGE, *MAKE, "test", f"OPTIONS={COSTS}", *jobs)
         if HOSTS in self._chosen:
-            hosts = self.stages.run("Installed hosts", *MAKE, "test-host", f"OPTIONS={COSTS}")
+            hosts = self.stages.run(_HOSTS_STAGE, *MAKE, "test-host", f"OPTIONS={COSTS}")
         if quick:
             self._judge(self.stages.finish(quick), QUICK)
         if hosts is not None:
@@ -113,6 +119,11 @@ class Run:
                 self.failed.update(self._slow)
             raise FailedError("Slow tests")
         self.passed.update(self._slow)
+
+    def note_failed_stages(self) -> None:
+        """After an interruption: a stage may have failed while another one was waited for."""
+        for name in self.stages.failed():
+            self.failed.update(self._in_lab if name == _LAB_STAGE else _CHECKS_OF.get(name, ()))
 
     def read_outcomes(self) -> None:
         """Learn which files of slow tests came to their end, also in a run that did not."""

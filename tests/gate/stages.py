@@ -79,6 +79,9 @@ class Stages:
         self._all.append(Stage(name, command, background=False))
         return self._all[-1].wait()
 
+    def failed(self) -> list[str]:
+        return [stage.name for stage in self._all if stage.status]
+
     def end(self) -> None:
         """Interrupt whatever still runs, and wait for it."""
         running = [stage for stage in self._all if stage.status is None]

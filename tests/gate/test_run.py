@@ -92,13 +92,15 @@ def test_a_full_run_goes_on_after_a_fix_and_then_spares_unchanged_tests(checkout
 def test_a_failed_stage_fails_the_gate_and_keeps_the_base(checkout, target):
     commit(checkout, **{"tests/test_b.py": "def test_b(): pass\n"})
     (checkout.root.parent / f"notes.{target}").touch()
-    assert gate(checkout, "--all", "lint", "native", "quick", "hosts")[0] == 1
+    assert gate(checkout, "--all")[0] == 1
     assert checkout.base() is None
 
 
 def test_a_test_file_that_cannot_be_imported_fails_the_gate(checkout):
     commit(checkout, **{"tests/test_b.py": "import nothing_of_this_name\n"})
-    assert gate(checkout, "--all")[0] == 1
+    status, output, _ = gate(checkout, "--all")
+    assert status == 1
+    assert "== FAILED: tests/test_b.py\n" in output
     assert checkout.base() is None
 
 
@@ -115,3 +117,11 @@ def test_a_check_that_passes_only_when_it_is_run_again_fails_the_gate(checkout):
     gate(checkout, "--all", "lint")
     fault.unlink()
     assert gate(checkout, "--all", "lint")[0] == 1
+
+
+def test_an_interruption_keeps_the_failure_of_an_earlier_stage(checkout):
+    (checkout.root.parent / "notes.sanitize").touch()
+    # The shell's parent is make, whose parent is the gate.
+    interrupt = "fuzz:\n\t@kill -INT $$(cut -d' ' -f4 /proc/$$PPID/stat); sleep 600\n"
+    commit(checkout, **{"native/fuzz/Makefile": interrupt})
+    assert "== FAILED: native\n" in gate(checkout, "--all", "native")[1]
