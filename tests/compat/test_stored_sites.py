@@ -7,6 +7,7 @@ archive was made (sites/make.py) are spelled out here, so that a wrong record ca
 from __future__ import annotations
 
 import json
+import time
 from typing import Any, NamedTuple
 
 import pytest
@@ -98,6 +99,7 @@ def test_the_usage_history_is_kept(opened: Opened) -> None:
     stored = [[archived_day, 10], [last_day, 30]]
     assert [days[:2] for days in opened.found["usage archives"]] == [stored, stored]
     for graph in opened.found["graphs"]:
+        assert graph["start"] < time.time() - 360 * 86400, "the graph spans a year"
         shown = [one for one in graph["cpu"] if one[0] <= last_day]
         assert shown == [one for one in stored if one[0] >= graph["start"]]
 
