@@ -45,6 +45,7 @@ nav:
       - guide/guest-networks.md
       - guide/firewalls.md
       - guide/hardware.md
+      - guide/large-vms.md
       - guide/importing.md
       - guide/apply.md
   - Back up and restore:
