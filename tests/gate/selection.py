@@ -17,6 +17,7 @@ from pathlib import Path, PurePosixPath
 from tests.gate.sources import PRODUCT, Sources
 
 TABLE = "tests/gate/selection.toml"
+_TEST_FILE = re.compile(r"tests/(.*/)?test_[^/]*\.py")
 
 
 @dataclass(frozen=True)
@@ -101,7 +102,7 @@ class Selection:
             return {None: set(self._sources[path].uses)}
         steps: dict[str | None, set[str]] = {}
         for used in self._sources[path].uses:
-            if not used.endswith(".md"):
+            if not used.endswith(".md") and not _TEST_FILE.fullmatch(used):
                 steps.setdefault(self._feature_of(used), set()).add(used)
         return steps
 

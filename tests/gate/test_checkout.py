@@ -46,8 +46,16 @@ def test_a_change_chooses_the_tests_that_run_it(reach, changed, test):
     assert changed in reach[test]
 
 
-@pytest.mark.parametrize("test", ["contracts/test_links.py", "integration/test_transfers.py"])
-def test_a_change_to_backups_leaves_out_the_transport(reach, test):
+@pytest.mark.parametrize(
+    "test",
+    [
+        "contracts/test_links.py",
+        "integration/test_transfers.py",
+        "trials/test_seven_nodes.py",
+        "bench/test_boot.py",
+    ],
+)
+def test_a_change_to_backups_leaves_out_the_tests_of_other_subjects(reach, test):
     assert BACKUPS not in reach[test]
 
 

@@ -45,7 +45,7 @@ echo novacron:x:940:940::/var/lib/novacron:/usr/sbin/nologin >>/etc/passwd
 echo novacron:x:940: >>/etc/group
 rm -f /etc/resolv.conf /etc/localtime /etc/timezone
 echo "nameserver $3" >/etc/resolv.conf
-# It is always about noon, so that no nightly backup runs during a story.
+# It is always about noon, so that no nightly schedule runs during a story.
 mount --bind "/usr/share/zoneinfo/Etc/GMT$(printf %+d $(($(date -u +%-H) - 12)))" /usr/share/zoneinfo/Europe/Berlin
 ln -s /usr/share/zoneinfo/Europe/Berlin /etc/localtime
 echo mounted
