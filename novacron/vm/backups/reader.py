@@ -174,9 +174,7 @@ class BackupReader:
             if disk.name in self.deferred:
                 path = pools.get(disk.pool).path_of(disk.file)
                 sandbox = qemu_img.Sandbox([], [path])
-                await qemu_img.rebase(
-                    path, UNCOPIED, format="qcow2", checked=False, what=OVERLAY, sandbox=sandbox
-                )
+                await qemu_img.rebase(path, UNCOPIED, format="qcow2", what=OVERLAY, sandbox=sandbox)
                 await trio.to_thread.run_sync(sync, path)
                 disks.append(
                     disk.model_copy(update={"restoring": self.chain(originals[disk.name])})
@@ -222,7 +220,7 @@ class BackupReader:
             if backing:
                 sandbox = qemu_img.Sandbox([], [path, target])
                 await qemu_img.rebase(
-                    target, path.name, format="qcow2", checked=False, what=ACTION, sandbox=sandbox
+                    target, path.name, format="qcow2", what=ACTION, sandbox=sandbox
                 )
                 await qemu_img.commit(target, what=ACTION, sandbox=sandbox)
                 await trio.Path(target).unlink()

@@ -24,6 +24,7 @@ ALLOCATION: Final = "base:allocation"
 ZERO: Final = 2  # an extent flag in the context ALLOCATION
 BITMAP: Final = "qemu:dirty-bitmap:"
 DIRTY: Final = 1  # an extent flag in the context of a bitmap
+DEPTH: Final = "qemu:allocation-depth"  # Its flags are 1 in the top file, 2 in the next, and so on.
 MAX_RANGE_BYTES: Final = GIB  # for a request without a payload
 REQUEST_TIMEOUT_SECONDS: Final = 120.0
 FLUSH_TIMEOUT_SECONDS: Final = 3600.0  # the page cache may hold tens of GiB of the disk
@@ -39,7 +40,8 @@ _REPLY: Final = struct.Struct(">IHHQ")
 _REQUEST_MAGIC, _SIMPLE_MAGIC = 0x25609513, 0x67446698
 _FIXED_NEWSTYLE, _ACKNOWLEDGED, _REFUSED = 1, 1, 1 << 31
 _GO, _STRUCTURED, _SET_CONTEXT = 7, 8, 10
-_READ, _WRITE, _FLUSH, _WRITE_ZEROES, _BLOCK_STATUS = 0, 1, 3, 6, 7
+_INFO, _INFO_EXPORT = 3, bytes(2)
+_READ, _WRITE, _FLUSH, _CACHE, _WRITE_ZEROES, _BLOCK_STATUS = 0, 1, 3, 5, 6, 7
 _UNFRAGMENTED, _LAST_CHUNK, _ERROR_CHUNK = 4, 1, 1 << 15
 
 
@@ -54,6 +56,7 @@ class Export:
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
+        self.size_bytes = 0
 
     def fileno(self) -> int:
         """Return the socket, on which C may send requests between two calls."""
@@ -89,12 +92,16 @@ class Export:
         """Fill a byte range of the disk with zeros over NBD."""
         await self._send_nbd_request(_WRITE_ZEROES, offset, length)
 
+    async def copy_on_read(self, offset: int, length: int) -> None:
+        """Have QEMU copy a range of at most 32 MiB from the backing files into the top file."""
+        await self._send_nbd_request(_CACHE, offset, length)
+
     async def flush(self) -> None:
         """Ask the NBD server to make earlier writes durable."""
         await self._send_nbd_request(_FLUSH, 0, 0)
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
-        """Return the block status extents of a range of at most :data:`MAX_RANGE_BYTES`."""
+        """Return the block status extents of a range of less than 4 GiB."""
         found = []
         end = offset + length
         while offset < end:
@@ -113,6 +120,8 @@ class Export:
             payload = await receive_exactly(self._stream, length)
             if kind & _REFUSED:
                 raise server_error(payload.decode(errors="replace"))
+            if kind == _INFO and payload.startswith(_INFO_EXPORT):
+                self.size_bytes = int.from_bytes(payload[2:10])
 
     async def _send_nbd_request(
         self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
@@ -173,9 +182,18 @@ async def open_qcow2(
 
 @contextlib.asynccontextmanager
 async def serve_file(
-    file: str, options: Sequence[str], what: str, sandbox: qemu_img.Sandbox, nice: int = 0
+    file: str,
+    options: Sequence[str],
+    what: str,
+    sandbox: qemu_img.Sandbox,
+    nice: int = 0,
+    *,
+    closes_file: bool = False,
 ) -> AsyncIterator[socket.socket]:
-    """Run qemu-nbd on *file* and yield a socket connected to it."""
+    """Run qemu-nbd on *file* and yield a socket connected to it.
+
+    It is killed at the end, unless it *closes_file*, without which the file's bitmaps are lost.
+    """
     program = shutil.which(qemu_img.NBD_SERVER)
     if program is None:
         raise VmUnavailableError(f"cannot {what}", why=f"{qemu_img.NBD_SERVER} is not installed")
@@ -213,6 +231,10 @@ async def serve_file(
                     why = f"{qemu_img.NBD_SERVER} exited with status {await process.wait()}"
                     raise VmUnavailableError(f"cannot {what}", why=why) from exc
                 raise
+            if closes_file:
+                server.shutdown(socket.SHUT_RDWR)
+                with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
+                    await process.wait()
         finally:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()

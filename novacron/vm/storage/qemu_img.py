@@ -424,30 +424,12 @@ async def copy_into(
     )  # fmt: skip
 
 
-async def rebase(
-    path: Path,
-    backing: str,
-    *,
-    format: str,
-    what: str,
-    progress: Progress | None = None,
-    checked: bool = True,
-    in_use: bool = False,
-    sandbox: Sandbox,
-) -> None:
-    """Rebase a qcow2 file onto *backing*, or onto nothing, preserving its content.
-
-    Unless *checked*, only the header changes. With *in_use* every write is flushed to survive an
-    interruption, because qemu-img writes the header before its cached tables.
-    """
+async def rebase(path: Path, backing: str, *, format: str, what: str, sandbox: Sandbox) -> None:
+    """Write the name of another backing file, or of none, into a qcow2 header. No data is copied."""
     options = ["-F", format] if backing else []
-    if not checked:
-        options.append("-u")
-    if in_use:
-        options += ["-t", "writethrough"]
     await run(
-        "rebase", "-f", "qcow2", "-b", backing, *options, path,
-        what=what, stall_seconds=COPY_STALL_SECONDS, progress=progress, sandbox=sandbox,
+        "rebase", "-u", "-f", "qcow2", "-b", backing, *options, path,
+        what=what, stall_seconds=COPY_STALL_SECONDS, sandbox=sandbox,
     )  # fmt: skip
 
 

@@ -19,7 +19,14 @@ from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import bitmaps, block_jobs, block_nodes, files, nbd, qcow2, qemu_img
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
-from novacron.vm.storage.directory import chains, image_locks, merging, records, stored_bitmaps
+from novacron.vm.storage.directory import (
+    chains,
+    image_locks,
+    merging,
+    rebasing,
+    records,
+    stored_bitmaps,
+)
 from novacron.vm.storage.directory.check import compare
 from novacron.vm.storage.directory.trash import DirectoryTrash
 from novacron.vm.storage.driver import (
@@ -152,8 +159,9 @@ class DirectoryDriver(PoolDriver):
             async with self._creating_volume_file(name, size, "a copy of a disk") as path:
                 size, backing = links[0].header.size_bytes, f"../../{source.name}"
                 await qemu_img.create(path, size, backing=backing, format="qcow2", what=what)
-                await qemu_img.rebase(
+                await rebasing.drop_backing_files(
                     path,
+                    len(links),
                     f"../../{base}",
                     format=image.format,
                     what=what,
@@ -460,7 +468,7 @@ class DirectoryDriver(PoolDriver):
         if (await trio.to_thread.run_sync(qcow2.read_header, path)).has_external_data_file:
             raise VmInvalidError(f"cannot {what}", why="the overlay uses an external data file")
         sandbox = Sandbox.around(self.pool, path)
-        rename = partial(qemu_img.rebase, path, checked=False, what=what, sandbox=sandbox)
+        rename = partial(qemu_img.rebase, path, what=what, sandbox=sandbox)
         if backing or image is None:
             await rename(backing and chains.backing_reference(name, backing), format="qcow2")
         elif image.pool == self.pool.name:
@@ -471,7 +479,7 @@ class DirectoryDriver(PoolDriver):
             needed = await trio.to_thread.run_sync(extents.data_bytes, source)
             await self._pools.require_space(self.pool, needed, f"a copy of image {image.name}")
             sandbox = Sandbox([source], [path.parent])
-            await qemu_img.rebase(path, "", format="", what=what, sandbox=sandbox)
+            await rebasing.drop_backing_files(path, 1, "", format="", what=what, sandbox=sandbox)
 
     async def read_file(self, name: str) -> bytes:
         try:

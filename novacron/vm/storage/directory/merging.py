@@ -21,7 +21,7 @@ from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.storage import bitmaps, block_jobs, block_nodes, files, qcow2, qemu_img
 from novacron.vm.storage.block_nodes import RunningVm
-from novacron.vm.storage.directory import chains, stored_bitmaps
+from novacron.vm.storage.directory import chains, rebasing, stored_bitmaps
 from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
@@ -228,21 +228,20 @@ class OverlayMerger:
         await trio.to_thread.run_sync(rename_merged_over_overlay)
 
     async def _stream_offline(self, merge: Merge) -> None:
-        """Copy a backing file's data into its overlay with qemu-img, and delete that file."""
+        """Copy a backing file's data into its overlay without a QEMU, and delete that file."""
         await prepare_chain(self._pool, merge.upper)
         backing, format = await self._backing_of(merge.lower)
         upper = self._pool.path_of(merge.upper)
         reference = backing and chains.backing_reference(merge.upper, backing)
-        await qemu_img.rebase(
+        await rebasing.drop_backing_files(
             upper,
+            1,
             reference,
             format=format,
-            in_use=True,
             what=ACTION,
             progress=self._progress,
             sandbox=self._sandbox(merge),
         )
-        await trio.to_thread.run_sync(sync, upper)
         await files.remove_pool_file(self._pool, merge.lower)
 
     async def _stream_live(self, guest: RunningVm, merge: Merge) -> None:
@@ -298,7 +297,6 @@ class OverlayMerger:
                     path,
                     reference,
                     format="qcow2",
-                    checked=False,
                     what=ACTION,
                     sandbox=self._sandbox(merge),
                 )

@@ -117,7 +117,6 @@ class DirectoryTrash(PoolTrash):
                     path,
                     overlay.backing_overlay,
                     format="qcow2",
-                    checked=False,
                     what="restore a disk from the trash",
                     sandbox=qemu_img.Sandbox.around(self.pool, path),
                 )
