@@ -36,7 +36,8 @@ SYSTEM_CALLS = "bpf landlock_create_ruleset landlock_add_rule landlock_restrict_
 """nspawn forbids them by default. Without bpf, DevicePolicy= would silently do nothing."""
 
 
-wait_for = partial(wait_until, within=DEADLINE_SECONDS, every=0.5)
+# Most polls start the command line, which takes CPU time from the guest or node that is awaited.
+wait_for = partial(wait_until, within=DEADLINE_SECONDS, every=0.5, up_to=2)
 NSPAWN_VARIABLES = {
     "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1",
     # The host's own /proc/sys/net. On Debian 13 a service inherits the container's view of it.
