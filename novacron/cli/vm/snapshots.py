@@ -39,7 +39,7 @@ def _snapshot_row(one: responses.SnapshotView) -> list[object]:
 COMMANDS = [
     Command(
         "snapshot - Create a snapshot of a VM",
-        "Create a snapshot of a VM's disks and, if it is running, its memory. The VM is paused briefly.",
+        "Create a snapshot of a VM's disks and, if it is running, its memory. The VM is paused while the last changes to its memory are saved, which takes long if it is large and busy.",
         {"novacron vm snapshot web before-upgrade": "revert with `novacron vm restore`"},
         Start(
             "POST /vms/{name}/snapshots",

@@ -23,9 +23,10 @@ from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import check_state_can_be_saved, writable_disks
-from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import attached_backup, saved_memory
 from novacron.vm.live import overlays as live_layers
+from novacron.vm.live.memory_rounds import MemoryRounds
 from novacron.vm.qemu import ram_padding
 from novacron.vm.spec import Snapshot, Vm
 from novacron.vm.storage import volumes
@@ -122,10 +123,25 @@ class Snapshots:
                 f"cannot create a snapshot of {vm.name}",
                 why=f"{vm.name} has no disk, and only a running VM has memory to save",
             )
-        pool = self._pools.get(vm.pool)
-        await self._pools.require_space(
-            pool, vm.memory_bytes if memory else 0, "a snapshot", staged=False
-        )
+        if memory and (guest := self._power.guests.get(vm.id)) is not None:
+            rounds = MemoryRounds((await self._hypervisor.hardware(vm)).memory_bytes)
+            size = rounds.required_bytes(running=guest.state != "paused")
+            await self._require_space_for_memory(vm, size)
+        else:
+            await self._pools.require_space(self._pools.get(vm.pool), 0, "a snapshot")
+
+    async def _require_space_for_memory(self, vm: Vm, size: int) -> None:
+        what = f"a snapshot with the memory of {vm.name}"
+        try:
+            await self._pools.require_space(self._pools.get(vm.pool), size, what, staged=False)
+        except VmCapacityError as exc:
+            raise type(exc)(
+                exc.what,
+                why=exc.why,
+                remedy=f"{exc.remedy}; a paused VM's memory needs half as much space as a running "
+                "one's, and --no-memory needs none",
+                key=exc.key,
+            ) from exc
 
     async def _run_snapshot_task(self, context: TaskContext, arguments: SnapshotTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
@@ -159,7 +175,7 @@ class Snapshots:
             async with guest.frozen():
                 await snapshot_disks_and_state()
         else:
-            size = vm.memory_bytes
+            size = snapshot.hardware.memory_bytes
             padded = ram_padding.is_padded(await ram_padding.running_bytes(guest))
             saved = await saved_memory.save(
                 guest,
@@ -167,6 +183,8 @@ class Snapshots:
                 snapshot.memory,
                 snapshot_disks_and_state,
                 lambda part: context.progress("saving memory", int(part * size), size, "bytes"),
+                rounds=MemoryRounds(size),
+                require_space=partial(self._require_space_for_memory, vm),
             )
             snapshot = snapshot.model_copy(
                 update={

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 from collections.abc import Awaitable, Callable
 
@@ -10,6 +11,7 @@ import trio
 from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmError, VmUnavailableError
 from novacron.vm.live import memory_file
+from novacron.vm.live.memory_rounds import MemoryRounds
 from novacron.vm.live.migration import STALL_SECONDS, announce_self
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS, mark_paused, recover_guest
 from novacron.vm.qemu.guest import Guest
@@ -18,13 +20,52 @@ from novacron.vm.storage.qemu_img import Progress
 
 FD_NAME = "memory"
 MAX_DOWNTIME_MS = 50  # as estimated by QEMU
-MAX_PRECOPY_ROUNDS = 4  # after these the VM is paused to finish the save
 FAST_POLL_SECONDS = 0.002
+SPACE_CHECK_INTERVAL_SECONDS = 1.0
+SPACE_CHECK_SECONDS = 1.0
+
+RequireSpace = Callable[[int], Awaitable[None]]
+"""Raises VmCapacityError unless so many more bytes fit into the pool."""
 
 
 class SaveResult(Record):
     bytes: int
     paused_seconds: float
+
+
+class _Limits:
+    """Ends the rounds of a save in time, and keeps it from filling the pool."""
+
+    def __init__(
+        self, guest: Guest, rounds: MemoryRounds, require_space: RequireSpace, running: bool
+    ) -> None:
+        self._guest = guest
+        self._rounds = rounds
+        self._require_space = require_space
+        self.running = running
+        self._check_at = trio.current_time() + SPACE_CHECK_INTERVAL_SECONDS
+        self._check_at_bytes = rounds.step_bytes
+
+    async def enforce(self, round: int, written_bytes: int, remaining_bytes: int) -> None:
+        """Pause the guest if that is due. Raises VmCapacityError once the pool has no room."""
+        if self.running and self._rounds.should_pause(round, written_bytes, remaining_bytes):
+            await self._pause()
+        if written_bytes < self._check_at_bytes and trio.current_time() < self._check_at:
+            return
+        try:
+            # A pool that is slow to answer may only be busy with this file.
+            with trio.move_on_after(SPACE_CHECK_SECONDS), contextlib.suppress(VmUnavailableError):
+                await self._require_space(self._rounds.headroom_bytes if self.running else 0)
+        except VmCapacityError:
+            if not self.running:
+                raise
+            await self._pause()
+        self._check_at = trio.current_time() + SPACE_CHECK_INTERVAL_SECONDS
+        self._check_at_bytes = written_bytes + self._rounds.step_bytes
+
+    async def _pause(self) -> None:
+        await self._guest.execute("stop", within=IO_TIMEOUT_SECONDS)
+        self.running = False
 
 
 async def save(
@@ -33,11 +74,15 @@ async def save(
     name: str,
     while_paused: Callable[[], Awaitable[None]],
     progress: Progress | None,
+    *,
+    rounds: MemoryRounds,
+    require_space: RequireSpace,
 ) -> SaveResult:
     """Save the running VM's memory to the new volume *name*.
 
-    The VM pauses only for its last dirty pages and for *while_paused*, which sees disks consistent
-    with the memory. After a failure or interruption, call :func:`recover_guest`.
+    The VM pauses for the pages that are dirty after the last round, which may be all, and for
+    *while_paused*, which sees disks consistent with the memory. After a failure or interruption,
+    call :func:`recover_guest`.
 
     Raises:
       VmCapacityError: the pool is full.
@@ -45,17 +90,18 @@ async def save(
     """
     await guest.freezer.check_thawed()
     was_running = await mark_paused(guest)
+    limits = _Limits(guest, rounds, require_space, was_running)
     with await driver.open_file(name, create=True) as file:
         async with memory_file.copying(guest, FD_NAME, memory_file.to_file, file) as copy:
             try:
                 await _configure_qemu_memory_save(guest, stop_between=True)
                 await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
-                await _wait_for_memory_save_status(guest, "pre-switchover", was_running, progress)
+                await _wait_for_memory_save_status(guest, "pre-switchover", limits, progress)
                 await while_paused()
                 await guest.execute(
                     "migrate-continue", {"state": "pre-switchover"}, within=IO_TIMEOUT_SECONDS
                 )
-                await _wait_for_memory_save_status(guest, "completed", False, None)
+                await _wait_for_memory_save_status(guest, "completed", None, None)
             except VmError:
                 # QEMU knows only that its socket was closed.
                 _raise_if_memory_write_failed(guest, copy.error)
@@ -87,7 +133,7 @@ async def _configure_qemu_memory_save(guest: Guest, *, stop_between: bool) -> No
 
 
 async def _wait_for_memory_save_status(
-    guest: Guest, status: str, running: bool, progress: Progress | None
+    guest: Guest, status: str, limits: _Limits | None, progress: Progress | None
 ) -> None:
     while True:
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
@@ -97,15 +143,13 @@ async def _wait_for_memory_save_status(
         if found["status"] in ("failed", "cancelled", "completed"):
             why = found.get("error-desc", found["status"])
             raise VmError(f"cannot save the memory of {guest.name}", why=why)
-        if running and memory.get("dirty-sync-count", 0) > MAX_PRECOPY_ROUNDS:
-            # The guest dirties RAM faster than the disk can write.
-            await guest.execute("stop", within=IO_TIMEOUT_SECONDS)
-            running = False
+        round = memory.get("dirty-sync-count", 0)
+        if limits is not None and memory:
+            await limits.enforce(round, memory["transferred"], memory["remaining"])
         if progress is not None and memory.get("total"):
             progress(1 - memory["remaining"] / memory["total"])
-        await trio.sleep(
-            POLL_SECONDS if running and memory.get("dirty-sync-count", 0) < 2 else FAST_POLL_SECONDS
-        )
+        is_first_round = limits is not None and limits.running and round < 2
+        await trio.sleep(POLL_SECONDS if is_first_round else FAST_POLL_SECONDS)
 
 
 async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[], str]) -> None:

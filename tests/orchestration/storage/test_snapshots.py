@@ -13,8 +13,9 @@ import pytest
 from novacron.orchestration.requests import EditVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.vms.overlays import Overlays
-from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.live import memory_file, saved_memory
+from novacron.vm.qemu.guest import Guest
 from tests.orchestration.qemu_host import (
     MIB,
     answering,
@@ -256,6 +257,47 @@ async def test_a_pool_that_fills_up_or_cannot_be_read_is_named(host, monkeypatch
         error = await failure(parts, await parts.snapshots.restore(wanted, "test"))
         assert error["code"] == "vm.unavailable"
         assert os.strerror(errno.EIO) in error["why"]
+
+
+@pytest.mark.slow
+async def test_saved_memory_takes_only_the_space_that_the_pool_has(host, monkeypatch):
+    memory_bytes, room, commands = 256 * MIB, [0], []
+
+    async def space(storage):
+        return (await real_space(storage))._replace(free_bytes=reserved_bytes + room[0])
+
+    async def execute(guest, command, arguments=None, **options):
+        commands.append(command)
+        if command == "migrate-set-parameters":
+            arguments = arguments | {"max-bandwidth": bandwidth}
+        if command == "migrate":
+            room[0] = room_while_saving
+        if command == "stop" and room[0] >= 0:
+            await real_execute(guest, "migrate-set-parameters", {"max-bandwidth": 2**40})
+        return await real_execute(guest, command, arguments, **options)
+
+    async with host.running() as parts:
+        await create(parts, "web", memory_bytes=memory_bytes)
+        storage = type(parts.pools._storage(parts.pools.get("local")))
+        real_space, real_execute = storage.space, Guest.execute
+        reserved_bytes = parts.pools._reserved_bytes
+        monkeypatch.setattr(storage, "space", space)
+        monkeypatch.setattr(Guest, "execute", execute)
+        monkeypatch.setattr(saved_memory, "SPACE_CHECK_INTERVAL_SECONDS", 0)
+        wanted = TakeSnapshot(vm="web", name="first")
+        room[0] = 2 * memory_bytes
+        with pytest.raises(VmCapacityError, match="--no-memory"):
+            await parts.snapshots.create(wanted, "test")
+
+        # Another writer leaves too little for more rounds, and then nothing.
+        room[0], bandwidth, room_while_saving = 3 * memory_bytes, 1000, memory_bytes
+        await take(parts, "paused-early")
+        assert commands.index("stop") < commands.index("migrate-continue")
+        room[0], room_while_saving = 3 * memory_bytes, -1
+        error = await failure(parts, await parts.snapshots.create(wanted, "test"))
+        assert error["code"] == "vm.capacity"
+        assert (snapshots(parts), state(parts, "web")["state"]) == (["paused-early"], "running")
+        assert len([*parts.pools.get("local").vms.glob("*/*.memory")]) == 1
 
 
 def die(host, kind, moment, **arguments):
