@@ -27,7 +27,7 @@ from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.spec import BackupChain
 from novacron.vm.storage import qcow2
 
-START_TIMEOUT_SECONDS: Final = 300.0  # It reads the whole index of the repository.
+START_STALL_SECONDS = 300.0  # without progress; it may read the repository's index for longer
 EXIT_SECONDS: Final = 5.0
 MAX_PROBLEM_BYTES: Final = 2000
 INHERITED_VARIABLES: Final = ("PATH", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
@@ -120,12 +120,13 @@ class DiskServer:
         assert self._process is not None
         assert self._process.stdout is not None
         response = b""
-        with trio.move_on_after(START_TIMEOUT_SECONDS) as scope:
+        with trio.move_on_after(START_STALL_SECONDS) as scope:
             await self._send(orders)
             async for piece in self._process.stdout:
-                if (response := response + piece).endswith(b"\n"):
+                scope.deadline = trio.current_time() + START_STALL_SECONDS
+                if (response := (response + piece).lstrip(b" ")).endswith(b"\n"):
                     return dict(json.loads(response))
-        why = f"no response in {START_TIMEOUT_SECONDS:g} s" if scope.cancelled_caught else ""
+        why = f"no progress for {START_STALL_SECONDS:g} s" if scope.cancelled_caught else ""
         raise problem_error(what, why or self.problem or "its server has exited")
 
     async def stop(self) -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import bisect
-import itertools
 import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from novacron.vm.backups.serving.blobs import Blobs, open_master_key
+from novacron.vm.backups.serving.blobs import Blobs
+from novacron.vm.backups.serving.encryption import open_master_key
 from novacron.vm.backups.serving.storage import DirectoryStorage
 
 
@@ -19,9 +19,9 @@ def middle_of_disk(vault: Path, password: str, snapshots: Mapping[str, str]) -> 
     """
     [name] = (one for one in snapshots if one.endswith(".qcow2"))
     storage = DirectoryStorage(str(vault))
-    blobs = Blobs(storage, open_master_key(storage, password), snapshots).files[name]
-    ends = list(itertools.accumulate(blob.size_bytes for blob in blobs))
-    blob = blobs[bisect.bisect(ends, ends[-1] // 2)]
+    blobs = Blobs(storage, open_master_key(storage, password), snapshots)
+    ends = blobs.starts(name)[1:]
+    blob = blobs.blob(blobs.files[name][bisect.bisect(ends, ends[-1] // 2)])
     return vault / "data" / blob.pack[:2] / blob.pack, blob.offset
 
 

@@ -1,6 +1,7 @@
 """The server that reads a backup at any offset, against repositories that real restic has written."""
 
 import os
+import signal
 import subprocess
 
 import pytest
@@ -8,6 +9,7 @@ import trio
 
 from bench.lab.netns import Lab
 from novacron.units import MIB
+from novacron.vm.backups import disk_server
 from novacron.vm.backups.disk_server import DiskServer
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.repository import Repository
@@ -122,3 +124,37 @@ async def test_a_backup_is_served_from_a_server(
                 await server.start(location.model_copy(update={secret: "wrong"}), [chain])
             await server.start(location, [chain])
         assert await served(tmp_path) == disk
+
+
+async def test_the_start_fails_only_when_the_server_makes_no_progress(
+    directory, server, disk, tmp_path, monkeypatch
+):
+    chain = await store(directory, tmp_path, disk)
+    await server.launch(directory, "vault")
+    stdout = server._process.stdout
+    receive, pieces, scopes, move_on_after = type(stdout).receive_some, [], [], trio.move_on_after
+
+    async def receive_slowly(stream, max_bytes=None):
+        """Each sign of progress takes two thirds of the time that is allowed for one."""
+        if stream is not stdout or (pieces and pieces[-1] != b" "):
+            return await receive(stream, max_bytes)
+        scopes[0].deadline -= disk_server.START_STALL_SECONDS * 2 / 3
+        pieces.append(await receive(stream, 1))
+        return pieces[-1]
+
+    def remembered(*arguments, **options):
+        scopes.append(move_on_after(*arguments, **options))
+        return scopes[-1]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(stdout), "receive_some", receive_slowly)
+        patch.setattr(trio, "move_on_after", remembered)
+        await server.start(directory, [chain])
+    assert pieces.count(b" ") >= 4
+    assert server.disk_bytes(chain) == 1024 * MIB
+
+    await server.launch(directory, "vault")
+    server._process.send_signal(signal.SIGSTOP)
+    monkeypatch.setattr(disk_server, "START_STALL_SECONDS", 0.1)
+    with pytest.raises(VmError, match="no progress"):
+        await server.start(directory, [chain])

@@ -5,157 +5,151 @@ It takes no lock. A prune may move a blob to another pack, and the index is then
 
 from __future__ import annotations
 
-import base64
+import binascii
+import contextlib
 import hashlib
+import io
 import json
 import re
 import threading
-from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, TypeVar
 
 import zstandard
-from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
-from cryptography.hazmat.primitives.poly1305 import Poly1305
 
-from novacron.record import Record
+from novacron.units import MIB
+from novacron.vm.backups.serving.encryption import DamageError, decrypt, decrypt_json
+from novacron.vm.backups.serving.locations import ID_BYTES, Blob, IndexFiles, Locations, find_few
 from novacron.vm.backups.serving.storage import Storage
 
-NONCE_BYTES = TAG_BYTES = 16
-MAX_SCRYPT_BYTES: Final = 2**31 - 1
-PARALLEL_READS: Final = 8
 INDEX_ATTEMPTS: Final = 3
-_COMPRESSED: Final = 2  # the first byte of such a file, in place of JSON's
+TREE_PIECE_BYTES: Final = 4 * MIB  # The tree of a file of one TiB has 45 MiB.
+_CONTENT: Final = re.compile(rb'"content":\s*\[')
 
-
-class DamageError(Exception):
-    """The repository does not hold what it should."""
-
-
-class WrongPasswordError(Exception):
-    pass
-
-
-class Blob(Record):
-    id: str
-    pack: str
-    offset: int
-    stored_bytes: int
-    size_bytes: int
-    is_compressed: bool
+T = TypeVar("T")
 
 
 class Blobs:
     """The content of *snapshots*: by file name, the id of the snapshot with only that file.
 
-    Every method may raise DamageError or OSError.
+    Opening them calls *advance* after each step. Every method may raise DamageError or OSError.
     """
 
-    def __init__(self, storage: Storage, key: bytes, snapshots: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        storage: Storage,
+        key: bytes,
+        snapshots: Mapping[str, str],
+        advance: Callable[[], None] = lambda: None,
+    ) -> None:
         self._storage = storage
         self._key = key
         self._reloading = threading.Lock()
-        trees = {name: self._tree_of(name, id) for name, id in snapshots.items()}
-        index = self._read_index()
-        located = self._locate(index, set(trees.values()))
-        contents = {
-            name: json.loads(self._read_blob(located[tree]))["nodes"][0]["content"]
-            for name, tree in trees.items()
-        }
-        self._located = self._locate(index, {id for ids in contents.values() for id in ids})
-        self.files = {name: [self._located[id] for id in ids] for name, ids in contents.items()}
-        """The blobs of each file, in order."""
+        self._ids = bytearray()
+        self.files: dict[str, range] = {}
+        """The rows of each file's blobs, in order."""
+        trees = {}
+        for name, id in snapshots.items():
+            trees[name] = self._tree_of(name, id)
+            advance()
+        self._locations = self._with_index(lambda index: self._open(index, trees, advance), advance)
 
-    def read(self, id: str) -> bytes:
-        located = self._located
+    def blob(self, row: int) -> Blob:
+        return self._locations.blob(row)
+
+    def starts(self, name: str) -> memoryview:
+        """Return the offset of each blob in a file, and then the file's size."""
+        return self._locations.starts(self.files[name])
+
+    def read(self, row: int) -> bytes:
+        locations = self._locations
         try:
-            return self._read_blob(located[id])
+            return self._read_blob(locations.blob(row))
         except FileNotFoundError:
             with self._reloading:
-                if self._located is located:
-                    self._located = self._locate(self._read_index(), set(located))
-            return self._read_blob(self._located[id])
+                if self._locations is locations:
+                    self._locations = self._with_index(self._locate, lambda: None)
+            return self._read_blob(self.blob(row))
+
+    def _with_index(self, use: Callable[[IndexFiles], T], advance: Callable[[], None]) -> T:
+        for _ in range(INDEX_ATTEMPTS - 1):
+            with contextlib.suppress(FileNotFoundError):  # A prune has replaced a file.
+                return use(IndexFiles(self._storage, self._key, advance))
+        return use(IndexFiles(self._storage, self._key, advance))
+
+    def _open(
+        self, index: IndexFiles, trees: Mapping[str, str], advance: Callable[[], None]
+    ) -> Locations:
+        found, self._ids = find_few(index, set(trees.values())), bytearray()
+        for name, tree in trees.items():
+            first = len(self._ids) // ID_BYTES
+            for ids in _content_of(self._read_tree(found[tree], advance)):
+                self._ids += ids
+            self.files[name] = range(first, len(self._ids) // ID_BYTES)
+        return self._locate(index)
+
+    def _locate(self, index: IndexFiles) -> Locations:
+        return Locations(self._ids, index.texts())
 
     def _tree_of(self, name: str, snapshot: str) -> str:
         try:
             stored = self._storage.read(f"snapshots/{snapshot}")
         except FileNotFoundError:
             raise DamageError(f"{name} is missing") from None
-        return str(self._parse(stored, f"snapshot {snapshot[:8]}")["tree"])
+        return str(json.loads(decrypt_json(self._key, stored, f"snapshot {snapshot[:8]}"))["tree"])
 
-    def _parse(self, stored: bytes, name: str) -> Any:
-        text = _decrypt(self._key, stored, name)
-        if text[0] == _COMPRESSED:
-            text = zstandard.ZstdDecompressor().decompressobj().decompress(text[1:])
-        return json.loads(text)
-
-    def _read_index(self) -> list[bytes]:
-        """Return the index files as they are stored, which takes far less memory than parsed."""
-        attempts = 0
-        with ThreadPoolExecutor(PARALLEL_READS) as pool:
-            while True:
-                names = [f"index/{id}" for id in _ids(self._storage, "index")]
-                try:
-                    return list(pool.map(self._storage.read, names))
-                except FileNotFoundError:  # A prune has replaced it.
-                    if (attempts := attempts + 1) == INDEX_ATTEMPTS:
-                        raise
-
-    def _locate(self, index: list[bytes], wanted: set[str]) -> dict[str, Blob]:
-        found = {blob.id: blob for stored in index for blob in self._entries(stored, wanted)}
-        for id in wanted - found.keys():
-            raise DamageError(f"blob {id[:8]} is not in the index")
-        return found
-
-    def _entries(self, stored: bytes, wanted: set[str]) -> Iterator[Blob]:
-        for pack in self._parse(stored, "an index file")["packs"] or ():
-            for blob in pack["blobs"]:
-                if blob["id"] in wanted:
-                    expanded = blob.get("uncompressed_length", 0)
-                    size = expanded or blob["length"] - NONCE_BYTES - TAG_BYTES
-                    place = pack["id"], blob["offset"], blob["length"]
-                    yield Blob(blob["id"], *place, size, bool(expanded))
+    def _read_tree(self, blob: Blob, advance: Callable[[], None]) -> Iterator[bytes]:
+        """Yield a tree's text in pieces, and check its hash after the last."""
+        name, stored, end = _pack_file(blob), bytearray(), blob.offset + blob.stored_bytes
+        for offset in range(blob.offset, end, TREE_PIECE_BYTES):
+            stored += self._storage.read(name, offset, min(TREE_PIECE_BYTES, end - offset))
+            advance()
+        plain, digest = io.BytesIO(decrypt(self._key, stored, name)), hashlib.sha256()
+        del stored
+        text = zstandard.ZstdDecompressor().stream_reader(plain) if blob.is_compressed else plain
+        while piece := text.read(TREE_PIECE_BYTES):
+            digest.update(piece)
+            yield piece
+        _check_hash(blob, digest.hexdigest())
 
     def _read_blob(self, blob: Blob) -> bytes:
-        name = f"data/{blob.pack[:2]}/{blob.pack}"
-        data = _decrypt(self._key, self._storage.read(name, blob.offset, blob.stored_bytes), name)
+        name = _pack_file(blob)
+        data = decrypt(self._key, self._storage.read(name, blob.offset, blob.stored_bytes), name)
         if blob.is_compressed:
             data = zstandard.ZstdDecompressor().decompress(data, blob.size_bytes)
-        if hashlib.sha256(data).hexdigest() != blob.id:
-            raise DamageError(f"{name} has the wrong content for blob {blob.id[:8]}")
+        _check_hash(blob, hashlib.sha256(data).hexdigest())
         return data
 
 
-def _ids(storage: Storage, directory: str) -> list[str]:
-    return [one for one in storage.names(directory) if re.fullmatch("[0-9a-f]{64}", one)]
+def _pack_file(blob: Blob) -> str:
+    return f"data/{blob.pack[:2]}/{blob.pack}"
 
 
-def open_master_key(storage: Storage, password: str) -> bytes:
-    """Slow by design: restic chooses a cost of about half a second."""
-    if not (ids := _ids(storage, "keys")):
-        raise OSError("the location holds no restic repository")
-    for id in ids:
-        key = json.loads(storage.read(f"keys/{id}"))
-        cost = {"n": key["N"], "r": key["r"], "p": key["p"], "maxmem": MAX_SCRYPT_BYTES}
-        derived = hashlib.scrypt(password.encode(), salt=base64.b64decode(key["salt"]), **cost)
-        try:
-            master = json.loads(_decrypt(derived, base64.b64decode(key["data"]), id))
-        except DamageError:
-            continue
-        parts = master["encrypt"], master["mac"]["k"], master["mac"]["r"]
-        return b"".join(map(base64.b64decode, parts))
-    raise WrongPasswordError("wrong password")
+def _check_hash(blob: Blob, digest: str) -> None:
+    if digest != blob.id:
+        raise DamageError(f"{_pack_file(blob)} has the wrong content for blob {blob.id[:8]}")
 
 
-def _decrypt(key: bytes, stored: bytes, name: str) -> bytes:
-    """Check Poly1305-AES, and decrypt with AES-256 in counter mode."""
-    nonce, content = stored[:NONCE_BYTES], memoryview(stored)[NONCE_BYTES:-TAG_BYTES]
-    if not content:
-        raise DamageError(f"{name} is truncated")
-    pad = Cipher(algorithms.AES(key[32:48]), modes.ECB()).encryptor().update(nonce)
-    try:
-        Poly1305.verify_tag(key[48:] + pad, content, stored[-TAG_BYTES:])
-    except InvalidSignature:
-        raise DamageError(f"the verification of {name} failed") from None
-    return Cipher(algorithms.AES(key[:32]), modes.CTR(nonce)).decryptor().update(content)
+def _content_of(tree: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the joined ids of the blobs of a tree's only file, a part at a time."""
+    text = b""
+    while not (start := _CONTENT.search(text)):
+        text += _next_piece(tree)
+    text = text[start.end() :]
+    while (end := text.find(b"]")) < 0:
+        whole, _, text = text.rpartition(b",")
+        yield _decode_ids(whole)
+        text += _next_piece(tree)
+    yield _decode_ids(text[:end])
+    for _ in tree:  # to its hash
+        pass
+
+
+def _next_piece(tree: Iterator[bytes]) -> bytes:
+    if (piece := next(tree, None)) is None:
+        raise DamageError("a snapshot does not hold a file")
+    return piece
+
+
+def _decode_ids(listed: bytes) -> bytes:
+    return binascii.unhexlify(listed.translate(None, b'", \t\r\n'))

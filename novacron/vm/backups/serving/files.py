@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import bisect
-import itertools
 import threading
 import time
 from collections import OrderedDict
@@ -12,7 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final
 
 from novacron.units import MIB
-from novacron.vm.backups.serving.blobs import Blob, Blobs
+from novacron.vm.backups.serving.blobs import Blobs
 
 CACHE_BYTES: Final = 64 * MIB
 READ_AHEAD_BLOBS: Final = 4  # of about 1.5 MiB
@@ -28,12 +27,9 @@ class Files:
     def __init__(self, blobs: Blobs, report: Callable[[Exception | None], None]) -> None:
         self._blobs = blobs
         self._report = report
-        self._starts = {
-            name: [0, *itertools.accumulate(blob.size_bytes for blob in parts)]
-            for name, parts in blobs.files.items()
-        }
+        self._starts = {name: blobs.starts(name) for name in blobs.files}
         self.sizes = {name: starts[-1] for name, starts in self._starts.items()}
-        self._cache: OrderedDict[Blob, Future[bytes]] = OrderedDict()
+        self._cache: OrderedDict[str, tuple[Future[bytes], int]] = OrderedDict()
         self._cached_bytes = 0
         self._lock = threading.Lock()
         self._probing = threading.Lock()
@@ -41,12 +37,12 @@ class Files:
 
     def read(self, name: str, offset: int, length: int) -> bytes:
         """Return a range inside a file. Raises as :class:`Blobs` does."""
-        blobs, starts = self._blobs.files[name], self._starts[name]
+        rows, starts = self._blobs.files[name], self._starts[name]
         first, end = bisect.bisect(starts, offset) - 1, bisect.bisect_left(starts, offset + length)
-        is_sequential = first > 1 and all(one in self._cache for one in blobs[first - 2 : first])
-        needed = [self._fetch(blob) for blob in blobs[first:end]]
-        for blob in blobs[end : end + READ_AHEAD_BLOBS] if is_sequential else ():
-            self._fetch(blob)
+        is_sequential = first > 1 and all(map(self._is_cached, rows[first - 2 : first]))
+        needed = [self._fetch(row) for row in rows[first:end]]
+        for row in rows[end : end + READ_AHEAD_BLOBS] if is_sequential else ():
+            self._fetch(row)
         pieces = []
         for number, future in enumerate(needed, first):
             try:
@@ -54,28 +50,33 @@ class Files:
             except Exception as exc:
                 if self._probing.acquire(blocking=False):
                     self._report(exc)
-                    threading.Thread(target=self._probe, args=[blobs[number]], daemon=True).start()
+                    threading.Thread(target=self._probe, args=[rows[number]], daemon=True).start()
                 raise
             pieces.append(data[max(0, offset - starts[number]) : offset + length - starts[number]])
         return b"".join(pieces)
 
-    def _fetch(self, blob: Blob) -> Future[bytes]:
+    def _is_cached(self, row: int) -> bool:
+        return self._blobs.blob(row).id in self._cache
+
+    def _fetch(self, row: int) -> Future[bytes]:
+        blob = self._blobs.blob(row)
         with self._lock:
-            future = self._cache.pop(blob, None)
+            future, _ = self._cache.pop(blob.id, (None, 0))
             if future is None:
                 self._cached_bytes += blob.size_bytes
             if future is None or (future.done() and future.exception()):
-                future = self._pool.submit(self._blobs.read, blob.id)
-            self._cache[blob] = future
+                future = self._pool.submit(self._blobs.read, row)
+            self._cache[blob.id] = future, blob.size_bytes
             while self._cached_bytes > CACHE_BYTES:
-                self._cached_bytes -= self._cache.popitem(last=False)[0].size_bytes
+                _, (_, size_bytes) = self._cache.popitem(last=False)
+                self._cached_bytes -= size_bytes
             return future
 
-    def _probe(self, blob: Blob) -> None:
+    def _probe(self, row: int) -> None:
         while True:
             time.sleep(PROBE_INTERVAL_SECONDS)
             try:
-                _wait_for(self._fetch(blob))
+                _wait_for(self._fetch(row))
             except Exception as exc:
                 self._report(exc)
             else:

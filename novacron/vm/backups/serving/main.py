@@ -1,7 +1,8 @@
 """The server's process, which :mod:`novacron.vm.backups.disk_server` starts.
 
 It reads two lines of JSON, the target and then the files, answers with one when it listens, and exits
-when its input ends, and so with the node. Its standard error is a file with only the present problem.
+when its input ends, and so with the node. Until it answers, it writes a space for each step that it
+completes. Its standard error is a file with only the present problem.
 """
 
 from __future__ import annotations
@@ -17,12 +18,8 @@ from queue import SimpleQueue
 from typing import Any, Final
 
 from novacron.vm.backups.serving import DAMAGED
-from novacron.vm.backups.serving.blobs import (
-    Blobs,
-    DamageError,
-    WrongPasswordError,
-    open_master_key,
-)
+from novacron.vm.backups.serving.blobs import Blobs
+from novacron.vm.backups.serving.encryption import DamageError, WrongPasswordError, open_master_key
 from novacron.vm.backups.serving.files import Files
 from novacron.vm.backups.serving.nbd import NbdServer
 from novacron.vm.backups.serving.storage import DirectoryStorage, Storage
@@ -48,13 +45,13 @@ def _serve_until_failure(lines: SimpleQueue[str]) -> None:
         storage = _open_storage(orders)
         key = open_master_key(storage, orders["location"]["password"])
         orders = json.loads(lines.get())
-        files = Files(Blobs(storage, key, orders["snapshots"]), _report)
+        files = Files(Blobs(storage, key, orders["snapshots"], _show_progress), _report)
         if orders["manifest"] and orders["manifest"] not in storage.names("snapshots"):
             raise OSError("the backup has just been deleted")
-        headers = {
-            name: files.read(name, 0, min(size, HEADER_BYTES)).hex()
-            for name, size in files.sizes.items()
-        }
+        headers = {}
+        for name, size in files.sizes.items():
+            headers[name] = files.read(name, 0, min(size, HEADER_BYTES)).hex()
+            _show_progress()
         listener = socket.socket(socket.AF_UNIX)
         Path(orders["socket"]).unlink(missing_ok=True)
         os.umask(0o111)  # The VM's run directory admits only QEMU's group.
@@ -66,6 +63,10 @@ def _serve_until_failure(lines: SimpleQueue[str]) -> None:
     except Exception as exc:
         _report(exc)
     os._exit(1)
+
+
+def _show_progress() -> None:
+    os.write(sys.stdout.fileno(), b" ")
 
 
 def _open_storage(orders: dict[str, Any]) -> Storage:
