@@ -25,7 +25,7 @@ from novacron.vm.storage.rbd.settings import CephSettings
 SYSTEM_PYTHON: Final = "/usr/bin/python3"
 CALL_TIMEOUT_SECONDS: Final = 120.0
 SLOW_CALL_TIMEOUT_SECONDS: Final = 86400.0
-_SLOW_CALLS: Final = ("flatten", "remove", "resize")  # in proportion to the image's size
+_SLOW_CALLS: Final = ("flatten", "regions", "remove", "resize")  # they grow with the image
 INSTALL_HINT: Final = "on Debian and Ubuntu: apt install python3-rados python3-rbd qemu-block-extra"
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import io
+from itertools import groupby
 from typing import Any
 
 from novacron.units import MIB
@@ -13,6 +14,7 @@ from novacron.vm.storage.rbd.client import Connection
 from novacron.vm.storage.rbd.index import Entry
 
 CHUNK_BYTES = 4 * MIB
+REGION_BYTES = 64 * MIB
 
 
 class RbdFile(io.RawIOBase):
@@ -66,11 +68,32 @@ class RbdReader:
         self._connection = connection
         self._volume = entry.image, entry.snapshot
         self._since = since
+        self._regions: frozenset[int] | None = None
 
     async def read(self, offset: int, length: int) -> memoryview:
         return memoryview(await self._connection.call("read", *self._volume, offset, length))
 
+    async def _filled_regions(self) -> frozenset[int]:
+        """Return the regions with objects, now or at *since*. All others were and are zeros."""
+        if self._regions is None:
+            image, snapshot = self._volume
+            found: set[int] = set()
+            for one in [snapshot, self._since] if self._since else [snapshot]:
+                found.update(await self._connection.call("regions", image, one, REGION_BYTES))
+            self._regions = frozenset(found)
+        return self._regions
+
     async def extents(self, offset: int, length: int) -> list[nbd.Extent]:
-        found = await self._connection.call("diff", *self._volume, self._since, offset, length)
+        # An exact diff asks the OSDs about each object of its range, even if there is none.
+        filled, end, found = await self._filled_regions(), offset + length, []
+        regions = range(offset // REGION_BYTES, -(-end // REGION_BYTES))
+        for is_filled, members in groupby(regions, filled.__contains__):
+            if is_filled:
+                run = list(members)
+                start = max(offset, run[0] * REGION_BYTES)
+                size = min(end, (run[-1] + 1) * REGION_BYTES) - start
+                found += await self._connection.call(
+                    "diff", *self._volume, self._since, start, size
+                )
         flags = nbd.DIRTY if self._since else 0
         return [nbd.Extent(at, size, flags) for at, size, exists in found if exists or self._since]

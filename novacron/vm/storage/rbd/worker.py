@@ -213,6 +213,19 @@ class Session:
             )
         return total
 
+    def regions(self, image: str, snapshot: str, region_bytes: int) -> list[int]:
+        """Return the regions in which the image or its parent has objects, by the object maps."""
+        found: set[int] = set()
+
+        def note(offset: int, length: int, exists: bool) -> None:
+            found.update(range(offset // region_bytes, -(-(offset + length) // region_bytes)))
+
+        if (opened := self._open(image, snapshot)).size():
+            opened.diff_iterate(
+                0, opened.size(), None, note, include_parent=True, whole_object=True
+            )
+        return sorted(found)
+
     def diff(self, image: str, snapshot: str, since: str, offset: int, length: int) -> list[Any]:
         found: list[Any] = []
         self._open(image, snapshot).diff_iterate(
