@@ -8,6 +8,7 @@ import pytest
 
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage import mounts, probes
+from novacron.vm.storage.images import inspection
 from novacron.vm.storage.images.store import inspect
 from novacron.vm.storage.pool_identity import PoolMismatchError, create_identity, read_identity
 from novacron.vm.storage.pools import Pools, PoolUnavailableError
@@ -91,6 +92,20 @@ async def test_a_qcow2_that_ends_inside_its_last_cluster_is_refused(tmp_path, op
     image.write_bytes(image.read_bytes().rstrip(b"\0")[:-2000])
     with pytest.raises(VmInvalidError):
         await inspect(image)
+
+
+@pytest.mark.parametrize("options", [(), ("-o", "extended_l2=on")])
+async def test_the_inspection_decodes_only_the_entries_in_use(tmp_path, monkeypatch, options):
+    image = qcow2_disk(tmp_path / "a.qcow2", 8 * 1024**2, *options, content=b"x" * 3 * 65536)
+    decoded, entries = [], inspection._entries
+
+    def note(*arguments):
+        decoded.extend(found := list(entries(*arguments)))
+        return found
+
+    monkeypatch.setattr(inspection, "_entries", note)
+    await inspect(image)
+    assert len(decoded) == 4, "the partition table and the content"
 
 
 @pytest.mark.parametrize(("text", "cause"), [('{\n"id": 1,}', "line 2"), ('{"id": "x"}', "UUID")])

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import struct
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
 
 import trio
@@ -73,9 +75,9 @@ def _find_truncation(path: Path) -> str:
         for number, (l1_entry,) in enumerate(l1_table):
             if not (table := l1_entry & _OFFSET_MASK):
                 continue
-            clusters = l2_entry.iter_unpack(read_table(table, cluster_bytes))
             first = number * (cluster_bytes // l2_entry.size)
-            for cluster, (entry, *allocated) in enumerate(clusters, first):
+            for place, (entry, *allocated) in _entries(read_table(table, cluster_bytes), l2_entry):
+                cluster = first + place
                 if entry & _COMPRESSED:
                     if entry % (1 << offset_bits) > offset:
                         more_sectors, offset = divmod(entry % _COMPRESSED, 1 << offset_bits)
@@ -97,6 +99,13 @@ def _find_truncation(path: Path) -> str:
             ):
                 return "the last compressed cluster is incomplete"
     return ""
+
+
+def _entries(table: bytes, entry: struct.Struct) -> Iterator[tuple[int, tuple[int, ...]]]:
+    """Yield the entries that are in use, with their places: most of a sparse disk's are not."""
+    descriptors = memoryview(table).cast("Q")[:: entry.size // 8]
+    for place in itertools.compress(range(len(descriptors)), descriptors):
+        yield place, entry.unpack_from(table, place * entry.size)
 
 
 def _decompressed_bytes(data: bytes, most_bytes: int, *, zstd: bool) -> int:
