@@ -31,6 +31,12 @@ class VmUnavailableError(VmError, UnavailableError):
     code = "vm.unavailable"
 
 
+class ReplicaCommittingError(VmUnavailableError):
+    """A replica's holder is still committing the round before. That is no fault of the holder."""
+
+    code = "vm.replica_committing"
+
+
 class VmUnresponsiveError(VmError, TransientError):
     """QEMU or the guest did not respond in time."""
 

@@ -20,11 +20,13 @@ from novacron.orchestration.replication import frames
 from novacron.orchestration.replication.frames import Action, Range
 from novacron.units import MIB
 from novacron.vm.live.point_in_time import DiskView
-from novacron.vm.storage import nbd
+from novacron.vm.storage import disk_scan, nbd
 from novacron.vm.storage.images.extents import split
 
 SPACE_CHECK_BYTES: Final = 64 * MIB
 """Bytes written to a replica between checks of its pool's free space."""
+BATCH_RANGES: Final = 256
+"""Each batch costs a thread and a buffer, which a hole of a GiB is not worth."""
 ROUND_ERRORS: Final = (NovaCronError, OSError, trio.BrokenResourceError, trio.TooSlowError)
 
 Result = TypeVar("Result")
@@ -44,10 +46,17 @@ class ReplicaSender:
 
     async def send(self, number: int, view: DiskView) -> None:
         """Send the blocks of one disk that the replica lacks."""
-        for span in split(0, view.size_bytes, nbd.MAX_RANGE_BYTES):
-            extents = await view.export.extents(*span)
-            if ranges := list(_ranges_to_send(extents, tracked=view.tracked)):
+        ranges: list[Range] = []
+        for window in disk_scan.windows(view.size_bytes):
+            extents = await view.export.extents(*window)
+            if view.holes is not None:
+                extents = await view.holes.mark(extents)
+            ranges += _ranges_to_send(extents, tracked=view.tracked)
+            if len(ranges) >= BATCH_RANGES:
                 self.sent_bytes += await self._send_ranges(view.export, number, ranges)
+                ranges = []
+        if ranges:
+            self.sent_bytes += await self._send_ranges(view.export, number, ranges)
 
     async def _send_ranges(self, disk: nbd.Export, number: int, ranges: Sequence[Range]) -> int:
         if not disk_data.available():
@@ -63,8 +72,9 @@ class ReplicaSender:
 
 def _ranges_to_send(extents: Iterable[nbd.Extent], *, tracked: bool) -> Iterator[Range]:
     for offset, length, flags in extents:
-        if not tracked and flags & nbd.ZERO:
-            yield offset, length, Action.ZERO
+        if flags & nbd.ZERO:
+            for piece in split(offset, length, nbd.MAX_RANGE_BYTES):
+                yield *piece, Action.ZERO
         elif not tracked or flags & nbd.DIRTY:
             for piece in split(offset, length, frames.MAX_DATA_BYTES):
                 yield *piece, Action.COPY if tracked else Action.COMPARE

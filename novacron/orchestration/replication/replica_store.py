@@ -9,7 +9,7 @@ import secrets
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -36,7 +36,12 @@ from novacron.orchestration.vms.replica_index import KIND, Replica, ReplicaIndex
 from novacron.vm.devices.firmware import firmware_of, with_firmware
 from novacron.vm.devices.registry import state_files
 from novacron.vm.devices.state_files import write as write_state_file
-from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
+from novacron.vm.errors import (
+    ReplicaCommittingError,
+    VmConflictError,
+    VmInvalidError,
+    VmUnavailableError,
+)
 from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import NAME_PATTERN, Disk, Vm
 from novacron.vm.storage import replica_files, transfer, volumes
@@ -47,6 +52,9 @@ from novacron.vm.storage.pools import LOCAL
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
 log = logging.getLogger("novacron.replication")
+
+COMMIT_WAIT_SECONDS: Final = 30.0
+"""How long a new round waits for the commit of the one before; less than its node waits."""
 
 
 class ReplicaStore:
@@ -70,6 +78,8 @@ class ReplicaStore:
         self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         self._incoming: dict[str, tuple[str, trio.CancelScope]] = {}
         """Stream service and cancel scope of each expected or active round."""
+        self._commits: dict[str, trio.Event] = {}
+        """The end of each commit that is under way."""
         self._failures: dict[str, str] = {}
         self._claimed: set[str] = set()
         """The VMs whose node has begun a round since this node started, and so knows of the replica."""
@@ -90,6 +100,7 @@ class ReplicaStore:
         id, disks = round.machine.id, data_disks(round.machine)
         for disk in disks:
             await self._check_free_space(disk)
+        await self._wait_for_commit(round.machine)
         async with self._lock_replica(id):
             if id in self._inventory.vms:
                 raise VmConflictError(
@@ -109,6 +120,19 @@ class ReplicaStore:
             )
         return BeginResponse(
             service=service, moment=last.moment if last else "", known=tuple(known)
+        )
+
+    async def _wait_for_commit(self, vm: Vm) -> None:
+        """A large round's commit outlasts any request, whose timeout would cost us the replica."""
+        if (ended := self._commits.get(vm.id)) is None:
+            return
+        with trio.move_on_after(COMMIT_WAIT_SECONDS):
+            await ended.wait()
+            return
+        raise ReplicaCommittingError(
+            f"the next round of {vm.name} cannot begin yet",
+            why="the last round is still being committed into the replica",
+            remedy="wait for the next round",
         )
 
     async def _report_whether_replica_held(self, node: str, request: FindRequest) -> FindResponse:
@@ -241,7 +265,12 @@ class ReplicaStore:
         if replica is None or replica.round is None:
             return None
         if not replica.folded:
-            await replica_files.commit_round(self._pools, id, data_disks(replica.round.machine))
+            ended = self._commits[id] = trio.Event()
+            try:
+                await replica_files.commit_round(self._pools, id, data_disks(replica.round.machine))
+            finally:
+                del self._commits[id]
+                ended.set()
             await self._save_replica_record(replica.model_copy(update={"folded": True}))
         return replica.round
 

@@ -30,7 +30,7 @@ from novacron.orchestration.spec_versions import SpecUnsupportedError, check_spe
 from novacron.orchestration.vms.replica_status import Replicated, ReplicationStatus
 from novacron.orchestration.watches import watch_events
 from novacron.tasks.events import Event
-from novacron.vm.errors import VmUnavailableError
+from novacron.vm.errors import ReplicaCommittingError, VmUnavailableError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import point_in_time
 from novacron.vm.spec import Vm
@@ -215,8 +215,11 @@ class Replication:
                 MAX_BACKOFF_SECONDS, BACKOFF_SECONDS * 2 ** min(rounds.failures.total(), 10)
             )
             rounds.not_before = trio.current_time() + min(pause, vm.replicate_seconds)
-            rounds.failures[node.id] += 1
-            rounds.failing_since = min(rounds.failing_since, trio.current_time())
+            if isinstance(exc, ReplicaCommittingError):
+                rounds.failing_since = inf
+            else:
+                rounds.failures[node.id] += 1
+                rounds.failing_since = min(rounds.failing_since, trio.current_time())
             self._status.errors[id] = why
         finally:
             rounds.was_aborted = rounds.scope.cancelled_caught

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 from collections.abc import AsyncIterator, Collection, Sequence
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -25,6 +26,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import bitmaps, block_nodes, files, nbd, qemu_img, volumes
+from novacron.vm.storage.disk_scan import HoleFinder
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
@@ -40,6 +42,7 @@ class DiskView(Record):
     size_bytes: int
     tracked: bool
     """Whether the extents of *export* show changed blocks; otherwise they show allocation."""
+    holes: HoleFinder | None = None  # if it is tracked
 
 
 def data_disks(vm: Vm) -> list[Disk]:
@@ -84,7 +87,8 @@ async def open_stopped(
             opened = driver.open_export(disk.file, bitmap if tracked else "")
             export = await stack.enter_async_context(opened)
             assert isinstance(export, nbd.Export), "only qcow2 files are replicated"
-            views.append(DiskView(export, disk.size_bytes, tracked))
+            holes = HoleFinder(stack, partial(driver.open_export, disk.file)) if tracked else None
+            views.append(DiskView(export, disk.size_bytes, tracked, holes))
         yield views
 
 
@@ -142,12 +146,18 @@ async def open_running(
                 "bitmaps": [CHANGED_BITMAP] * changes,
             }
             await guest.execute("block-export-add", one, within=IO_TIMEOUT_SECONDS)
-            stream = await connect(guest.directory / mirroring.SOCKET)
-            await stack.enter_async_context(stream)
             context = nbd.BITMAP + CHANGED_BITMAP if changes else nbd.ALLOCATION
-            export = await nbd.Export.open(stream, name, context)
-            views.append(DiskView(export, disk.size_bytes, changes))
+            export = await stack.enter_async_context(_connected(guest, name, context))
+            content = partial(_connected, guest, name, nbd.ALLOCATION)
+            holes = HoleFinder(stack, content) if changes else None
+            views.append(DiskView(export, disk.size_bytes, changes, holes))
         yield views
+
+
+@contextlib.asynccontextmanager
+async def _connected(guest: Guest, name: str, context: str) -> AsyncIterator[nbd.Export]:
+    async with await connect(guest.directory / mirroring.SOCKET) as stream:
+        yield await nbd.Export.open(stream, name, context)
 
 
 async def release(pools: Pools, vm: Vm, guest: Guest | None) -> None:

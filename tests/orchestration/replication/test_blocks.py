@@ -30,8 +30,8 @@ def chosen_by_task(monkeypatch):
 
 
 @contextlib.asynccontextmanager
-async def new_disk(path, *options):
-    qemu_img("create", "-f", "qcow2", path, str(SIZE_BYTES))
+async def new_disk(path, *options, size_bytes=SIZE_BYTES):
+    qemu_img("create", "-f", "qcow2", path, str(size_bytes))
     sandbox = Sandbox([], [path])
     async with nbd.open_qcow2(
         str(path), "--cache=unsafe", *options, what="test", sandbox=sandbox
@@ -88,3 +88,37 @@ async def test_a_round_fails_unless_all_is_written(tmp_path, frame, error):
         await near.send_all(struct.pack(">cBQI", *frame) + b"x" + b"E".ljust(14, b"\0"))
         with pytest.raises(error):
             await blocks.receive(far, [replica], None)
+
+
+@pytest.mark.slow
+async def test_holes_travel_in_few_batches_and_are_never_read(tmp_path, monkeypatch):
+    size_bytes, batches = 1024 * GIB, []
+    send_ranges = blocks.ReplicaSender._send_ranges
+
+    async def note(self, disk, number, ranges):
+        batches.append(ranges)
+        return await send_ranges(self, disk, number, ranges)
+
+    async def receive(far):
+        await blocks.receive(far, [replica], None)
+        await blocks.confirm(far)
+
+    monkeypatch.setattr(blocks.ReplicaSender, "_send_ranges", note)
+    near, far = wires()
+    async with (
+        near,
+        far,
+        new_disk(tmp_path / "a", size_bytes=size_bytes) as own,
+        new_disk(tmp_path / "b", size_bytes=size_bytes) as replica,
+    ):
+        await own.write(size_bytes - 512, b"x" * 512)
+        await replica.write(600 * GIB, b"stale")
+        sender = blocks.ReplicaSender(near)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(receive, far)
+            await sender.send(0, DiskView(own, size_bytes, tracked=False))
+            await sender.end()
+        await own.flush()
+    assert len(batches) <= 5
+    assert sum(length for one in batches for _, length, action in one if action) <= BLOCK_BYTES
+    qemu_img("compare", tmp_path / "a", tmp_path / "b")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from contextlib import AsyncExitStack
 from unittest.mock import AsyncMock
 
@@ -12,7 +13,7 @@ import trio
 from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.peers import PeerStartingError
-from novacron.orchestration.replication import blocks, frames, leftovers, service
+from novacron.orchestration.replication import blocks, frames, leftovers, replica_store, service
 from novacron.orchestration.replication.requests import CloneReplica
 from novacron.orchestration.requests import DeleteVm, EditVm, StopVm
 from novacron.orchestration.storage.requests import (
@@ -59,9 +60,9 @@ def disks(parts, name="db"):
 
 async def replica(parts):
     """The disks that the machine would go on from."""
-    replica_store = parts.replication.replica_store
-    [last] = replica_store.rounds()
-    async with replica_store.open_replica(last.machine) as (machine, _):
+    store = parts.replication.replica_store
+    [last] = store.rounds()
+    async with store.open_replica(last.machine) as (machine, _):
         pool = parts.pools.get("local")
         return {
             disk.name: content(pool.path_of(replica_files.replica_file(machine.id, disk)))
@@ -157,6 +158,35 @@ async def write_both(parts, byte):
 
 
 @pytest.mark.slow
+async def test_what_a_guest_discards_is_not_read(hosts, monkeypatch):
+    read, send_ranges = [], blocks.ReplicaSender._send_ranges
+
+    async def note(self, disk, number, ranges):
+        read.extend(length for _, length, action in ranges if action != frames.Action.ZERO)
+        return await send_ranges(self, disk, number, ranges)
+
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        vm = await create(a, "db", **HOURLY | {"disk_bytes": 64 * MIB})
+        await write(a, "write -P 1 0 2M")
+        await next_round(a)
+        monkeypatch.setattr(blocks.ReplicaSender, "_send_ranges", note)
+        async with a.replication.interrupted(vm.id):
+            await write(a, "discard 1M 63M")
+            await write(a, "write -P 2 30M 64k")
+        await next_round(a)
+        assert (read, await replica(b)) == ([BLOCK], disks(a))
+
+        async with a.replication.interrupted(vm.id):
+            await write(a, "discard 0 64M")
+            await write(a, "write -P 3 40M 64k")
+            monkeypatch.setattr(a.replication, "_vm_if_round_due", lambda *_: None)
+        await do(a, a.commands.stop, StopVm(vm="db", force=True))
+        monkeypatch.delattr(a.replication, "_vm_if_round_due")
+        await next_round(a)
+        assert (read, await replica(b)) == ([BLOCK, BLOCK], disks(a))
+
+
+@pytest.mark.slow
 async def test_a_replica_shows_one_moment_however_a_round_ends(hosts, monkeypatch):
     async with hosts[1].running() as b:
         async with hosts[0].running() as a:
@@ -211,6 +241,32 @@ async def test_a_holder_that_dies_between_two_disks_has_the_whole_round(hosts, m
                 await died.wait()
         async with hosts[1].running() as b:
             assert await replica(b) == wanted
+
+
+@pytest.mark.slow
+async def test_a_long_commit_does_not_cost_the_holder_its_replica(hosts, monkeypatch):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        vm = await create(a, "db", **HOURLY)
+        await next_round(a)
+        await replica(b)
+        commit, may_end = replica_files._commit, trio.Event()
+
+        async def commit_slowly(*arguments):
+            await may_end.wait()
+            await commit(*arguments)
+
+        monkeypatch.setattr(replica_files, "_commit", commit_slowly)
+        monkeypatch.setattr(replica_store, "COMMIT_WAIT_SECONDS", 0.01)
+        await write(a, "write -P 1 0 1M")
+        await next_round(a)
+        await until(lambda: b.replication.replica_store._commits, "the commit")
+        await hurry(a)
+        await until(lambda: "being committed" in state(a, "db")["replica"]["why"], "the refusal")
+        rounds = a.replication._rounds[vm.id]
+        assert (rounds.failing_since, rounds.failures) == (math.inf, {})
+        may_end.set()
+        assert (await next_round(a))["why"] == ""
+        assert await replica(b) == disks(a)
 
 
 async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
