@@ -10,11 +10,13 @@ import contextlib
 import errno
 import os
 import struct
-from collections.abc import Callable, Sequence
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 import numpy
+from numpy.typing import NDArray
 
 from novacron.system.system_calls import punch_hole
 from novacron.vm.backups.qcow2_stream import CLUSTER_BITS, L2_ENTRIES, REFCOUNTS_PER_BLOCK
@@ -32,6 +34,18 @@ def is_linked(path: Path) -> bool:
         return path.stat().st_nlink > 1
     except FileNotFoundError:
         return False
+
+
+def can_hold(directory: Path, size_bytes: int) -> bool:
+    """Return whether the file system of *directory* allows a base that long; ext4 ends at 16 TiB."""
+    with tempfile.TemporaryFile(dir=directory) as file:
+        try:
+            os.lseek(file.fileno(), (1 + cluster_count(size_bytes)) * CLUSTER_BYTES, os.SEEK_SET)
+        except OSError as exc:
+            if exc.errno != errno.EINVAL:
+                raise
+            return False
+    return True
 
 
 def read_cluster(path: Path, cluster: int) -> bytes:
@@ -83,24 +97,29 @@ class BaseFile:
             written = os.pwrite(self._file, data, position)
             position, data = position + written, data[written:]
 
-    def link(self, target: Path, size_bytes: int, used: Callable[[range], Sequence[int]]) -> None:
-        """Make *target* a qcow2 file with this data. *used* picks the clusters that it maps."""
+    def link(self, target: Path, size_bytes: int, used: Iterable[Sequence[int]]) -> None:
+        """Make *target* a qcow2 file with this data.
+
+        *used* has the clusters that it maps: ascending lists, of which no two share an L2 table.
+        """
         if not self.is_linked:
             self._write_tables(size_bytes, used)
             os.fchmod(self._file, _LINKED_MODE)
             self.sync()
         os.link(self._path, target)
 
-    def _write_tables(self, size_bytes: int, used: Callable[[range], Sequence[int]]) -> None:
+    def _write_tables(self, size_bytes: int, used: Iterable[Sequence[int]]) -> None:
         count = cluster_count(size_bytes)
         end = first_table = 1 + count
         os.ftruncate(self._file, end * CLUSTER_BYTES)
-        l1 = numpy.zeros(-(-count // L2_ENTRIES), ">u8")
-        for number, start in enumerate(range(0, count, L2_ENTRIES)):
-            clusters = numpy.array(used(range(start, start + L2_ENTRIES)), numpy.uint64)
-            if len(clusters):
+        l1, taken = numpy.zeros(-(-count // L2_ENTRIES), ">u8"), _TakenClusters()
+        for some in used:
+            clusters = numpy.array(some, numpy.int64)
+            taken.add(clusters + 1)
+            for number, places in _by_table(clusters, L2_ENTRIES):
                 l2 = numpy.zeros(L2_ENTRIES, ">u8")
-                l2[clusters - start] = (clusters + 1) * CLUSTER_BYTES | _COPIED
+                offsets = (number * L2_ENTRIES + places + 1) * CLUSTER_BYTES
+                l2[places] = offsets.astype(numpy.uint64) | numpy.uint64(_COPIED)
                 self._put(end * CLUSTER_BYTES, l2.tobytes())
                 l1[number], end = end * CLUSTER_BYTES | _COPIED, end + 1
         l1_at, table_at = end, end + cluster_count(l1.nbytes)
@@ -108,16 +127,11 @@ class BaseFile:
         # Refcounts count their own clusters too, so there is room for a few more blocks.
         table = numpy.zeros(table_at // (REFCOUNTS_PER_BLOCK - 2) + 2, ">u8")
         blocks_at = table_at + cluster_count(table.nbytes)
-        starts = range(0, len(table) * REFCOUNTS_PER_BLOCK, REFCOUNTS_PER_BLOCK)
         end = blocks_at + len(table)
-        for number, start in enumerate(starts):
-            places = numpy.arange(start, start + REFCOUNTS_PER_BLOCK)
-            counts = (places == 0) | (places >= first_table) & (places < end)
-            mapped = used(range(start - 1, start - 1 + REFCOUNTS_PER_BLOCK))
-            counts[numpy.array(mapped, numpy.int64) + 1 - start] = True
-            table[number] = position = (blocks_at + number) * CLUSTER_BYTES
-            if counts.any():
-                self._put(position, counts.astype(">u2").tobytes())
+        taken.add(numpy.r_[0, first_table:end])
+        table[:] = numpy.arange(blocks_at, end) * CLUSTER_BYTES
+        for number, block in taken.refcount_blocks():
+            self._put((blocks_at + number) * CLUSTER_BYTES, block)
         self._put(table_at * CLUSTER_BYTES, table.tobytes())
         os.ftruncate(self._file, end * CLUSTER_BYTES)
         header = _HEADER.pack(
@@ -125,3 +139,29 @@ class BaseFile:
             *(table_at * CLUSTER_BYTES, blocks_at - table_at, 4, _HEADER.size),
         )
         self._put(0, header)
+
+
+class _TakenClusters:
+    """A bit for each cluster of the file, in the refcount blocks that count any."""
+
+    def __init__(self) -> None:
+        self._bits: dict[int, NDArray[numpy.uint8]] = {}
+
+    def add(self, clusters: NDArray[numpy.int64]) -> None:
+        for number, places in _by_table(clusters, REFCOUNTS_PER_BLOCK):
+            flags = numpy.zeros(REFCOUNTS_PER_BLOCK, bool)
+            flags[places] = True
+            self._bits[number] = numpy.packbits(flags) | self._bits.get(number, numpy.uint8(0))
+
+    def refcount_blocks(self) -> Iterator[tuple[int, bytes]]:
+        for number, bits in self._bits.items():
+            yield number, numpy.unpackbits(bits).astype(">u2").tobytes()
+
+
+def _by_table(
+    clusters: NDArray[numpy.int64], entries: int
+) -> Iterator[tuple[int, NDArray[numpy.int64]]]:
+    """Yield the number of each table that has any of *clusters*, and their places in it."""
+    numbers, places = numpy.divmod(clusters, entries)
+    for number in sorted(set(numbers.tolist())):
+        yield number, places[numbers == number]

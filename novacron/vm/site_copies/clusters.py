@@ -16,8 +16,9 @@ CLUSTER_BYTES: Final = CLUSTER_BLOCKS * BLOCK_BYTES
 """What a dirty bitmap tracks, and what has a SHA-256."""
 GROUP_CLUSTERS: Final = 4
 """What a survey compares with one digest."""
-SPAN_CLUSTERS: Final = GIB // CLUSTER_BYTES
+SPAN_BYTES: Final = GIB
 """What one survey covers."""
+SPAN_CLUSTERS: Final = SPAN_BYTES // CLUSTER_BYTES
 SPAN_GROUPS: Final = SPAN_CLUSTERS // GROUP_CLUSTERS
 ALL_BLOCKS: Final = (1 << CLUSTER_BLOCKS) - 1
 HINT_BYTES: Final = 8
@@ -92,6 +93,27 @@ def span_count(size_bytes: int) -> int:
 
 def clusters_in(offset: int, length: int) -> range:
     return range(offset // CLUSTER_BYTES, cluster_count(offset + length))
+
+
+def groups_in(offset: int, length: int) -> range:
+    within = clusters_in(offset, length)
+    return range(within.start // GROUP_CLUSTERS, -(-within.stop // GROUP_CLUSTERS))
+
+
+def spans_in(offset: int, length: int) -> range:
+    return range(offset // SPAN_BYTES, span_count(offset + length))
+
+
+def count_by_span(offset: int, length: int) -> Iterator[tuple[int, int]]:
+    """Yield each span of a range, and how many of its clusters the range touches."""
+    within = clusters_in(offset, length)
+    for span in spans_in(offset, length):
+        whole = clusters_of_span(span)
+        yield span, min(within.stop, whole.stop) - max(within.start, whole.start)
+
+
+def clusters_of_span(span: int) -> range:
+    return range(span * SPAN_CLUSTERS, (span + 1) * SPAN_CLUSTERS)
 
 
 def clusters_of_group(group: int) -> range:

@@ -17,8 +17,9 @@ from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
 from novacron.vm.site_copies import clusters
+from novacron.vm.site_copies.base_file import can_hold
 from novacron.vm.site_copies.block_index import BlockIndex
-from novacron.vm.site_copies.clusters import CLUSTER_BYTES, SPAN_CLUSTERS
+from novacron.vm.site_copies.clusters import CLUSTER_BYTES
 from novacron.vm.site_copies.connections import Connections
 from novacron.vm.site_copies.history import Change, History
 from novacron.vm.site_copies.manifest import Manifest, Part, StoredRound
@@ -202,6 +203,16 @@ class SiteCopy:
                 remedy="raise the limit at the receiving site, or keep fewer rounds",
             )
 
+    async def require_file_size(self, part: Part) -> None:
+        """Raise VmCapacityError if the pool cannot have the sparse file for *part*."""
+        if not await self.run(partial(can_hold, self.scope.block_index.directory, part.size_bytes)):
+            raise VmCapacityError(
+                f"pool {self.scope.pool_name} cannot hold a copy of {part.member}",
+                why=f"that takes a sparse file of over {format_size(part.size_bytes)}, which its "
+                "file system does not allow",
+                remedy="keep the copies on XFS, ZFS or Btrfs, or use several smaller disks",
+            )
+
     async def write(self, part: int, changes: Sequence[Change], limit_bytes: int | None) -> int:
         """Add clusters to the round under way, inside :meth:`writing`; return the changed bytes."""
         size_bytes = sum(one.mask.bit_count() for one in changes) * clusters.BLOCK_BYTES
@@ -219,6 +230,7 @@ class PartReader:
         self.id = id
         self._copy = copy
         self._number = number
+        self._spans: frozenset[int] | None = None
 
     async def read(self, offset: int, length: int) -> memoryview:
         numbers = clusters.clusters_in(offset, length)
@@ -241,8 +253,8 @@ class PartReader:
 
     async def find_damage(self) -> CopyDamagedError | None:
         damage = None
-        for start in range(0, clusters.cluster_count(self.part.size_bytes), SPAN_CLUSTERS):
-            numbers = await self._filled(range(start, start + SPAN_CLUSTERS))
+        for span in sorted(await self._filled_spans()):
+            numbers = await self._filled(clusters.clusters_of_span(span))
             for at in range(0, len(numbers), READ_CLUSTERS):
                 some = numbers[at : at + READ_CLUSTERS]
                 try:
@@ -251,21 +263,37 @@ class PartReader:
                     damage = damage or exc
         return damage
 
+    async def _filled_spans(self) -> frozenset[int]:
+        """Return the spans with data in any round. One that gets its first later is empty here."""
+        if self._spans is None:
+            self._spans = await self._copy.run(partial(self._copy.history.filled_spans, self.id))
+        return self._spans
+
+    async def _is_empty(self, offset: int, length: int) -> bool:
+        return (await self._filled_spans()).isdisjoint(clusters.spans_in(offset, length))
+
     async def _filled(self, within: range) -> list[int]:
         return await self._copy.run(
             partial(self._copy.history.filled, self.id, within, self._number)
         )
 
     async def extents(self, offset: int, length: int) -> list[nbd.Extent]:
+        if await self._is_empty(offset, length):
+            return []
         return _extents(await self._filled(clusters.clusters_in(offset, length)), 0)
 
     def changes_from_base(self) -> PartReader:
-        """Return a reader whose extents are a dirty bitmap: what an overlay of the base needs."""
+        """Return a reader whose extents are a dirty bitmap: what an overlay of the base needs.
+
+        Use it only once the base is linked.
+        """
         return _BaseChanges(self._copy, self.part, self.id, self._number)
 
 
 class _BaseChanges(PartReader):
     async def extents(self, offset: int, length: int) -> list[nbd.Extent]:
+        if await self._is_empty(offset, length):
+            return []
         within = clusters.clusters_in(offset, length)
         find = partial(self._copy.history.unlike_base, self.id, within, self._number)
         return _extents(await self._copy.run(find), nbd.DIRTY)

@@ -409,6 +409,11 @@ class History:
             self._save(db)
             return bool(rows)
 
+    def filled_spans(self, part: int) -> frozenset[int]:
+        """Return the spans in which any round has, or has had, data."""
+        with self._locked() as db:
+            return frozenset(_spans(db, "sums", part, SPAN_CLUSTERS))
+
     def filled(self, part: int, within: range, seq: int) -> list[int]:
         """Return the clusters that are not zeros in the round *seq*."""
         query = (
@@ -436,14 +441,18 @@ class History:
         query = "SELECT DISTINCT place FROM sums WHERE part = ? AND place >= ? AND place < ?"
         with self._locked() as db, self._checked_base(db, part) as base:
 
-            def used(within: range) -> list[int]:
-                return [one for (one,) in db.execute(query, [part, within.start, within.stop])]
+            def used() -> Iterator[list[int]]:
+                for within in map(
+                    clusters.clusters_of_span, _spans(db, "sums", part, SPAN_CLUSTERS)
+                ):
+                    yield [one for (one,) in db.execute(query, [part, within.start, within.stop])]
 
             self._save(db)  # The tables must not map a cluster whose row a crash undoes.
             # Other rounds share these tables. The part's own size may be any unfinished round's.
             (last,) = db.execute("SELECT max(place) FROM sums WHERE part = ?", [part]).fetchone()
+            size_bytes = max(size_bytes, ((last or 0) + 1) * CLUSTER_BYTES)
             try:
-                base.link(target, max(size_bytes, ((last or 0) + 1) * CLUSTER_BYTES), used)
+                base.link(target, size_bytes, used())
             except OSError as exc:
                 if exc.errno not in (errno.EXDEV, errno.EPERM, errno.EOPNOTSUPP, errno.EFBIG):
                     raise

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from operator import ne
+from typing import Final
 
+from novacron.units import GIB
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.site_copies import clusters
 from novacron.vm.site_copies.clusters import Cluster
@@ -14,7 +16,10 @@ from novacron.vm.site_copies.history import Change
 from novacron.vm.site_copies.manifest import KnownPart
 from novacron.vm.site_copies.sources import Moment, Source, open_sources
 from novacron.vm.spec import Image
+from novacron.vm.storage import disk_scan, nbd
 from novacron.vm.storage.pools import Pools
+
+MAX_LISTED_HOLE_BYTES: Final = GIB
 
 
 async def seed_copy(
@@ -39,8 +44,8 @@ async def seed_copy(
         promoted = dict.fromkeys(disks, KnownPart(size_bytes=0, since=moment.id))
         async with open_sources(pools, moment, images, tracker, promoted) as sources:
             for source, id in zip(sources, ids, strict=True):
-                if source.tracked:
-                    versions[id] = moment.id, await _changed_groups(source)
+                if source.tracked and (groups := await _changed_groups(source)) is not None:
+                    versions[id] = moment.id, groups
                 else:
                     versions[id] = "" if source.part.key in disks else source.part.version, ()
         await copy.run(partial(copy.history.set_versions, versions))
@@ -56,15 +61,23 @@ async def _write_part(copy: SiteCopy, id: int, source: Source, limit_bytes: int 
             for new, old in zip(found, stored, strict=True)
         ]
 
-    for span in range(clusters.span_count(source.part.size_bytes)):
-        survey = await copy.run(partial(copy.history.survey, id, span, doubtful=False))
-        for numbers in await source.plan(span, survey):
+    known = (await copy.run(copy.history.known_parts))[source.part.key]
+    for span in await source._replace(known=known).spans():
+        stored = await copy.run(partial(copy.history.survey, id, span.number, doubtful=False))
+        pieces, survey = await source.plan(span, stored)
+        for numbers in pieces:
             changes = await copy.run(partial(compare, await source.lacking(numbers, survey)))
             await copy.write(id, changes, limit_bytes)
 
 
-async def _changed_groups(source: Source) -> set[int]:
+async def _changed_groups(source: Source) -> set[int] | None:
+    """Return None if the guest has discarded more than it is worth to list and compare."""
     groups: set[int] = set()
-    for span in range(clusters.span_count(source.part.size_bytes)):
-        groups.update(one // clusters.GROUP_CLUSTERS for one in await source.marked(span))
+    hole_bytes = 0
+    for window in disk_scan.windows(source.part.size_bytes):
+        for offset, length, flags in await source.marked(*window):
+            hole_bytes += length if flags & nbd.ZERO else 0
+            if hole_bytes > MAX_LISTED_HOLE_BYTES:
+                return None
+            groups.update(clusters.groups_in(offset, length))
     return groups

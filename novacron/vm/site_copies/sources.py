@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from functools import partial
 from hashlib import sha256
 from itertools import groupby
 from typing import Final
@@ -14,17 +16,37 @@ from novacron.record import Record
 from novacron.vm import archive
 from novacron.vm.devices.registry import cdrom_drives, writable_disks
 from novacron.vm.site_copies import clusters
-from novacron.vm.site_copies.clusters import CLUSTER_BYTES, GROUP_CLUSTERS, SPAN_CLUSTERS, Cluster
+from novacron.vm.site_copies.clusters import (
+    CLUSTER_BYTES,
+    GROUP_CLUSTERS,
+    SPAN_BYTES,
+    SPAN_CLUSTERS,
+    Cluster,
+)
 from novacron.vm.site_copies.manifest import KnownPart, Part
 from novacron.vm.spec import Image, Vm
-from novacron.vm.storage import nbd
+from novacron.vm.storage import disk_scan, nbd
 from novacron.vm.storage.bitmaps import site_bitmap
+from novacron.vm.storage.disk_scan import HoleFinder
 from novacron.vm.storage.driver import DiskReader
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.files import translate_pool_os_errors
 from novacron.vm.storage.pools import Pools
 
 READ_CLUSTERS: Final = 64
+EMPTIED_CLUSTERS: Final = SPAN_CLUSTERS // 16
+"""Fewer holes cost less to offer than their span does to survey."""
+
+
+class Span(Record):
+    """A span in which the copy may lack something."""
+
+    number: int
+    marked_clusters: int
+    is_surveyed: bool
+    """Whether only a comparison tells what the copy lacks."""
+    is_emptied: bool
+    """Whether many of its changes are holes, which are read only where the copy has data."""
 
 
 class Source(Record):
@@ -33,30 +55,57 @@ class Source(Record):
     known: KnownPart | None
     tracked: bool
     """Whether the reader's extents show the changes since the known version, or else its data."""
+    holes: HoleFinder | None = None  # if it is tracked
 
-    def surveyed_spans(self) -> frozenset[int]:
-        """Return the spans in which only a comparison tells what the copy lacks."""
-        if self.known is None:
-            return frozenset()
-        return self.known.doubtful if self.tracked else self.known.filled
+    async def marked(self, offset: int, length: int) -> list[nbd.Extent]:
+        """Return what has changed, or if that is not tracked, the data. Holes have ``ZERO``."""
+        extents = await self.reader.extents(offset, length)
+        if self.holes is not None:
+            return await self.holes.mark(extents)
+        if self.tracked:
+            return [one for one in extents if one.flags & nbd.DIRTY]
+        return [one for one in extents if not one.flags & nbd.ZERO]
 
-    async def marked(self, span: int) -> set[int]:
-        """Return a span's clusters that have changed, or if that is not tracked, that have data."""
-        offset = span * SPAN_CLUSTERS * CLUSTER_BYTES
-        length = min(SPAN_CLUSTERS * CLUSTER_BYTES, self.part.size_bytes - offset)
-        return {
-            number
-            for at, size, flags in await self.reader.extents(offset, length)
-            if (flags & nbd.DIRTY if self.tracked else not flags & nbd.ZERO)
-            for number in clusters.clusters_in(at, size)
-        }
+    async def spans(self) -> list[Span]:
+        """Return the spans that need any work, in order."""
+        data, holes = Counter[int](), Counter[int]()
+        for window in disk_scan.windows(self.part.size_bytes):
+            for offset, length, flags in await self.marked(*window):
+                counts = holes if flags & nbd.ZERO else data
+                for span, count in clusters.count_by_span(offset, length):
+                    counts[span] += count
+        known = self.known or KnownPart(size_bytes=0)
+        # A span has only one survey, and that of its data may omit doubtful groups.
+        emptied = {span for span in holes if holes[span] >= EMPTIED_CLUSTERS} - known.doubtful
+        data.update({span: count for span, count in holes.items() if span not in emptied})
+        surveyed = known.doubtful | (known.filled & emptied) if self.tracked else known.filled
+        return [
+            Span(span, data[span], span in surveyed, span in emptied)
+            for span in sorted(data.keys() | surveyed)
+            if 0 <= span < clusters.span_count(self.part.size_bytes)
+        ]
 
-    async def plan(self, span: int, survey: Mapping[int, bytes]) -> Iterator[list[int]]:
-        """Return the clusters to read, in pieces that divide no group."""
-        count = clusters.cluster_count(self.part.size_bytes)
-        numbers = await self.marked(span)
+    def surveys_doubts(self, span: Span) -> bool:
+        """Return whether a span's survey is of the doubtful groups, or else of all with data."""
+        return self.tracked and not span.is_emptied
+
+    async def plan(
+        self, span: Span, survey: Mapping[int, bytes]
+    ) -> tuple[Iterator[list[int]], Mapping[int, bytes]]:
+        """Return the clusters to read, in pieces that divide no group, and the groups to compare."""
+        numbers, emptied_groups = set[int](), set[int]()
+        start = span.number * SPAN_BYTES
+        marked = await self.marked(start, min(SPAN_BYTES, self.part.size_bytes - start))
+        for offset, length, flags in marked:
+            if span.is_emptied and flags & nbd.ZERO:
+                emptied_groups.update(clusters.groups_in(offset, length))
+            else:
+                numbers.update(clusters.clusters_in(offset, length))
+        if span.is_emptied:
+            survey = {group: digest for group, digest in survey.items() if group in emptied_groups}
         numbers.update(one for group in survey for one in clusters.clusters_of_group(group))
-        return _pieces(sorted(one for one in numbers if one < count))
+        count = clusters.cluster_count(self.part.size_bytes)
+        return _pieces(sorted(one for one in numbers if one < count)), survey
 
     async def lacking(self, numbers: Sequence[int], survey: Mapping[int, bytes]) -> list[Cluster]:
         """Read clusters, and return those that the copy may lack."""
@@ -167,7 +216,9 @@ async def open_sources(
                 bitmap = site_bitmap(tracker, old.since) if old and old.since else ""
                 tracked = bool(bitmap) and bitmap in await driver.bitmaps(disk.file)
                 export = driver.open_export(disk.file, bitmap if tracked else "")
-                sources.append(Source(part, await stack.enter_async_context(export), old, tracked))
+                reader = await stack.enter_async_context(export)
+                holes = HoleFinder(stack, partial(driver.open_export, disk.file))
+                sources.append(Source(part, reader, old, tracked, holes if tracked else None))
             for name, content in moment.state.items():
                 version = sha256(content).hexdigest()
                 add_file(describe(name, name, len(content), version, None), content)

@@ -125,6 +125,10 @@ class _Reception:
         if any(one.id == self._manifest.id for one in await copy.rounds()):
             raise protocol_error("the copy already has a round with its id")
         await copy.require_room(len(text), self._limit_bytes)
+        for part in self._manifest.parts:
+            # One that an earlier release has taken works for as long as its data lies low enough.
+            if part.key not in known or known[part.key].size_bytes < part.size_bytes:
+                await copy.require_file_size(part)
         self._parts = await copy.run(partial(copy.history.begin, self._manifest.parts))
 
     def _size_bytes(self, part: int) -> int:

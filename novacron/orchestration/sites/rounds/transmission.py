@@ -23,7 +23,7 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.site_copies import clusters
 from novacron.vm.site_copies.clusters import CLUSTER_BYTES, Cluster
 from novacron.vm.site_copies.manifest import MAX_MANIFEST_BYTES, Manifest
-from novacron.vm.site_copies.sources import Source
+from novacron.vm.site_copies.sources import Source, Span
 
 SURVEYS_AHEAD: Final = 4
 
@@ -107,15 +107,16 @@ class Transmission:
         self._round_id = manifest.id.encode()
         await self._channel.send(Kind.BEGIN, zlib.compress(text))
         asks: deque[bytes] = deque()
+        spans = [await source.spans() for source in sources]
         for part, source in enumerate(sources):
-            for span in range(clusters.span_count(source.part.size_bytes)):
-                self._progress.total_bytes += len(await source.marked(span)) * CLUSTER_BYTES
-                if span in source.surveyed_spans():
-                    asks.append(frames.ASKED.pack(part, span, source.tracked))
+            for span in spans[part]:
+                self._progress.total_bytes += span.marked_clusters * CLUSTER_BYTES
+                if span.is_surveyed:
+                    asks.append(frames.ASKED.pack(part, span.number, source.surveys_doubts(span)))
         for _ in range(min(SURVEYS_AHEAD, len(asks))):
             await self._channel.send(Kind.ASK, asks.popleft())
         for part, source in enumerate(sources):
-            await self._send_part(part, source, asks)
+            await self._send_part(part, source, spans[part], asks)
         for _ in range(frames.WINDOW_BATCHES):
             await self._enter_window()
 
@@ -123,15 +124,18 @@ class Transmission:
         with self._channel.awaiting_peer():
             await self._window.acquire()
 
-    async def _send_part(self, part: int, source: Source, asks: deque[bytes]) -> None:
+    async def _send_part(
+        self, part: int, source: Source, spans: Sequence[Span], asks: deque[bytes]
+    ) -> None:
         progress, batch = self._progress, list[Cluster]()
-        for span in range(clusters.span_count(source.part.size_bytes)):
-            survey = {}
-            if span in source.surveyed_spans():
-                survey = _parse_survey(span, await self._reply(Kind.SURVEY))
+        for span in spans:
+            reply = {}
+            if span.is_surveyed:
+                reply = _parse_survey(span.number, await self._reply(Kind.SURVEY))
                 if asks:
                     await self._channel.send(Kind.ASK, asks.popleft())
-            for numbers in await source.plan(span, survey):
+            pieces, survey = await source.plan(span, reply)
+            for numbers in pieces:
                 batch += await source.lacking(numbers, survey)
                 progress.read_bytes += len(numbers) * CLUSTER_BYTES
                 progress.total_bytes = max(progress.total_bytes, progress.read_bytes)
