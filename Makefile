@@ -83,7 +83,7 @@ test-guest: lab ## Test PCI passthrough, WireGuard and VLANs in the guest kernel
 	@tests/install-packages mmdebstrap:mmdebstrap
 	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py $(ARGS) || [ $$? = 5 ]
 	@tests/lab/prepare
-	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py $(ARGS) || [ $$? = 5 ]
+	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py tests/guest/generation_id.py $(ARGS) || [ $$? = 5 ]
 	@exec $(BIN)/python -m pytest -v tests/guest/debian_guest.py $(ARGS)
 
 # Each file boots its own hosts, and its tests build on each other.

@@ -201,6 +201,7 @@ class CreateVm(NewHardware, _NewSettings):
         "display", "vnc with an ISO, otherwise none"
     )  # type: ignore[assignment]
     cpu_model: str | None = _auto_field("cpu_model", "auto")  # type: ignore[assignment]
+    vmgenid: bool | None = _auto_field("vmgenid", "on, once all nodes and paired sites support it")  # type: ignore[assignment]
     ssh_keys: tuple[Annotated[str, Field(max_length=16384)], ...] = Field(
         (), max_length=64, description="SSH public keys that cloud-init installs in the guest."
     )
@@ -229,10 +230,13 @@ class CreateVm(NewHardware, _NewSettings):
     @model_validator(mode="after")
     def _unset_new_defaults(self) -> Self:
         """Unset newer settings left at their default: an older node rejects fields it lacks."""
+        if self.vmgenid is None:
+            self.model_fields_set.discard("vmgenid")
         if implied_fields(dict(self)):
             return self  # Here a default is a choice, which the next node must see.
         for name, one in SETTINGS.items():
-            if one.spec_version > FIRST_SPEC_VERSION and getattr(self, name) == one.default:
+            default = type(self).model_fields[name].default
+            if one.spec_version > FIRST_SPEC_VERSION and getattr(self, name) == default:
                 self.model_fields_set.discard(name)
         self.model_fields_set.difference_update(
             name for name in ("nics", "host_loopback") if not getattr(self, name)

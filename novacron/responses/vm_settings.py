@@ -42,3 +42,5 @@ class OtherSettings(TypedDict):
     boot_order: NotRequired[list[str]]
     secure_boot: NotRequired[bool]
     tpm: NotRequired[bool]
+    vmgenid: NotRequired[bool]
+    uuid: NotRequired[str]

@@ -174,6 +174,10 @@ class Vm(OtherSettings, VmSummary):
     """Null unless a live restore is still copying the VM's disks."""
     machine_type: NotRequired[str]
     """QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it."""
+    guest_uuid: NotRequired[str]
+    """The UUID that the guest sees: the setting uuid, or else the VM's id."""
+    generation_id: NotRequired[str | None]
+    """The VM generation ID, which changes when the guest's time goes back; null without vmgenid."""
     secure_boot_certificates: NotRequired[list[str]]
     """With Secure Boot, the names of the certificates in the VM's own db."""
     secure_boot_warning: NotRequired[str]

@@ -32,7 +32,7 @@ from novacron.vm.devices.cdrom import CDROM_SLOTS, with_iso
 from novacron.vm.errors import VmError, VmInvalidError, VmNotFoundError
 from novacron.vm.pool_layout import Part, PoolChoice, PoolLayout
 from novacron.vm.setting_limits import check_limits
-from novacron.vm.settings import FULL_NAME_PATTERN
+from novacron.vm.settings import FULL_NAME_PATTERN, UUID_PATTERN
 from novacron.vm.spec import Disk, Image, Vm, VmSpec
 from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.files import changing, remove_directory_tree
@@ -565,7 +565,9 @@ def _relocate_vm(
     changes |= {"id": id, "pool": layout.home.name, "disks": tuple(disks)}
     changes["ancestors"] = original.ancestors_of_copy(contents.shared_until)
     changes["instance_id"] = instance_id(original)
-    return portable_spec(original).model_copy(update=changes), media
+    if not original.uuid and id != original.id and re.fullmatch(UUID_PATTERN, original.id):
+        changes["uuid"] = original.id  # Licences in the guest may depend on it.
+    return portable_spec(original).model_copy(update=changes).with_new_generation_id(), media
 
 
 async def _with_checked_disks(vm: Vm, paths: Mapping[str, Path], name: str) -> Vm:

@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final, Literal, get_args, get_type_hints
 from novacron.config.pci_addresses import NAME_PATTERN as PCI_NAME_PATTERN
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm.versions import FIRST_SPEC_VERSION, Since
+from novacron.vm.versions import FIRST_SPEC_VERSION, IDENTITY_SPEC_VERSION, Since
 
 NAME_PATTERN: Final = r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$"
 """A host name's label, and dots: the guest is given it as its host name."""
@@ -29,6 +29,12 @@ REFERENCE_LIMITS: Final[Mapping[str, Any]] = {
 MAX_REPLICATION_INTERVAL_SECONDS: Final = 7 * 86400
 MAX_CPU_MODEL_CHARACTERS: Final = 200
 TAG_PATTERN: Final = r"^[a-z0-9][a-z0-9._-]{0,62}$"
+UUID_PATTERN: Final = r"[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}"
+ABSENT_UUIDS: Final = (
+    "00000000-0000-0000-0000-000000000000",
+    "ffffffff-ffff-ffff-ffff-ffffffffffff",
+)
+"""With these, SMBIOS says that there is no UUID."""
 MAX_PCI_DEVICES: Final = 8
 MANAGED_BY_VERSION: Final = 6  # the spec version of ``Vm.managed_by``
 
@@ -259,6 +265,35 @@ class HardwareSettings:
             listed=False,
         ),
     ] = False
+    vmgenid: Annotated[
+        bool,
+        Since(IDENTITY_SPEC_VERSION, "--vmgenid"),
+        Setting(
+            "Whether the VM has a generation ID, by which its guest notices a restore or a clone.",
+            Option(
+                "--vmgenid",
+                "VM generation ID, by which the guest notices a restore or a clone (default for a "
+                "new VM: on, once all nodes and paired sites support it)",
+                "hardware",
+            ),
+            listed=False,
+        ),
+    ] = False
+    uuid: Annotated[
+        str,
+        Since(IDENTITY_SPEC_VERSION, "--uuid"),
+        Setting(
+            "The UUID that the guest sees in SMBIOS. Empty: the VM's id.",
+            Option(
+                "--uuid",
+                "UUID that the guest sees in SMBIOS; none: the VM's id (default for a new VM)",
+                "hardware",
+                "UUID",
+            ),
+            listed=False,
+            pattern=rf"^({UUID_PATTERN})?$",
+        ),
+    ] = ""
 
 
 class PolicySettings:

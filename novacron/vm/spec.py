@@ -346,6 +346,16 @@ class Vm(VmSpec):
     managed_by: Annotated[dict[str, str], Since(6, "a named apply file"), OMITTED_IF_EMPTY] = {}  # noqa: RUF012
     """By the id of the VM, a disk or a NIC: the name of the apply file that created it, and may
     prune it. No part of the spec, so that no clone or import has it."""
+    generation_id: Annotated[str, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = ""
+    """What the device of :attr:`vmgenid` tells the guest. No part of the spec or the hardware, so
+    that no copy and no snapshot has it."""
+
+    def with_new_generation_id(self) -> Self:
+        """Return the VM for a guest whose time goes back or forks.
+
+        Save it in the same write as the disks of that time, so that no crash parts the two.
+        """
+        return self.model_copy(update={"generation_id": new_id() if self.vmgenid else ""})
 
     def with_manager(self, name: str | None, *ids: str) -> Self:
         """Return the VM with *ids* marked as created by the apply file *name*, if one is given."""

@@ -17,8 +17,10 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 FIRST_SPEC_VERSION: Final = 1  # of releases that neither state nor check a version
-SPEC_VERSION: Final = 7  # the newest supported; the first release that adds a field raises it
+SPEC_VERSION: Final = 8  # the newest supported; the first release that adds a field raises it
 PROJECTS_SPEC_VERSION: Final = 7
+SITES_SPEC_VERSION: Final = 7  # every paired site supports it
+IDENTITY_SPEC_VERSION: Final = 8  # of the generation ID and the guest's UUID
 
 
 class Since:

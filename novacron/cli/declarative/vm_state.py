@@ -160,6 +160,7 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
         state = read_state(cluster, vm, fields)
         remark = "# Without ssh_keys and user_data, which only an operator may read.\n"
     state |= {"node": None, "cpu_model": state["cpu_model"] or None}
+    state |= {"uuid": state["uuid"] or None, "vmgenid": vm.get("vmgenid")}
     if not state["disks"]:
         state["pool"] = next((one["pool"] for one in vm["disks"] if one["kind"] == "seed"), None)
     for nic in state["nics"]:

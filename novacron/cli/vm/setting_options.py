@@ -19,7 +19,13 @@ from novacron.cli.vm.arguments import (
     parse_tags,
 )
 from novacron.config.pci_addresses import NAME_PATTERN as PCI_NAME_PATTERN
-from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, SETTINGS, Declaration, Group
+from novacron.vm.settings import (
+    MAX_CPU_MODEL_CHARACTERS,
+    SETTINGS,
+    UUID_PATTERN,
+    Declaration,
+    Group,
+)
 
 
 def setting_options(group: Group, *, editing: bool = False) -> Option:
@@ -98,6 +104,16 @@ def _parse_pci_name(text: str) -> str:
     return name
 
 
+def _parse_uuid(text: str) -> str:
+    if (uuid := text.strip().lower()) in ("none", ""):
+        return ""
+    if not re.fullmatch(UUID_PATTERN, uuid := uuid.removeprefix("{").removesuffix("}")):
+        raise argparse.ArgumentTypeError(
+            f"{text!r}: expected a UUID such as 7b1f0c5e-2a41-4d6b-9c33-0e5d8a6f1b20, or none"
+        )
+    return uuid
+
+
 PARSERS: Mapping[str, Callable[[str], Any]] = {
     "cpu_model": _parse_cpu_model,
     "memory_bytes": sizes.parse_memory,
@@ -105,5 +121,6 @@ PARSERS: Mapping[str, Callable[[str], Any]] = {
     "pci_devices": _parse_pci_name,
     "ready": parse_ready,
     "replicate_seconds": parse_interval,
+    "uuid": _parse_uuid,
 }
 """Parsers for settings whose command line form differs from the API's, e.g. by a unit."""

@@ -197,6 +197,8 @@ def display_fields(vm: Mapping[str, object]) -> dict[str, Any]:
             continue
         if (name, value) == ("project", DEFAULT_PROJECT):
             continue
+        if name == "uuid":  # The same as guest_uuid, which takes its label.
+            continue
         shown[_LABELS.get(name, name)] = _format_field_for_display(name, value)
     return shown
 
@@ -210,6 +212,7 @@ _LABELS = {
     "replicate_seconds": "replicate",
     "possible_loss_seconds": "possible_loss",
     "sent_bytes": "last_sync",
+    "guest_uuid": "uuid",
 }
 
 

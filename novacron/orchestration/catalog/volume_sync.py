@@ -37,6 +37,9 @@ async def sync_with_volumes(pools: Pools, vm: Vm) -> tuple[Vm, list[str]]:
         if disk.kind == "disk":
             file = _top_volume(vm, disk, trees[disk.pool], named)
             size_bytes = (await driver_for(pools, disk.pool).info(file)).size_bytes
+            if disk.file not in trees[disk.pool]:
+                # The volume that has taken its place may come from a restore.
+                vm = vm.with_new_generation_id()
             if file != disk.file:
                 notes.append(f"disk {disk.name} continues on the newer overlay {file}")
             if size_bytes > disk.size_bytes:

@@ -115,7 +115,8 @@ class Takeovers:
         for record in await self._catalog.pool_records.read(vm.id, vm.pool):
             if (record.node, record.generation) == (described.node, vm.current_generation()):
                 saved = record.vm()
-                vm = vm.model_copy(update={"disks": saved.disks, "snapshots": saved.snapshots})
+                newer = ("disks", "snapshots", "generation_id")
+                vm = vm.model_copy(update={name: getattr(saved, name) for name in newer})
         vm, _ = await sync_with_volumes(self._pools, vm)
         return described.model_copy(update={"machine": vm})
 

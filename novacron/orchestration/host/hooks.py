@@ -139,6 +139,7 @@ class PeerRelease(Record):
     spec_version: int
     protects_vms: bool
     """Whether it has replicas and fail-over at all."""
+    has_reported: bool = True
 
 
 class NicClaims(Protocol):
@@ -215,6 +216,10 @@ class ProjectRules(Protocol):
 
 async def _has_no_record(project: str) -> bool:
     return False
+
+
+async def _has_no_older_site(version: int) -> bool:
+    return True
 
 
 async def _has_no_other_site(vm: Vm) -> None:
@@ -294,5 +299,7 @@ class Hooks:
         # site_protection: by a node's id, and by a project's name
         self.site_copies_on: Callable[[str], Sequence[HeldSiteCopy]] = lambda node: ()
         self.site_uses_of: Callable[[str], Mapping[str, set[str]]] = lambda project: {}
+        # site_pairing: whether all paired sites support a spec version; None if unknown
+        self.sites_support: Callable[[int], Awaitable[bool | None]] = _has_no_older_site
         # site_recovery: raises VmError if another site runs the VM, or may
         self.check_primary_site: Callable[[Vm], Awaitable[None]] = _has_no_other_site

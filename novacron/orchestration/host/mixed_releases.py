@@ -43,6 +43,21 @@ class MixedReleases:
                     remedy=f"upgrade {peer.name} first, or {_how_to_give_up(vm)}",
                 )
 
+    async def all_support(self, version: int) -> bool:
+        """Return whether a VM may get, unasked, what needs spec *version*.
+
+        It could not go to an older node or paired site. Here an unknown release counts as older.
+        """
+        if not all(one.has_reported and one.spec_version >= version for one in self._peers()):
+            return False
+        return await self._hooks.sites_support(version) is True
+
+    async def any_is_older(self, version: int) -> bool:
+        """Return whether a node or a paired site is known to lack spec *version*."""
+        if any(one.spec_version < version for one in self._peers()):
+            return True
+        return await self._hooks.sites_support(version) is False
+
     def why_exposed(self, vm: Vm) -> str:
         """Return why other nodes' releases keep *vm* from failing over, or an empty string."""
         if vm.on_node_loss == "restart" and _all_too_old(self._peers(), vm):

@@ -36,6 +36,7 @@ from novacron.vm.qemu.machine_types import for_chipset
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.images.file_streams import FileSource, announced_bytes
 from novacron.vm.storage.volumes import new_name
+from novacron.vm.versions import IDENTITY_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -159,7 +160,10 @@ class ForeignImports:
         self, source: ForeignVm, options: ImportOptions
     ) -> tuple[Vm, tuple[str, ...]]:
         """Return the VM, and what it lacks of *source*."""
-        vm = _build_vm(source, options, *await self._platform())
+        if source.vmgenid is None:
+            is_supported = await self._admission.releases.all_support(IDENTITY_SPEC_VERSION)
+            source = source._replace(vmgenid=is_supported)
+        vm = _build_vm(source, options, *await self._platform()).with_new_generation_id()
         omitted = [
             f"the {one.controller} controller of {one.label}: the disk is on "
             + ("SATA" if disk.bus == "sata" else "virtio, as /dev/vdX")
@@ -292,6 +296,8 @@ def _build_vm(source: ForeignVm, options: ImportOptions, cpu_model: str, machine
         tpm=source.tpm,
         os="windows" if source.windows else "linux",
         clock=source.clock,
+        vmgenid=bool(source.vmgenid),
+        uuid=source.uuid,
         display="vnc",
         disks=tuple(disks),
     )

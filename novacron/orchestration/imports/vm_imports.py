@@ -53,6 +53,7 @@ from novacron.vm.storage.images.file_streams import FileSource, announced_bytes
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import LOCAL
+from novacron.vm.versions import IDENTITY_SPEC_VERSION, required_version
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -312,6 +313,7 @@ class VmImports:
         )
         instance = vm.instance_id if replaces else None
         vm = vm.model_copy(update={"name": name or vm.name, "nics": nics, "instance_id": instance})
+        vm = await self._without_unsupported_uuid(vm, notes)
         await self._admission.admit_stopped(vm)
         adopted = self._without_gateway_ports(await self._reserve_nics(vm, notes))
         notes += notes_on_import(vm, adopted)
@@ -319,6 +321,19 @@ class VmImports:
             # The original is on another node, and cloud-init must configure the new MAC.
             return adopted.model_copy(update={"instance_id": None})
         return adopted
+
+    async def _without_unsupported_uuid(self, vm: Vm, notes: list[str]) -> Vm:
+        """Drop a UUID that is only a former id, if that alone would bar *vm* from older releases."""
+        plain = vm.model_copy(update={"uuid": ""})
+        if vm.uuid not in vm.ancestors or required_version(plain) >= IDENTITY_SPEC_VERSION:
+            return vm
+        if not await self._admission.releases.any_is_older(IDENTITY_SPEC_VERSION):
+            return vm
+        notes.append(
+            "the guest sees a new UUID, because a node or paired site runs an older release; "
+            f"to keep the former one: novacron vm edit {vm.name} --uuid {vm.uuid}"
+        )
+        return plain
 
     async def _reserve_nics(self, vm: Vm, notes: list[str]) -> Vm:
         """Reserve the NICs that can be. The node reserves the others once that is possible."""

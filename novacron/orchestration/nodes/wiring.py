@@ -56,6 +56,7 @@ class NodeServices(FeatureServices):
                 one.node.name,
                 one.host.spec_version if one.host else SPEC_VERSION,
                 protects_vms=one.state != "older",
+                has_reported=one.host is not None,
             )
             for one in self.neighbours.cached()
         ]

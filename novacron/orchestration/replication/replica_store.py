@@ -367,7 +367,7 @@ class ReplicaStore:
                 here = {"file": file, "image": None}
             disks.append(disk.model_copy(update=here))
         # The firmware may have changed since, but the round has the variables of the earlier one.
-        return with_firmware(vm, **firmware_of(then)).model_copy(
+        return with_firmware(vm.with_new_generation_id(), **firmware_of(then)).model_copy(
             update={
                 "pool": then.pool,
                 "disks": tuple(disks),

@@ -49,7 +49,7 @@ from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
 from novacron.vm.storage.images.names import content_reference, is_catalog_name
-from novacron.vm.versions import PROJECTS_SPEC_VERSION
+from novacron.vm.versions import IDENTITY_SPEC_VERSION, PROJECTS_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -112,6 +112,7 @@ class Scheduler:
         self._hypervisor = host.hypervisor
         self._learner = learner
         self._power = host.power
+        self._releases = host.admission.releases
         self._tasks = host.tasks
         self._own = nodes.own
         self._neighbours = nodes.neighbours
@@ -166,7 +167,8 @@ class Scheduler:
             try:
                 if node.id == self._neighbours.own.id:
                     return await self._create_vm_on_this_node(request, caller)
-                started = await self._forwarder.forward(node, "vm.create", request, principal)
+                sent = _for_release(request, candidate.host.spec_version)
+                started = await self._forwarder.forward(node, "vm.create", sent, principal)
                 return cast("responses.TaskStarted", started)
             except (VmUnresponsiveError, RemoteProtocolError):
                 # After a timeout or an internal error, the VM may have been created there anyway.
@@ -363,6 +365,8 @@ class Scheduler:
     async def _create_vm_on_this_node(
         self, request: CreateVm, caller: str
     ) -> responses.TaskStarted:
+        if request.vmgenid is None and await self._releases.all_support(IDENTITY_SPEC_VERSION):
+            request = request.model_copy(update={"vmgenid": True})
         request = await self._fetcher.resolve_catalog_name(request)
         request, missing = await self._fetcher.locate(request)
         if not missing and not is_catalog_name(request.image):
@@ -440,6 +444,15 @@ class Scheduler:
             hosts[0] = _host_without_vm(hosts[0], need)
         decided = await build_fleet(hosts, self._fill_to)
         return decision_to_json(vm_record.name, decided.decide(need), self._node_names())
+
+
+def _for_release(request: CreateVm, spec_version: int) -> CreateVm:
+    """An older node rejects ``vmgenid: false``, although it does just that."""
+    if request.vmgenid is not False or spec_version >= IDENTITY_SPEC_VERSION:
+        return request
+    request = request.model_copy(update={"vmgenid": None})
+    request.model_fields_set.discard("vmgenid")
+    return request
 
 
 def _standing_of(id: str, neighbours: Sequence[Neighbour]) -> object:

@@ -127,17 +127,19 @@ class Clones:
 
 
 def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
-    """Return a stopped copy of *vm* with a new cloud-init identity and no published ports."""
+    """Return a stopped copy of *vm* with a new identity and no published ports."""
     id = id or new_id()
     drives = (registry.drive_of(disk).spec_for_vm_copy(id, disk.pool) for disk in vm.disks)
     own = {
         "id": id,
         "instance_id": None,
+        "uuid": "",
         "protect": False,
         "disks": [disk.model_copy(update={"id": new_id()}) for disk in drives if disk is not None],
         "nics": [_nic_of_clone(nic) for nic in vm.nics],
     }
-    return Vm.model_validate(renamed(vm, name).model_dump(include=set(VmSpec.model_fields)) | own)
+    spec = renamed(vm, name).model_dump(include=set(VmSpec.model_fields))
+    return Vm.model_validate(spec | own).with_new_generation_id()
 
 
 def _nic_of_clone(nic: Nic) -> Nic:

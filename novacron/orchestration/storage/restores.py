@@ -145,9 +145,9 @@ class VmRestores:
         hardware = restored.hardware()
         restored = await self._inventory.modify(
             vm.id,
-            lambda now: with_snapshot_added(now.with_hardware(hardware), entry).model_copy(
-                update={"current": target.id, "wanted": wanted, "restart_needed": False}
-            ),
+            lambda now: with_snapshot_added(
+                now.with_hardware(hardware).with_new_generation_id(), entry
+            ).model_copy(update={"current": target.id, "wanted": wanted, "restart_needed": False}),
         )
         await state_files.restore(self._pools, vm, restored, target.state_files)
         await self._start_restored_vm(context, restored, target)
@@ -269,7 +269,9 @@ class VmRestores:
             """Return the VM's record as it was before the snapshot restore."""
             before = without_snapshot(now, undo.entry).with_hardware(undo.hardware)
             changes = {"current": undo.current, "wanted": undo.wanted}
-            return with_snapshot_added(before, entry).model_copy(update=changes)
+            return with_snapshot_added(before.with_new_generation_id(), entry).model_copy(
+                update=changes
+            )
 
         vm = await self._inventory.modify(vm.id, with_pre_restore_state)
         if entry is not None:

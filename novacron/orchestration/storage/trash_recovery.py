@@ -26,6 +26,7 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Hardware, Snapshot, Vm
 from novacron.vm.storage import trash, volumes
 from novacron.vm.storage.drivers import trash_of
+from novacron.vm.versions import IDENTITY_SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -58,8 +59,10 @@ class FolderRecovery:
         # After a fail-over the original runs elsewhere, under its name and with its addresses.
         default = with_suffix(entry.vm.name, f"restored-{entry.id[:8]}")
         vm = _as_new_vm(renamed(entry.vm, name or default), vm_id)
+        if not await self._admission.releases.any_is_older(IDENTITY_SPEC_VERSION):
+            vm = _with_uuid_kept(vm, entry.vm.id)
         snapshot = next(one for one in vm.snapshots if one.id == entry.id)
-        vm = without_snapshot(vm_at_snapshot(vm, snapshot), entry.id)
+        vm = without_snapshot(vm_at_snapshot(vm, snapshot), entry.id).with_new_generation_id()
         await self._admission.admit_stopped(vm, entry.vm)
         return vm
 
@@ -171,6 +174,19 @@ def _as_new_vm(old: Vm, vm_id: str) -> Vm:
         "managed_by": {},
     }
     return _hardware_for_new_vm(old, vm_id, macs).model_copy(update=changes)
+
+
+def _with_uuid_kept(vm: Vm, former_id: str) -> Vm:
+    """Return *vm*, whose guest goes on seeing the UUID that it saw, also in its snapshots."""
+
+    def kept(hardware: AnyHardware) -> AnyHardware:
+        return hardware.model_copy(update={"uuid": hardware.uuid or former_id})
+
+    snapshots = tuple(
+        one.model_copy(update={"hardware": one.hardware and kept(one.hardware)})
+        for one in vm.snapshots
+    )
+    return kept(vm).model_copy(update={"snapshots": snapshots})
 
 
 def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: str, macs: dict[str, str]) -> Snapshot:

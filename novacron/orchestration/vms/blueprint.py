@@ -24,7 +24,7 @@ from novacron.vm.devices.seed import cloud_init_seed_disk
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.machine_types import for_chipset
-from novacron.vm.settings import SETTINGS
+from novacron.vm.settings import ABSENT_UUIDS, SETTINGS
 from novacron.vm.spec import Disk, Image, Nic, Publish, Vm
 from novacron.vm.storage.volumes import new_name
 
@@ -77,7 +77,7 @@ def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
         ssh_keys=tuple(key for text in request.ssh_keys for key in read_ssh_key(text)),
         user_data=check_user_data(request.user_data) if request.user_data else "",
     )
-    return inventory.with_current_names(vm)
+    return inventory.with_current_names(vm.with_new_generation_id())
 
 
 def outline_vm(request: CreateVm, image_bytes: int) -> Vm:
@@ -125,6 +125,9 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     named = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
     changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in named}
     edited = with_device_models(vm.model_copy(update=changes), request)
+    # An ID outlasts the setting, because a running guest has the device until it restarts.
+    if not edited.generation_id:
+        edited = edited.with_new_generation_id()
     # An unchanged order may name a device that was removed since.
     if edited.boot_order != vm.boot_order:
         edited = with_checked_boot_order(edited)
@@ -173,6 +176,8 @@ def _requested_settings(
     settings = request.model_dump(include=set(SETTINGS), exclude_none=True)
     if "memory_bytes" in settings:
         settings["memory_bytes"] -= settings["memory_bytes"] % MIB
+    if "uuid" in settings:
+        settings["uuid"] = _checked_uuid(name, settings["uuid"].lower())
     if "tags" in settings:
         settings["tags"] = tuple(sorted(set(settings["tags"])))
     if "after" in settings:
@@ -182,6 +187,16 @@ def _requested_settings(
     related = (one for key in ("after", "near", "away_from") for one in settings.get(key, ()))
     check_same_project(name, related)
     return settings
+
+
+def _checked_uuid(name: str, uuid: str) -> str:
+    if uuid in ABSENT_UUIDS:
+        raise VmInvalidError(
+            f"cannot give {name} the UUID {uuid}",
+            why="a guest takes this value to mean that it has no UUID",
+            remedy="choose another, such as one from `uuidgen`",
+        )
+    return uuid
 
 
 def _prerequisite_name(name: str, reference: str, inventory: Inventory) -> str:

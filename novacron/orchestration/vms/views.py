@@ -120,6 +120,8 @@ def details(
             for snapshot in vm.visible_snapshots()
         ],
         **cast("_OtherSettings", _vm_settings_as_json(vm, listed=False)),
+        "guest_uuid": vm.uuid or vm.id,
+        "generation_id": vm.generation_id if vm.vmgenid else None,
         "machine_type": vm.machine_type,
         "kernel": vm.kernel,
         "initrd": vm.initrd,

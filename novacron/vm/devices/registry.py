@@ -24,6 +24,7 @@ from novacron.vm.devices.display import VncDisplay
 from novacron.vm.devices.drive import Drive
 from novacron.vm.devices.emulated_disks import SataDisk, ScsiDisk
 from novacron.vm.devices.firmware import VARIABLES_NAME, Uefi
+from novacron.vm.devices.identity import GenerationId, GuestUuid
 from novacron.vm.devices.kernel import DirectKernel
 from novacron.vm.devices.nic import nic_of
 from novacron.vm.devices.onboard import OnboardDevices
@@ -71,6 +72,10 @@ def devices_of(hardware: Hardware) -> Iterator[Device]:
     yield from optional_devices(hardware)
     if hardware.pci_devices:
         yield PciPassthrough(hardware.pci_devices)
+    if hardware.vmgenid:
+        yield GenerationId()
+    if hardware.uuid:
+        yield GuestUuid(hardware.uuid)
 
 
 def optional_devices(settings: HardwareSettings) -> list[OptionalDevice]:

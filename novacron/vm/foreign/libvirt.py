@@ -9,7 +9,6 @@ from novacron.vm.foreign import meaningless
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import (
     DISK_FORMATS,
-    LOST_UUID,
     BootDevice,
     Clock,
     ForeignDisk,
@@ -21,6 +20,7 @@ from novacron.vm.foreign.model import (
     lost_cpu_model,
     lost_time_zone,
 )
+from novacron.vm.foreign.uuids import read_uuid
 
 BUSES = ("virtio", "ide", "sata", "scsi")
 """Virtio disks come first, so that they keep their names in the guest."""
@@ -37,7 +37,6 @@ def read_domain(domain: Element) -> ForeignVm:
             f"the domain is of type {kind[:20]} on {architecture[:20]}",
             "import a fully virtualised (hvm) x86 VM",
         )
-    domain.one("uuid").lose(LOST_UUID)
     if model := domain.peek("cpu/model") or domain.peek("cpu/@mode"):
         for part in ("@mode", "@match", "@check", "@migratable", "model", "vendor", "feature"):
             for one in domain.all(f"cpu/{part}"):
@@ -60,6 +59,8 @@ def read_domain(domain: Element) -> ForeignVm:
         nics=tuple(nics.values()),
         boot_order=tuple(_read_boot_order(domain, disks, nics, uefi=uefi)),
         clock=_read_clock(domain.one("clock")),
+        uuid=read_uuid(domain.one("uuid")),
+        vmgenid=bool(domain.look("genid")) or None,
     )
 
 

@@ -73,7 +73,7 @@ def _any_of(patterns: Iterable[str]) -> re.Pattern[str]:
 
 
 PROXMOX = Meaningless("""
-    # Bookkeeping. A VM generation ID must change with an import.
+    # Bookkeeping. The device of a VM generation ID is kept, but its value must change.
     meta digest parent lock vmgenid
     # Every VM has an equivalent, or has none and the setting is off.
     agent tablet hotplug keyboard rng0 serial0=socket vga={std,qxl*,virtio,vmware,cirrus}

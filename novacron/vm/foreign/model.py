@@ -13,7 +13,6 @@ from novacron.vm.errors import VmInvalidError
 Bus = Literal["virtio", "sata"]
 Clock = Literal["auto", "utc", "local"]
 DISK_FORMATS = {name: name for name in ("raw", "qcow2", "vmdk", "vdi", "vhdx", "vpc")}
-LOST_UUID = "the UUID that the guest sees, to which licences may be tied"
 
 
 class ForeignDisk(Record):
@@ -66,6 +65,8 @@ class ForeignVm(Record):
     nics: tuple[ForeignNic, ...]
     boot_order: tuple[BootDevice, ...]
     clock: Clock
+    uuid: str = ""  # as the guest reports it
+    vmgenid: bool | None = None  # None if the descriptor does not say
     omitted: tuple[str, ...] = ()  # what is not carried over
 
 

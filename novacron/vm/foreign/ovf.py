@@ -8,6 +8,7 @@ from novacron.vm.foreign import meaningless, ovirt, virtualbox, vmx
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, address_order, import_error
 from novacron.vm.foreign.ovf_disks import read_drives, read_subtype, title_of, unit_bytes
+from novacron.vm.foreign.uuids import read_vmware_uuid
 
 # CIM resource types.
 CPU, MEMORY, NIC = "3", "4", "10"
@@ -61,7 +62,11 @@ def read_ovf(envelope: Element) -> ForeignVm:
         nics=tuple(nics.values()),
         boot_order=(*_read_boot_order(system, devices), *by_settings),
         clock=vmx.read_clock(settings),
+        vmgenid=vmx.has_generation_id(settings),
     )
+    uuid = settings.one("uuid/bios") or settings.one("uuid")
+    version = hardware.peek("System/VirtualSystemType")
+    vm = vm._replace(uuid=read_vmware_uuid(uuid, version, windows=vm.windows))
     vm = ovirt.with_settings(vm, system, [one.disk for one in drives if one.is_bootable])
     return virtualbox.with_machine(vm, machine) if machine else vm
 

@@ -6,6 +6,8 @@ import re
 
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import BootDevice, ForeignDisk, ForeignVm, lost_time_zone
+from novacron.vm.foreign.uuids import read_uuid
+from novacron.vm.settings import UUID_PATTERN
 
 ADAPTERS = {"0": "virtio", "1": "rtl8139", "2": "e1000", "3": "virtio", "5": "passthrough"}
 INTERFACES = {"virtio": "virtio", "virtio_scsi": "virtio-scsi", "sata": "sata", "ide": "ide"}
@@ -55,6 +57,10 @@ def with_settings(vm: ForeignVm, system: Element, bootable: list[ForeignDisk]) -
         clock = "utc" if zone.lower() in UTC_ZONES else "local"
         if clock == "local":
             system.note(lost_time_zone(zone))
+    # oVirt shows a guest the id of its VM. Other products give that attribute another meaning.
+    is_ovirt = any(map(system.look, ("BiosType", "ClusterCompatibilityVersion", "TemplateId")))
+    if is_ovirt and re.fullmatch(UUID_PATTERN, system.peek("@id")):
+        vm = vm._replace(uuid=read_uuid(system.one("@id")))
     return vm._replace(
         q35=q35,
         uefi=uefi,

@@ -11,7 +11,6 @@ from novacron.vm.foreign import meaningless
 from novacron.vm.foreign.elements import BOOLEANS, Element
 from novacron.vm.foreign.model import (
     DISK_FORMATS,
-    LOST_UUID,
     BootDevice,
     Clock,
     ForeignDisk,
@@ -22,11 +21,12 @@ from novacron.vm.foreign.model import (
     import_error,
     lost_cpu_model,
 )
+from novacron.vm.foreign.uuids import read_uuid
 
 BUSES = ("virtio", "ide", "sata", "scsi")
 """Virtio disks come first, so that they keep their names in the guest."""
 DEFAULT_BOOT_BUSES = ("ide", "scsi", "virtio", "sata")
-WITH_OPTIONS = r"(ide|sata|scsi|virtio|net|efidisk|tpmstate)\d+|boot|memory|machine|cpu"
+WITH_OPTIONS = r"(ide|sata|scsi|virtio|net|efidisk|tpmstate)\d+|boot|memory|machine|cpu|smbios1"
 ADAPTERS = ("virtio", "e1000", "rtl8139", "vmxnet3", "ne2k", "pcnet", "i825")
 SCSI_CONTROLLERS = {
     **{name: name for name in ("lsi", "lsi53c810", "megasas", "pvscsi")},
@@ -82,8 +82,6 @@ def read_configuration(config: Element) -> ForeignVm:
     config.one("[]").lose("snapshots and pending changes")
     for key in ("#", "description"):
         config.one(key).lose("the notes")
-    if re.fullmatch(r"uuid=[^,]*", config.peek("smbios1")):
-        config.one("smbios1").lose(LOST_UUID)
     if model := config.text("cpu") or config.text("cpu/cputype"):
         config.note(lost_cpu_model(model))
     disks = tuple(_read_disks(config))
@@ -103,6 +101,8 @@ def read_configuration(config: Element) -> ForeignVm:
         nics=nics,
         boot_order=tuple(_read_boot_order(config, disks, nics)),
         clock=config.choice("localtime", CLOCKS, "auto"),
+        uuid=read_uuid(config.one("smbios1/uuid")),
+        vmgenid=config.peek("vmgenid") != "0" if config.look("vmgenid") else None,
     )
 
 

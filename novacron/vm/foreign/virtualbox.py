@@ -5,6 +5,7 @@ from __future__ import annotations
 from novacron.vm.foreign import meaningless
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import BootDevice, Clock, ForeignNic, ForeignVm, address_order
+from novacron.vm.foreign.uuids import read_virtualbox_uuid
 
 IS_UEFI = {"bios": False, **dict.fromkeys(("efi", "efi32", "efi64", "efidual"), True)}
 HAS_TPM = {"none": False, **dict.fromkeys(("v1_2", "v2_0", "host", "swtpm"), True)}
@@ -34,6 +35,7 @@ def with_machine(vm: ForeignVm, machine: Element) -> ForeignVm:
         tpm=hardware.choice("TrustedPlatformModule/@type", HAS_TPM, vm.tpm),
         boot_order=(*vm.boot_order, *order),
         clock=rtc.choice("@localOrUTC", CLOCKS, "local"),
+        uuid=read_virtualbox_uuid(machine, windows=vm.windows),
     )
 
 

@@ -9,7 +9,6 @@ from novacron.units import MIB
 from novacron.vm.foreign import meaningless
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import (
-    LOST_UUID,
     BootDevice,
     Clock,
     ForeignDisk,
@@ -20,6 +19,7 @@ from novacron.vm.foreign.model import (
     file_name_of,
     import_error,
 )
+from novacron.vm.foreign.uuids import read_vmware_uuid
 
 BUSES = ("scsi", "sata", "nvme", "ide")
 SETTING = r'([^\s="]+)\s*=\s*+(?:"([^"]*)"\s*|([^"#]*))(?:#.*)?'
@@ -62,7 +62,6 @@ def read_vmx(vmx: Element) -> ForeignVm:
     if vmx.look("encryption/data") and not vmx.look("memsize"):
         raise import_error("the VM is encrypted", "remove the encryption in VMware's settings")
     vmx.one("annotation").lose("the annotation, which may name the initial login")
-    vmx.one("uuid/bios").lose(LOST_UUID)
     disks = {disk.label: disk for disk in _read_disks(vmx)}
     nics = {nic.label: nic for nic in _read_nics(vmx)}
     for kind, title in (("floppy", "floppy drive"), ("serial", "port"), ("parallel", "port")):
@@ -70,6 +69,7 @@ def read_vmx(vmx: Element) -> ForeignVm:
             device.lose(f"{title} {device.name}")
     if vmx.peek("sound/present") == "true":
         vmx.one("sound").lose("the sound card")
+    windows = is_windows(vmx.peek("guestOS"))
     return ForeignVm(
         name=vmx.text("displayName"),
         cpus=vmx.count("numvcpus", "numvcpus", "1"),
@@ -78,11 +78,13 @@ def read_vmx(vmx: Element) -> ForeignVm:
         uefi=is_uefi(vmx),
         secure_boot=has_secure_boot(vmx),
         tpm=vmx.flag("vtpm/present"),
-        windows=is_windows(vmx.peek("guestOS")),
+        windows=windows,
         disks=tuple(disks.values()),
         nics=tuple(nics.values()),
         boot_order=tuple(read_boot_order(vmx, disks, nics)),
         clock=read_clock(vmx),
+        uuid=read_vmware_uuid(vmx.one("uuid/bios"), vmx.peek("virtualHW/version"), windows=windows),
+        vmgenid=has_generation_id(vmx),
     )
 
 
@@ -140,6 +142,10 @@ def is_uefi(settings: Element) -> bool:
 def has_secure_boot(settings: Element) -> bool:
     in_vsphere = settings.flag("bootOptions/efiSecureBootEnabled")
     return settings.flag("uefi/secureBoot/enabled") or in_vsphere
+
+
+def has_generation_id(settings: Element) -> bool | None:
+    return bool(settings.look("vm/genid") or settings.look("vm/genidX")) or None
 
 
 def read_clock(settings: Element) -> Clock:

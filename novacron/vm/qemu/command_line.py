@@ -138,6 +138,11 @@ def _monitor_options(name: str, mode: str) -> Sequence[tuple[str, str]]:
     ]
 
 
+def identity_label(vm_id: str) -> str:
+    """Return the id of the unused chardev that names a VM whose guest sees another UUID."""
+    return f"vm-{vm_id}"
+
+
 def encode_qemu_key_values(value: Mapping[str, Any]) -> str:
     return ",".join(f"{key}={str(item).replace(',', ',,')}" for key, item in value.items())
 

@@ -20,7 +20,7 @@ from novacron.system.system_calls import pidfd_open, pidfd_send_signal
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
-from novacron.vm.qemu.command_line import AGENT, MONITOR
+from novacron.vm.qemu.command_line import AGENT, MONITOR, identity_label
 from novacron.vm.qemu.disk_io import DiskIo, of_process
 from novacron.vm.qemu.forward import open_port
 from novacron.vm.qemu.freeze import FilesystemFreezer
@@ -228,7 +228,10 @@ class Guest:
     async def _verify_uuid(self, monitor: QmpMonitor) -> None:
         """Check that the monitor belongs to this VM; the socket may have been reused."""
         found = await monitor.execute("query-uuid")
-        if found["UUID"] != self.id:
+        if found["UUID"] == self.id:
+            return
+        chardevs = await monitor.execute("query-chardev")
+        if all(one["label"] != identity_label(self.id) for one in chardevs):
             raise VmError(f"the QMP socket of {self.name} belongs to another VM, {found['UUID']}")
 
     async def _poll_qemu_run_state(self, monitor: QmpMonitor) -> None:

@@ -14,7 +14,7 @@ from novacron.system.system_calls import pidfd_open
 class Process(Record):
     """A running QEMU."""
 
-    vm_id: str  # the UUID on its command line
+    vm_id: str  # its -uuid, whichever UUID the guest sees
     pid: int
     started: int  # clock ticks since boot
 

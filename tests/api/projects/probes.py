@@ -159,7 +159,7 @@ BY_FIELD: dict[str, Naming] = {
 PLAIN_TEXTS = {
     *("password", "code", "new_password", "totp_secret", "totp_code"),
     *("cpu_model", "append", "boot_order", "ready", "where", "tags", "description", "managed_by"),
-    *("ssh_keys", "user_data", "disk_buses", "nic_models", "drive", "command", "input"),
+    *("ssh_keys", "user_data", "disk_buses", "nic_models", "drive", "command", "input", "uuid"),
     *("vm.snapshot name", "vm.disk.add name", "ips", "mac", "trunk", "traffic"),
     *("image.import sha256", "image.upload sha256", "checksum", "file", "kind", "cursor"),
     "backup.attach disk",  # It is one of the backup that `source` names.

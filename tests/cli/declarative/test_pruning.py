@@ -118,7 +118,10 @@ async def test_only_what_was_created_under_the_name_is_pruned(tmp_path):
         vms = {vm.name: vm for vm in orchestration.host.inventory.vms.values()}
         assert "managed_by" not in vms["safe"].model_dump_json()
         assert Vm.model_validate_json(vms["theirs"].model_dump_json()) == vms["theirs"]
-        assert required_version(vms["safe"]) < required_version(vms["theirs"])
+        safe, theirs = (
+            vms[one].model_copy(update={"vmgenid": False}) for one in ("safe", "theirs")
+        )
+        assert required_version(safe) < required_version(theirs)
 
 
 async def test_a_vm_that_has_migrated_is_pruned_on_its_new_node(tmp_path):

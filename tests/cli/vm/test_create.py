@@ -154,10 +154,13 @@ def test_windows_leaves_its_defaults_to_the_node(
     ends(rest, VMS)
     rest.by_path[f"{VMS}/web"] = (200, vm_view(display="vnc"))
     options = "--os Windows --iso a --iso b --no-tpm --bios --boot-order cdrom,root --disk-bus SCSI"
+    options += " --no-vmgenid --uuid {7B1F0C5E-2A41-4D6B-9C33-0E5D8A6F1B20}"
     run("vm", "create", "desk", *options.split(), *at(node))
     assert posted(rest) == {
         "name": "desk",
         "os": "windows",
+        "vmgenid": False,
+        "uuid": "7b1f0c5e-2a41-4d6b-9c33-0e5d8a6f1b20",
         "iso": "a",
         "extra_isos": ["b"],
         "tpm": False,

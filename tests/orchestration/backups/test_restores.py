@@ -45,7 +45,7 @@ VAULT = {"target": "vault"}
 
 
 async def test_a_vm_is_overwritten_only_on_request_and_that_can_be_undone(a, b, monkeypatch):
-    vm = await create(a, "db", firmware="uefi", start=False, memory_bytes=256 * MIB)
+    vm = await create(a, "db", firmware="uefi", start=False, memory_bytes=256 * MIB, vmgenid=True)
     variables = await state_files.read_all(a.pools, vm, {})
     await back_up(a)
     then = disks(a)
@@ -69,7 +69,9 @@ async def test_a_vm_is_overwritten_only_on_request_and_that_can_be_undone(a, b, 
     await assert_no_leftovers(a)
     assert (disks(a), layers(a, "db")) == (now, ["data", "root"])
 
+    earlier = "", vm.generation_id, a.inventory.find_vm("db").generation_id
     result = await do(a, a.backups.disks.replace, request)
+    assert a.inventory.find_vm("db").generation_id not in earlier
     await assert_no_leftovers(a)
     assert (disks(a), result["removed_disks"], result["id"]) == (then, ["data"], vm.id)
     assert await state_files.read_all(a.pools, vm, {}) == variables
@@ -102,7 +104,19 @@ async def test_everything_is_restored_with_networks_and_relations(members, a, b)
     new_db, new_web = map(a.inventory.find_vm, ("db", "web"))
     assert (new_db.nics, new_web.nics, new_db.pool) == (db.nics, web.nics, "team")
     assert new_db.firewall.rules[0].peer_vm == new_db.related_ids["web"] == new_web.id != web.id
-    assert new_db.instance_id == db.id
+    assert (new_db.instance_id, new_db.uuid) == (db.id, db.id)
+
+
+async def test_each_restore_has_a_new_generation_id_and_the_former_uuid(a):
+    db = await create(a, "db", start=False, vmgenid=True)
+    await back_up(a)
+    ids = {"", db.generation_id}
+    for name, live in (("copy", False), ("live", True)):
+        request = RestoreBackup(source="db", name=name, live=live, **VAULT)
+        await do(a, a.backups.restores.restore, request)
+        assert a.inventory.find_vm(name).uuid == db.id
+        ids.add(a.inventory.find_vm(name).generation_id)
+    assert len(ids) == 4
 
 
 async def test_a_name_means_the_vm_that_has_it_now(a):

@@ -177,7 +177,7 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         lost, *others = nodes
         # A second machine has its disk on that node alone, and a replica.
         wanted = {"on_node_loss": "restart", "replicate_seconds": 3600}
-        db = await create(lost.parts, "db", **wanted)
+        db = await create(lost.parts, "db", vmgenid=True, **wanted)
         await write(lost.parts, "write -P 1 0 64k")
         replica = await next_round(lost.parts)
         [holder] = [node for node in others if node.name == replica["node"]]
@@ -213,6 +213,7 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         assert state(holder.parts, "db")["taken_replica_at"] == replica["copied_at"]
         [promoted, *_] = holder.parts.inventory.find_vm(db.id).disks
         assert content(disk_path(holder.parts, promoted))[0] == 1
+        assert holder.parts.inventory.find_vm(db.id).generation_id not in ("", db.generation_id)
         assert (await next_round(holder.parts))["node"] not in (lost.name, holder.name)
 
         # The first node, back with what it had on record, leaves it there.

@@ -400,7 +400,7 @@ async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path):
         for name, kind in (("base", "disk"), ("kernel", "boot")):
             (tmp_path / name).write_bytes((name.encode().ljust(510, b"\0") + b"\x55\xaa") * 2048)
             await bring(a, name, tmp_path / name, kind)
-        parts = {"image": "base", "kernel": "kernel", "firmware": "uefi"}
+        parts = {"image": "base", "kernel": "kernel", "firmware": "uefi", "vmgenid": True}
         machine = await create(a, "db", start=False, **parts, **HOURLY)
         a.pools.get("local").path_of(volumes.variables_file(machine.id)).write_bytes(b"boot order")
         await next_round(a)
@@ -410,6 +410,7 @@ async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path):
         await do(b, b.replicas.clone, CloneReplica(replica="db", name="db-2"))
         clone, pool = b.inventory.find_vm("db-2"), b.pools.get("local")
         assert disks(b, "db-2") == disks(a)
+        assert clone.generation_id not in ("", machine.generation_id)
         assert clone.kernel == b.inventory.image("kernel").id
         assert pool.path_of(volumes.variables_file(clone.id)).read_bytes() == b"boot order"
         assert all(disk_path(b, disk).exists() for disk in clone.disks)

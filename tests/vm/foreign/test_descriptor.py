@@ -189,7 +189,7 @@ def test_windows_may_lack_the_virtio_block_driver_beside_that_of_virtio_scsi():
             "uefi secure_boot tpm windows local",
             "vda, vdc, vdb",
             "vda, NIC 2, vdc",
-            [*UEFI_AND_TPM, "UUID", "CPU model", "CD-ROM", "Asia/Tokyo", "iotune", "vlan", "sound"],
+            [*UEFI_AND_TPM, "CPU model", "CD-ROM", "Asia/Tokyo", "iotune", "vlan", "sound"],
         ),
         (
             "proxmox.conf",
@@ -198,7 +198,7 @@ def test_windows_may_lack_the_virtio_block_driver_beside_that_of_virtio_scsi():
             "virtio0, net1, scsi10",
             [
                 *UEFI_AND_TPM,
-                *["snapshots", "notes", "UUID", "CPU", "CD-ROM", "tag=40", "onboot", "backup=0"],
+                *["snapshots", "notes", "CPU", "CD-ROM", "tag=40", "onboot", "backup=0"],
             ],
         ),
         (
@@ -206,7 +206,7 @@ def test_windows_may_lack_the_virtio_block_driver_beside_that_of_virtio_scsi():
             "uefi secure_boot tpm windows utc",
             "scsi0:0, scsi0:10, scsi1:0",
             "ethernet1, scsi0:0, scsi1:0",
-            [*UEFI_AND_TPM, "annotation", "UUID", "CD-ROM", "sound", "vhv.enable", "independent"],
+            [*UEFI_AND_TPM, "annotation", "CD-ROM", "sound", "vhv.enable", "independent"],
         ),
     ],
     ids=lambda value: value if "." in value else "",

@@ -33,7 +33,7 @@ _PART_ID: Final = r"[0-9A-Za-z-]{1,64}"
 def checked_vm(offer: Offer) -> Vm:
     """Return the offered VM without any status of the partner's hosts. Raises VmInvalidError."""
     theirs = offer.machine
-    fields = {*VmSpec.model_fields, "id", "created_at", "wanted", "generation"}
+    fields = {*VmSpec.model_fields, "id", "created_at", "wanted", "generation", "generation_id"}
     vm = Vm.model_validate({name: getattr(theirs, name) for name in fields})
     try:
         _check_identity(vm, offer.move)
@@ -53,6 +53,8 @@ def checked_vm(offer: Offer) -> Vm:
 def _check_identity(vm: Vm, move: str) -> None:
     if not (re.fullmatch(_UUID, vm.id) and re.fullmatch(_UUID, move)):
         raise ValueError("an id is no UUID")
+    if vm.generation_id and not re.fullmatch(_UUID, vm.generation_id):
+        raise ValueError("the generation ID is no UUID")
     if not re.fullmatch(FULL_NAME_PATTERN, vm.name):
         raise ValueError(f"{vm.name[:60]!r} is not a valid VM name")
     if not 0 < vm.generation < MAX_GENERATION:

@@ -24,7 +24,6 @@ from novacron.orchestration.migration.messages import (
     WithdrawResponse,
 )
 from novacron.orchestration.migration.preflight import MigrationPreflight
-from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import encode_error
 from novacron.orchestration.sites.migration import messages
 from novacron.orchestration.sites.migration.admission import (
@@ -37,9 +36,7 @@ from novacron.orchestration.sites.migration.messages import Candidate, Choice, F
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
 from novacron.orchestration.sites.recovery.offers import check_may_start_here
 from novacron.orchestration.sites.recovery.steps import for_each
-from novacron.orchestration.spec_versions import SPEC_VERSION_CALL, SpecVersion
 from novacron.vm.errors import VmConflictError, VmError
-from novacron.vm.versions import SPEC_VERSION
 
 MAX_ARRIVALS: Final = 8
 """That one partner may have under way on a node."""
@@ -61,7 +58,6 @@ class Reception:
         self._sites, self._admission, self._destination = sites, admission, destination
         self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         """A partner's offers are examined one by one: each may start a QEMU, or take the last place."""
-        sites.serve(SPEC_VERSION_CALL, _spec_version)
         sites.serve(messages.CHOOSE, self._choose)
         sites.serve(messages.OFFER, self._offer)
         sites.serve(PREPARE, lambda caller, body: destination.prepare(caller.pairing.id, body))
@@ -136,10 +132,6 @@ class Reception:
             affinity=near - away,
             free_bytes=view["memory_limit_bytes"] - view["memory_committed_bytes"],
         )
-
-
-async def _spec_version(caller: SiteCaller, request: Empty) -> SpecVersion:
-    return SpecVersion(version=SPEC_VERSION)
 
 
 def _summary(admitted: Admitted) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from novacron.config.schema import Settings
 from novacron.dwcp import Dwcp
@@ -13,6 +13,8 @@ from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.orchestration.sites.pairing.wiring import PairingServices
+
+LOAD_SECONDS: Final = 5.0
 
 
 class SitePairing(Feature["PairingServices"]):
@@ -32,6 +34,7 @@ class SitePairing(Feature["PairingServices"]):
         self._network = network
         self._dwcp = dwcp
         self._settings = settings
+        orchestration.hooks.sites_support = self._all_support
 
     async def has_records(self) -> bool:
         return False  # They are all in the cluster state, which starts after READY.
@@ -47,6 +50,18 @@ class SitePairing(Feature["PairingServices"]):
             self._settings,
             self._request_missing_handlers,
         )
+
+    async def _all_support(self, version: int) -> bool | None:
+        """Loads the feature only if the cluster is paired."""
+        cluster = self.context.cluster
+        if await cluster.load(LOAD_SECONDS) is None:
+            return True
+        from novacron.orchestration.sites.pairing.records import PAIRINGS
+
+        if all(one.state != "paired" for one in cluster.view(PAIRINGS).values()):
+            return True
+        services = await self.use_if_up()
+        return None if services is None else await services.partner_releases.all_support(version)
 
     def _request_missing_handlers(self) -> str:
         """Have the features load that may serve other sites, and name those that have not."""

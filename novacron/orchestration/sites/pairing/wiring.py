@@ -19,6 +19,7 @@ from novacron.orchestration.sites.pairing.credentials import Credentials
 from novacron.orchestration.sites.pairing.handlers import SiteHandlers
 from novacron.orchestration.sites.pairing.handshake import Handshakes
 from novacron.orchestration.sites.pairing.messages import SiteNode
+from novacron.orchestration.sites.pairing.partner_releases import PartnerReleases
 from novacron.orchestration.sites.pairing.service import PairedSites
 from novacron.orchestration.sites.pairing.site_peers import Sites
 from novacron.orchestration.sites.pairing.store import PairingStore
@@ -62,6 +63,7 @@ class PairingServices(FeatureServices):
         )
         sites = PairedSites(context, store, self.connections, SiteHandlers(why_incomplete))
         self.sites: Sites = sites
+        self.partner_releases = PartnerReleases(sites)
         self.administration = SiteAdministration(
             sites, self.connections, local, lambda: [one["address"] for one in network.nodes()]
         )

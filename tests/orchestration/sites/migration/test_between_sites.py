@@ -106,6 +106,7 @@ async def test_a_writing_guest_migrates_to_the_other_site_and_back(tmp_path):
 
         await done(main, "vms/web/site-migration", site="dr")
         there = vm_of(near, "web")
+        assert there.generation_id == web.generation_id != ""
         assert [(nic.mac, nic.network, nic.ipv4, nic.host_loopback) for nic in there.nics] == [
             (web.nics[0].mac, "dr-backend", "10.20.0.5", False),
             (web.nics[1].mac, None, None, False),

@@ -66,6 +66,7 @@ def test_only_the_images_of_the_project_are_found():
     [
         ({"name": "../web"}, "not a valid VM name"),
         ({"id": "abc"}, "no UUID"),
+        ({"generation_id": "auto,id=x"}, "no UUID"),
         ({"generation": 2**60}, "generation"),
         ({"created_at": float("nan")}, "created_at"),
         ({"created_at": 1e300}, "created_at"),

@@ -182,12 +182,14 @@ async def create_vms(main):
             sent = await client.put(f"/images/upload?name={name}&kind=boot", content=content)
         await host(main).tasks.wait_ended(sent.json()["task"]["id"])
     guest = {"kernel": "kernel", "initrd": "initrd", "append": APPEND, "memory_bytes": 256 * MIB}
+    guest["vmgenid"] = True
     await done(main, "vms", name="db", tags=["prod"], disk_bytes=16 * MIB, start=False, **guest)
     await done(main, "vms/db/nics/user", "DELETE")
     await done(main, "vms/db/start")
     await main.call("POST", "networks", name="backend", subnets=["10.20.0.0/24"], encryption="off")
     nics = [{"network": "backend", "ips": ["10.20.0.5"]}, {"network": "user"}]
     devices = {"firmware": "uefi", "tpm": True, "nics": nics, "host_loopback": True}
+    devices["vmgenid"] = True
     await done(main, "vms", name="web", tags=["prod"], after=["db"], start=False, **TINY, **devices)
     await main.call("PATCH", "vms/web/firewall", inbound="deny")
     web, pools = vm_of(main, "web"), host(main).pools
@@ -208,8 +210,13 @@ async def test_vms_are_switched_and_promoted_and_come_back(tmp_path):
 
         first_copies = sent_bytes()
         assert first_copies > 4 * MIB
-        [tested] = (await done(dr, "site-copies/test", vms=["db"]))["vms"]
+        db, hypervisor = vm_of(main, "db"), host(dr).hypervisor
+        with patch.object(hypervisor, "start", wraps=hypervisor.start) as started:
+            [tested] = (await done(dr, "site-copies/test", vms=["db"]))["vms"]
         assert tested["state"] == "passed"
+        trial = started.call_args.args[0]
+        assert trial.generation_id not in ("", db.generation_id)
+        assert trial.uuid == db.id
         assert not host(dr).inventory.vms
         assert not list(host(dr).pools.get("local").vms.iterdir())
 
@@ -254,12 +261,15 @@ async def test_vms_are_switched_and_promoted_and_come_back(tmp_path):
         assert "site main answers" in refusal.error["why"]
 
         await replace_word(main, "unsent")
+        earlier_ids = "", db.generation_id, vm_of(main, "db").generation_id
         await main.stop()
         end_processes(main.directory)
         assert "would run" in await follow(dr, "Check the copies")
         assert not host(dr).inventory.vms
         assert "running" in await follow(dr, "Promote")
         assert await replace_word(dr, "fifth") == "fourth"
+        assert vm_of(dr, "db").generation_id not in earlier_ids
+        assert not vm_of(dr, "db").uuid
 
         await main.start()
         await until(lambda: has_left(main, "db", "web"))

@@ -16,7 +16,10 @@ const DRIVES = ["cdrom", "cdrom2", "cdrom3", "cdrom4"];
 
 /** Render a choice that is left to the node unless one is made. */
 export const automatic = (label, name, choices, more) => select(label, name, [["", "Automatic"], ...choices], "", more);
-const toggle = (label, name) => automatic(label, name, SWITCH, { parse: (text) => text === "on" });
+const isOn = (text) => text === "on";
+const toggle = (label, name) => automatic(label, name, SWITCH, { parse: isOn });
+
+const uuidField = (more) => field("UUID", "uuid", { hint: "What the guest sees. Empty: the VM's id", ...more });
 
 const listFields = (vm, bootNames, blank) => [
   field("Boot order", "boot_order", { value: vm.boot_order?.join(", "), parse: parseList, blank, hint: `Any of ${bootNames.join(", ")}` }),
@@ -40,6 +43,7 @@ export const newHardwareFields = (project) => [
   pair(toggle("Secure Boot", "secure_boot"), toggle("TPM", "tpm")),
   pair(automatic("Disk bus", "disk_bus", BUSES), automatic("NIC model", "nic_model", MODELS)),
   pair(automatic("Hyper-V features", "hyperv", SWITCH), automatic("Clock", "clock", CLOCKS)),
+  pair(toggle("Generation ID", "vmgenid"), uuidField()),
   listFields({ project }, ["root", "cdrom", "net0"]),
 ];
 
@@ -49,6 +53,8 @@ export const hardwareFacts = (vm) => ({
   Firmware: `${vm.firmware.toUpperCase()}${vm.secure_boot ? " with Secure Boot" : ""}`,
   "Trusted certificates": vm.secure_boot_certificates?.join(", "),
   TPM: vm.tpm && "2.0",
+  UUID: vm.guest_uuid,
+  "Generation ID": vm.generation_id,
   "Boot order": vm.boot_order?.join(", "),
   "PCI devices": vm.pci_devices?.join(", "),
 });
@@ -60,6 +66,7 @@ export function editHardware(vm) {
   const fields = [
     listFields(vm, bootNames, []),
     pair(setting("Hyper-V features", "hyperv", SWITCH), setting("Clock", "clock", CLOCKS)),
+    "vmgenid" in vm && pair(select("Generation ID", "vmgenid", SWITCH, vm.vmgenid ? "on" : "off", { parse: isOn }), uuidField({ value: vm.uuid, blank: "" })),
     vm.pid
       ? h("p", {}, "Stop the VM to change disk buses and NIC models.")
       : [
