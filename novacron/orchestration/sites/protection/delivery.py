@@ -15,6 +15,7 @@ from novacron.orchestration.backups.network_definitions import definitions_for
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.networks.records import NETWORKS
+from novacron.orchestration.peers import Node
 from novacron.orchestration.replication.blocks import ROUND_ERRORS
 from novacron.orchestration.sites.copies.directory import offer_of
 from novacron.orchestration.sites.copies.messages import (
@@ -30,10 +31,13 @@ from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SitePeers,
 from novacron.orchestration.sites.protection.records import Protection
 from novacron.orchestration.sites.rounds.sender import Progress as Counters
 from novacron.orchestration.sites.rounds.sender import RoundSender, SentRound
+from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.pacing.rates import Bucket
 from novacron.record import Record
+from novacron.vm.archive import portable_spec
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
+from novacron.vm.versions import SITES_SPEC_VERSION, required_version
 
 CALL_SECONDS: Final = 45.0
 
@@ -53,6 +57,8 @@ class Delivery:
         self._cluster, self._fence = context.cluster, Fence(context.hooks)
         self._sites, self._rounds = sites, rounds
         self._holders: dict[str, str] = {}
+        self._versions: dict[tuple[str, str], int] = {}
+        """By site and node: a spec version that the node is known to support."""
         self.on_superseded: list[SupersededListener] = []
 
     def _generation(self, vm_id: str) -> int:
@@ -78,6 +84,7 @@ class Delivery:
                     why="the VM has been promoted there",
                     remedy="compare `novacron site status` at both sites",
                 )
+            await self._check_release(peers, accepted, vm)
             notes = offer.model_dump(include={"generation", "owner_generation", "policy"})
             primary = self._cluster.view(PRIMARIES).get(vm.id)
             handover = primary.handover if primary else None
@@ -95,6 +102,15 @@ class Delivery:
                 urgent=handover is not None,
             )
         return Delivered(sent, accepted.holder_name, offset, accepted.shortage)
+
+    async def _check_release(self, peers: SitePeers, accepted: Acceptance, vm: Vm) -> None:
+        """Raise VmError if the holder is too old for *vm*: it would keep rounds that it cannot run."""
+        spec, key = portable_spec(vm), (peers.name, accepted.holder)
+        if (needed := required_version(spec)) > self._versions.get(key, SITES_SPEC_VERSION):
+            holder = Node(accepted.holder, f"{peers.name}/{accepted.holder_name}")
+            what = f"cannot copy {vm.name} to site {peers.name}"
+            await check_spec_supported(peers, holder, spec, what)
+            self._versions[key] = needed
 
     async def _offer_and_open(
         self, peers: SitePeers, pairing: str, offer: Offer, stack: contextlib.AsyncExitStack

@@ -1,0 +1,33 @@
+"""A paired site that runs the previous release."""
+
+from unittest.mock import patch
+
+import pytest
+
+from novacron.orchestration.sites.pairing import partner_releases
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.versions import SITES_SPEC_VERSION
+from tests.orchestration.sites.recovery.test_two_sites import (
+    TINY,
+    done,
+    protect,
+    send_round,
+    sites,
+    vm_of,
+)
+
+pytestmark = pytest.mark.slow
+
+
+async def test_a_site_of_an_older_release_gets_no_round_that_it_could_not_promote(tmp_path):
+    async with sites(tmp_path) as ([main], _):
+        with patch.object(partner_releases, "SPEC_VERSION", SITES_SPEC_VERSION):
+            await done(main, "vms", name="web", tags=["prod"], start=False, **TINY)
+            assert not vm_of(main, "web").vmgenid
+            await protect(main, "web", every_seconds=3600)
+            await main.call("PATCH", "vms/web", vmgenid=True)
+            with pytest.raises(VmUnavailableError, match="--vmgenid"):
+                await send_round(main, "dr", "web")
+        await send_round(main, "dr", "web")
+        await done(main, "vms", name="later", start=False, **TINY)
+        assert vm_of(main, "later").vmgenid
