@@ -155,6 +155,7 @@ nav:
       - internals/large-failover.md
       - internals/vm-location.md
       - internals/pool-drivers.md
+      - internals/merges.md
       - internals/state.md
       - internals/shutdown.md
       - internals/projects.md

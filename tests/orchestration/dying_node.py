@@ -1,6 +1,6 @@
 """Starts the task KIND with ARGUMENTS on the host ROOT, and dies as by kill -9 when it has given QEMU the
 command MOMENT, or is about to for one that begins with a minus; at the change MOMENT to its records for
-a number; after a move into or out of the trash for "move"."""
+a number; after a move into or out of the trash for "move". "COMMAND#2" is the second such command."""
 
 from __future__ import annotations
 
@@ -25,13 +25,16 @@ def _die():
 
 def _arm(moment: str) -> None:
     execute, apply = Guest.execute, HostRecords.apply
-    changes = 0
+    moment, _, number = moment.partition("#")
+    changes, commands_left = 0, int(number or 1)
 
     async def dying_execute(self, command, *arguments, **options):
-        if moment == f"-{command}":
+        nonlocal commands_left
+        commands_left -= moment.removeprefix("-") == command
+        if moment == f"-{command}" and not commands_left:
             _die()
         found = await execute(self, command, *arguments, **options)
-        if moment == command:
+        if moment == command and not commands_left:
             _die()
         return found
 

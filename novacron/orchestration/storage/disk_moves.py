@@ -158,7 +158,9 @@ class DiskMoves:
             await disk_move.copy_stopped(self._pools, old, new, report)
             await record()
         else:
-            await disk_move.mirror(self._hypervisor, guest, vm, new, report, check, record)
+            await disk_move.mirror(
+                self._hypervisor, self._pools, guest, vm, new, report, check, record
+            )
         with trio.CancelScope(shield=True):
             await self._settle_disk(step)
 

@@ -1,4 +1,7 @@
-"""Copies a VM's volumes to another pool of the same host, and switches its QEMU to the copies."""
+"""Copies a VM's volumes to another pool of the same host, and switches its QEMU to the copies.
+
+``docs/internals/merges.md`` explains the steps of a running VM's move.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,13 @@ import trio
 from novacron.vm.cloud_init.seed import write_seed
 from novacron.vm.devices import registry
 from novacron.vm.devices.device import StateFile, state_file_protocol
-from novacron.vm.errors import VmError, VmUnresponsiveError
+from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import disk_setup, hot_plug, memory_file, overlays
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import block_jobs, block_nodes, files, qemu_img
+from novacron.vm.storage import block_jobs, block_nodes, files, job_exports, missed_writes, qemu_img
 from novacron.vm.storage.driver import BackingFile
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -26,6 +30,10 @@ from novacron.vm.storage.qemu_img import Progress
 
 CHECK_INTERVAL_SECONDS = 2.0
 CANCEL_TIMEOUT_SECONDS = 20.0
+MIRROR_NODE, SHARING_NODE = "move-mirror", "move-sharing"
+DIRECT_MIRROR = {"sync": "full", "target-is-zero": True}
+DIRECT_MIRROR_VERSION = (11, 0, 0)
+"""From this QEMU on, one job can copy a disk without zeroing the target or missing a write."""
 
 
 def _digest(text: str) -> str:
@@ -104,6 +112,7 @@ async def _checking(check: Callable[[], Awaitable[None]]) -> AsyncIterator[None]
 
 async def mirror(
     hypervisor: Hypervisor,
+    pools: Pools,
     guest: Guest,
     vm: Vm,
     new: Disk,
@@ -117,28 +126,115 @@ async def mirror(
     """
     source, target = (await disk_setup.block_backend(guest, new))["node-name"], _node_of(new)
     await disk_setup.open_disk(hypervisor, guest, vm, new, target)
-    job = {"device": source, "target": target, "sync": "full", "copy-mode": "write-blocking"}
-    is_lossy = await block_nodes.has_lossy_mirror_start(guest)
+    is_qcow2 = driver_for(pools, new.pool).capabilities.qcow2_files
     try:
-        async with overlays.paused(guest) if is_lossy else contextlib.nullcontext():
-            await block_jobs.start(guest, "blockdev-mirror", job)
-            async with _checking(check):
-                await block_jobs.wait_scanned(guest)
+        is_direct = await block_nodes.query_version(guest) >= DIRECT_MIRROR_VERSION
         async with _checking(check):
-            await block_jobs.wait_copied(guest, progress)
+            if is_direct:
+                await _start_mirror(guest, source, {"target": target, **DIRECT_MIRROR}, progress)
+            else:
+                await _copy_beside_mirror(guest, source, target, progress, in_order=is_qcow2)
         with trio.CancelScope(shield=True):
             async with overlays.paused(guest):
-                await block_jobs.complete(guest)
+                if is_direct:
+                    await block_jobs.complete(guest)
+                else:
+                    await _complete_by_second_mirror(guest, new, source, target)
                 await record()
                 await block_jobs.finalize(guest, source)
     except VmError as exc:
         what = f"cannot move disk {new.name} of {vm.name}"
-        raise type(exc)(what, why=exc.why or exc.what, remedy=exc.remedy) from exc
+        kind = VmError if isinstance(exc, QmpError) else type(exc)
+        raise kind(what, why=exc.why or exc.what, remedy=exc.remedy) from exc
+
+
+async def _start_mirror(
+    guest: Guest, source: str, options: dict[str, Any], progress: Progress | None = None
+) -> None:
+    """Start a mirror job, by default of new writes only, and wait until it is ready."""
+    job = {"device": source, "sync": "none", "copy-mode": "write-blocking"}
+    await block_jobs.start(guest, "blockdev-mirror", job | options)
+    await block_jobs.wait_copied(guest, progress)
+
+
+async def _copy_beside_mirror(
+    guest: Guest, source: str, target: str, progress: Progress, *, in_order: bool
+) -> None:
+    """Bring *target* in sync, and leave a job that keeps it so but cannot switch the guest."""
+    await _add_sharing_nodes(guest, target)
+    await missed_writes.start_recording(guest, source)
+    await _copy_data(guest, source, target, progress, in_order=in_order)
+    await _start_mirror(guest, source, {"target": MIRROR_NODE, "auto-finalize": True})
+    await missed_writes.stop_recording(guest, source)
+    await missed_writes.copy(guest, source, target)
+
+
+async def _complete_by_second_mirror(guest: Guest, disk: Disk, source: str, target: str) -> None:
+    """Replace the job of a paused guest with one that switches to *target*, and complete that."""
+    writes = await _count_writes(guest, disk)
+    await block_jobs.end_mirror(guest)
+    await _start_mirror(guest, source, {"target": target})
+    await block_jobs.complete(guest)
+    if await _count_writes(guest, disk) != writes:
+        raise VmConflictError(
+            "cannot switch to the copy",
+            why="the guest was resumed while the node switched it to the copy",
+            remedy="move the disk again",
+        )
+
+
+async def _copy_data(
+    guest: Guest, source: str, target: str, progress: Progress, *, in_order: bool
+) -> None:
+    """Copy the data of a block node and its backing files, regardless of the guest's writes.
+
+    A mirror job would first zero the whole target. Writes out of order fragment a qcow2 file.
+    """
+    await job_exports.start(guest, source, target)
+    async with (
+        await job_exports.connect_to_server(guest) as ours,
+        await job_exports.connect_to_server(guest) as theirs,
+    ):
+        await qemu_img.copy_export(
+            (ours.socket.fileno(), job_exports.SOURCE),
+            (theirs.socket.fileno(), job_exports.TARGET),
+            progress,
+            in_order=in_order,
+        )
+    await job_exports.stop(guest)
+
+
+async def _add_sharing_nodes(guest: Guest, target: str) -> None:
+    """Put nodes above *target* through which a mirror job writes without locking the node out.
+
+    The job's claim to be the only writer ends at a node with ``force-share``, which QEMU opens
+    only read-only. Both nodes just pass requests on, so the file has a single cache and its locks.
+    """
+    # A reopen fails unless force-share was given as text, which only the human monitor does.
+    options = f"driver=raw,node-name={SHARING_NODE},file={target},force-share=on,read-only=on"
+    line = {"command-line": f"drive_add -n unused {options}"}
+    if why := await guest.execute(
+        "human-monitor-command", line, within=overlays.IO_TIMEOUT_SECONDS
+    ):
+        raise VmError("cannot prepare the mirror of a disk", why=why.strip())
+    node = {"driver": "raw", "discard": "unmap", "read-only": False}
+    sharing = node | {"node-name": SHARING_NODE, "file": target, "force-share": True}
+    for command, arguments in (
+        ("blockdev-reopen", {"options": [sharing]}),
+        ("blockdev-add", node | {"node-name": MIRROR_NODE, "file": SHARING_NODE}),
+    ):
+        await guest.execute(command, arguments, within=overlays.IO_TIMEOUT_SECONDS)
+
+
+async def _count_writes(guest: Guest, disk: Disk) -> tuple[int, int]:
+    counts = (await disk_setup.block_backend(guest, disk))["stats"]
+    return counts["wr_operations"], counts["unmap_operations"]
 
 
 async def settle(guest: Guest, new: Disk) -> bool:
     """End the mirror, close the volume that the guest does not use, and return whether it moved."""
     with trio.move_on_after(CANCEL_TIMEOUT_SECONDS) as waiting:
+        await job_exports.stop(guest)
         await block_jobs.cancel(guest)
     if waiting.cancelled_caught:
         # The rollback is retried, and meanwhile takes no slot from other VMs' tasks.
@@ -147,7 +243,11 @@ async def settle(guest: Guest, new: Disk) -> bool:
             why="QEMU is waiting for a pool that is full or unreachable",
             remedy="see `novacron pool`",
         )
-    if moved := bool((await disk_setup.block_backend(guest, new))["node-name"] == _node_of(new)):
+    for node in (MIRROR_NODE, SHARING_NODE):
+        await hot_plug.delete_block_node(guest, node)
+    written = (await disk_setup.block_backend(guest, new))["node-name"]
+    await missed_writes.forget(guest, written)
+    if moved := bool(written == _node_of(new)):
         await hot_plug.delete_blockdevs(guest, new, but=_node_of(new))
     else:
         await hot_plug.delete_block_node(guest, _node_of(new))

@@ -6,12 +6,11 @@ that volume must carry the bitmap over or lose it: a missing bitmap only costs a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from novacron.vm.errors import VmError, VmUnresponsiveError
-from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
+from novacron.vm.storage.block_nodes import RunningVm, execute_if_possible
 
 BACKUP_PREFIX: Final = "backup-"
 REPLICA_PREFIX: Final = "since-"
@@ -53,7 +52,7 @@ async def usable(guest: RunningVm, node: str) -> set[str]:
     for name, recording in list((await _candidates(guest, node)).items()):
         # QEMU refuses this for a bitmap that is missing, or inconsistent after a crash.
         probe = {"node": node, "name": name}
-        if recording and await _succeeds(guest, "block-dirty-bitmap-enable", probe):
+        if recording and await execute_if_possible(guest, "block-dirty-bitmap-enable", probe):
             found.add(name)
         else:
             await remove(guest, node, name)
@@ -64,12 +63,14 @@ async def add(guest: RunningVm, node: str, name: str) -> None:
     """Start recording writes. The bitmap is stored in the file, unless its format is too old."""
     (await _candidates(guest, node))[name] = True
     bitmap = {"node": node, "name": name}
-    if not await _succeeds(guest, "block-dirty-bitmap-add", bitmap | {"persistent": True}):
+    if not await execute_if_possible(
+        guest, "block-dirty-bitmap-add", bitmap | {"persistent": True}
+    ):
         await guest.execute("block-dirty-bitmap-add", bitmap)
 
 
 async def remove(guest: RunningVm, node: str, name: str) -> None:
-    await _succeeds(guest, "block-dirty-bitmap-remove", {"node": node, "name": name})
+    await execute_if_possible(guest, "block-dirty-bitmap-remove", {"node": node, "name": name})
     (await _candidates(guest, node)).pop(name, None)
 
 
@@ -106,14 +107,4 @@ async def replace(guest: RunningVm, source: str, target: str) -> None:
     for name in list(await _candidates(guest, target)):
         await remove(guest, target, name)
     if actions := copy_actions(guest, source, target, await usable(guest, source)):
-        await _succeeds(guest, "transaction", {"actions": actions})
-
-
-async def _succeeds(guest: RunningVm, command: str, arguments: Mapping[str, Any]) -> bool:
-    try:
-        await guest.execute(command, arguments, within=DISK_TIMEOUT_SECONDS)
-    except VmUnresponsiveError:
-        raise
-    except VmError:
-        return False
-    return True
+        await execute_if_possible(guest, "transaction", {"actions": actions})

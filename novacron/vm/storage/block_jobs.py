@@ -3,32 +3,58 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import os
 from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 import trio
 
-from novacron.vm.errors import VmCapacityError, VmError, VmUnresponsiveError
-from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm, close_unused_files
+from novacron.vm.errors import VmCapacityError, VmError
+from novacron.vm.storage import job_exports
+from novacron.vm.storage.block_nodes import (
+    DISK_TIMEOUT_SECONDS,
+    RunningVm,
+    close_unused_files,
+    execute_if_possible,
+)
 from novacron.vm.storage.qemu_img import Progress
 
 JOB_ID = "merge"
+FILTER_NODE = "merge-filter"
 POLL_INTERVAL_SECONDS = 0.05
 CANCEL_TIMEOUT_SECONDS = 5.0
-
-
-async def run_copy_phase(
-    guest: RunningVm, command: str, arguments: Mapping[str, Any], progress: Progress | None
-) -> None:
-    """Run ``block-stream`` or ``block-commit``; :func:`finalize` then changes the chain."""
-    await start(guest, command, arguments)
-    await wait_copied(guest, progress)
 
 
 async def start(guest: RunningVm, command: str, arguments: Mapping[str, Any]) -> None:
     # Without auto-dismiss, the job's error is still available when it is polled.
     options = {"job-id": JOB_ID, "auto-dismiss": False, "auto-finalize": False}
     await guest.execute(command, {**options, **arguments}, within=DISK_TIMEOUT_SECONDS)
+
+
+async def start_commit_below(guest: RunningVm, upper: str, lower: str) -> None:
+    """Start to commit an overlay that is not the active one; :func:`complete_commit_below` ends it.
+
+    QEMU's job for that visits every 512 KiB of the disk. Given a filter above *upper* as the top
+    of the chain, it uses a mirror job instead, which skips holes.
+    """
+    # No request passes the filter. This one needs no options, and no right to write.
+    node = {"driver": "compress", "node-name": FILTER_NODE, "file": upper, "read-only": True}
+    await guest.execute("blockdev-add", node, within=DISK_TIMEOUT_SECONDS)
+    # The guest's I/O would wait for the node to finalize the job.
+    job = {"device": FILTER_NODE, "top-node": upper, "base-node": lower, "auto-finalize": True}
+    await start(guest, "block-commit", job)
+    await remove_filter(guest)
+
+
+async def remove_filter(guest: RunningVm) -> None:
+    await execute_if_possible(guest, "blockdev-del", {"node-name": FILTER_NODE})
+
+
+async def complete_commit_below(guest: RunningVm) -> None:
+    """Drop the committed overlay from QEMU's chain. The header of the next overlay still names it."""
+    await guest.execute("job-complete", {"id": JOB_ID})
+    await _dismiss_when_concluded(guest)
 
 
 async def wait_scanned(guest: RunningVm) -> None:
@@ -49,6 +75,13 @@ async def complete(guest: RunningVm) -> None:
     await _wait_for_merge_job_status(guest, ("pending",), None)
 
 
+async def end_mirror(guest: RunningVm) -> None:
+    """End a mirror that finalizes itself, once its target is in sync. The guest does not switch."""
+    await wait_copied(guest, None)
+    await guest.execute("block-job-cancel", {"device": JOB_ID})
+    await _dismiss_when_concluded(guest)
+
+
 async def flush(guest: RunningVm, node: str) -> None:
     """Flush a block node's cached tables, which QMP cannot do without pausing the guest.
 
@@ -64,24 +97,32 @@ async def flush(guest: RunningVm, node: str) -> None:
 async def finalize(guest: RunningVm, dropped_node: str) -> None:
     """Finalize the merge job, which drops the merged node from the chain, and close its file."""
     await guest.execute("job-finalize", {"id": JOB_ID}, within=DISK_TIMEOUT_SECONDS)
-    await _wait_for_merge_job_status(guest, ("concluded",), None)
-    await cancel(guest)
+    await _dismiss_when_concluded(guest)
     await close_node(guest, dropped_node)
+
+
+async def _dismiss_when_concluded(guest: RunningVm) -> None:
+    await _wait_for_merge_job_status(guest, ("concluded",), None)
+    await guest.execute("job-dismiss", {"id": JOB_ID})
 
 
 async def close_node(guest: RunningVm, node: str) -> None:
     """Close a block node from QEMU's command line; others close by themselves."""
-    await _run_qmp_ignoring_errors(guest, "blockdev-del", {"node-name": node})
+    await execute_if_possible(guest, "blockdev-del", {"node-name": node})
     await close_unused_files(guest)
 
 
 async def cancel(guest: RunningVm) -> None:
     """Cancel and dismiss the merge job, if there is one."""
+    if await _query_merge_job(guest) is None:
+        return
+    # QEMU aborts if a commit ends while anyone else may write to its backing file.
+    await job_exports.stop(guest)
     while (job := await _query_merge_job(guest)) is not None:
         if job["status"] == "concluded":
             await guest.execute("job-dismiss", {"id": JOB_ID})
             return
-        await _run_qmp_ignoring_errors(guest, "job-cancel", {"id": JOB_ID})
+        await execute_if_possible(guest, "job-cancel", {"id": JOB_ID})
         await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
@@ -96,20 +137,18 @@ async def cancelled_on_error(guest: RunningVm) -> AsyncIterator[None]:
         raise
 
 
-async def _run_qmp_ignoring_errors(
-    guest: RunningVm, command: str, arguments: Mapping[str, Any]
-) -> None:
-    try:
-        await guest.execute(command, arguments, within=DISK_TIMEOUT_SECONDS)
-    except VmUnresponsiveError:
-        raise
-    except VmError:
-        return
-
-
 async def _query_merge_job(guest: RunningVm) -> dict[str, Any] | None:
     """Return QEMU's status of the block job that merges disk overlays, or None."""
     return next((job for job in await guest.execute("query-jobs") if job["id"] == JOB_ID), None)
+
+
+async def _error_that_stopped(guest: RunningVm, status: str) -> str:
+    """Return the error for which a job with ``on-error: stop`` is waiting, or an empty string."""
+    if status in ("paused", "standby"):
+        for job in await guest.execute("query-block-jobs"):
+            if job["device"] == JOB_ID and job["io-status"] != "ok":
+                return os.strerror(errno.ENOSPC if job["io-status"] == "nospace" else errno.EIO)
+    return ""
 
 
 async def _wait_for_merge_job_status(
@@ -118,10 +157,10 @@ async def _wait_for_merge_job_status(
     delay_seconds = POLL_INTERVAL_SECONDS / 16
     while True:
         job = await _query_merge_job(guest) or {"error": "the block job was cancelled"}
-        if "error" in job:
-            full = "No space left" in job["error"] or "quota" in job["error"]
+        if error := job.get("error") or await _error_that_stopped(guest, job["status"]):
+            full = "No space left" in error or "quota" in error
             raise (VmCapacityError if full else VmError)(
-                f"cannot merge overlays of {guest.name}", why=job["error"]
+                f"cannot merge overlays of {guest.name}", why=error
             )
         if job["status"] in states:
             return

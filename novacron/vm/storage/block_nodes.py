@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
+
+from novacron.vm.errors import VmError, VmUnresponsiveError
 
 DISK_TIMEOUT_SECONDS = 60.0  # without progress, during a QEMU command that waits for a disk
 FDSET_PREFIX = "/dev/fdset/"
@@ -23,6 +26,10 @@ class RunningVm(Protocol):
     @property
     def name(self) -> str:
         """The VM's name."""
+
+    @property
+    def directory(self) -> Path:
+        """The VM's run directory, in which QEMU creates its sockets."""
 
     async def execute(
         self, command: str, arguments: Mapping[str, Any] | None = None, **options: Any
@@ -39,6 +46,17 @@ class RunningVm(Protocol):
 _files: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()
 """Per QEMU, each file node's path; empty for other nodes. QEMU never reuses file node names."""
 _announced: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()
+
+
+async def execute_if_possible(guest: RunningVm, command: str, arguments: Mapping[str, Any]) -> bool:
+    """Run a QMP command that QEMU may refuse, and return whether it has succeeded."""
+    try:
+        await guest.execute(command, arguments, within=DISK_TIMEOUT_SECONDS)
+    except VmUnresponsiveError:
+        raise
+    except VmError:
+        return False
+    return True
 
 
 async def query_block_node_names(guest: RunningVm) -> set[str]:
@@ -111,6 +129,10 @@ def misses_early_writes(version: tuple[int, int, int]) -> bool:
     return (8, 0, 0) <= version < (11, 0, 0)
 
 
-async def has_lossy_mirror_start(guest: RunningVm) -> bool:
+async def query_version(guest: RunningVm) -> tuple[int, int, int]:
     version = (await guest.execute("query-version"))["qemu"]
-    return misses_early_writes((version["major"], version["minor"], version["micro"]))
+    return version["major"], version["minor"], version["micro"]
+
+
+async def has_lossy_mirror_start(guest: RunningVm) -> bool:
+    return misses_early_writes(await query_version(guest))

@@ -97,6 +97,7 @@ async def run(
     limits: ResourceLimits | None = None,
     progress: Progress | None = None,
     accept: tuple[int, ...] = (0,),
+    descriptors: Sequence[int] = (),
     sandbox: Sandbox | None,
 ) -> str:
     """Run qemu-img and return its output. *what* names the action, as in "clone debian-12".
@@ -123,7 +124,7 @@ async def run(
     try:
         with trio.fail_after(stall_seconds) as scope:
             code, output, stderr = await _run_qemu_img_process(
-                command, variables, limits, progress, scope, stall_seconds
+                command, variables, descriptors, limits, progress, scope, stall_seconds
             )
     except trio.TooSlowError:
         raise VmUnresponsiveError(
@@ -188,6 +189,7 @@ def _signal_name(number: int) -> str:
 async def _run_qemu_img_process(
     command: list[str],
     variables: dict[str, str],
+    descriptors: Sequence[int],
     limits: ResourceLimits | None,
     progress: Progress | None,
     scope: trio.CancelScope,
@@ -200,6 +202,7 @@ async def _run_qemu_img_process(
         stderr=subprocess.PIPE,
         umask=0o077,
         env=variables,
+        pass_fds=descriptors,
     )
     assert process.stdout is not None
     assert process.stderr is not None
@@ -421,6 +424,22 @@ async def copy_into(
         "convert", "-n", "--target-is-zero", "-t", "writeback", *order,
         "-f", source_format, "-O", format, source, target,
         what="copy a disk", stall_seconds=COPY_STALL_SECONDS, progress=progress, sandbox=sandbox,
+    )  # fmt: skip
+
+
+async def copy_export(
+    source: tuple[int, str], target: tuple[int, str], progress: Progress, *, in_order: bool
+) -> None:
+    """Copy an NBD export's data into an empty one. Each is a connected socket and a name."""
+    nodes = (
+        {"driver": "nbd", "server": {"type": "fd", "str": str(descriptor)}, "export": name}
+        for descriptor, name in (source, target)
+    )
+    await run(
+        "convert", "-n", "--target-is-zero", "-t", "writeback", *([] if in_order else ["-W"]),
+        "-f", "raw", "-O", "raw", *("json:" + json.dumps({"file": node}) for node in nodes),
+        what="copy a disk", stall_seconds=COPY_STALL_SECONDS, progress=progress,
+        descriptors=(source[0], target[0]), sandbox=Sandbox([], []),
     )  # fmt: skip
 
 

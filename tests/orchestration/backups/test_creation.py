@@ -240,7 +240,7 @@ async def test_a_replica_is_not_compared_again_after_stops_snapshots_and_backups
     assert set(tracked) == {True}
 
 
-async def test_the_guest_is_paused_while_a_lossy_qemu_begins_to_merge(a, monkeypatch):
+async def test_the_guest_runs_while_a_lossy_qemu_begins_to_merge(a, monkeypatch):
     wait_scanned, running = block_jobs.wait_scanned, []
 
     async def note(guest):
@@ -251,7 +251,7 @@ async def test_the_guest_is_paused_while_a_lossy_qemu_begins_to_merge(a, monkeyp
     monkeypatch.setattr(block_jobs, "wait_scanned", note)
     guest = a.power.guest_of(await filled(a))
     await back_up(a)
-    assert running == [False]
+    assert running == [True]
     assert (await guest.execute("query-status"))["running"]
 
 

@@ -51,8 +51,10 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.replicas import write
 from tests.orchestration.vms.test_hardware import bring_isos, change_iso, inserted
+from tests.orchestration.writing_guest import WritingGuest
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm.disk_files import qemu_img
+from tests.vm.storage.sparse_disks import TIB
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
@@ -361,6 +363,18 @@ async def test_an_unreachable_ceph_holds_up_only_its_own_vms(pair, ceph, monkeyp
     await write(a, "write -P 2 1M 1M")
     await do(a, a.commands.start, OfVm(vm="idle"))
     assert await mebibytes(a) == [1, 2, 0]
+
+
+async def test_a_large_disk_moves_in_and_out_without_its_holes(pair, tmp_path, monkeypatch):
+    a, _ = pair
+    await create(a, "db", disk_bytes=TIB, pool="local")
+    guest = WritingGuest(a, tmp_path / "reference")
+    await guest.write("write -P 1 900G 2M")
+    for pool in ("fast", "local"):
+        with guest.writing(monkeypatch):
+            await move(a, pool)
+    assert len(guest.pauses) == 2
+    await guest.assert_disk(32 * MIB)
 
 
 async def test_a_full_pool_fails_what_would_wait_for_it(pair, ceph, monkeypatch):

@@ -1,5 +1,6 @@
 """Disks move between directories, also to one that QEMU's sandbox does not allow."""
 
+import itertools
 import json
 import os
 import sys
@@ -161,9 +162,17 @@ async def test_a_failed_move_leaves_the_disk_where_it_was(host, other, monkeypat
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("power_cut", [False, True])
 @pytest.mark.parametrize(
-    "moment", ["blockdev-mirror", "-job-finalize", "job-finalize", "-blockdev-reopen"]
+    ("moment", "power_cut"),
+    [
+        *itertools.product(
+            ["blockdev-mirror", "-job-finalize", "job-finalize", "-blockdev-reopen#2"],
+            [False, True],
+        ),
+        ("nbd-server-start", False),
+        ("block-export-add#4", False),
+        ("-blockdev-mirror#2", False),
+    ],
 )
 async def test_a_move_ends_after_its_node_was_killed(host, other, moment, power_cut):
     async with host.running() as parts:

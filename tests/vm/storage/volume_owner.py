@@ -22,7 +22,8 @@ BLOCK = 64 * KIB
 class BareQemu:
     name = "db"
 
-    def __init__(self, monitor, process):
+    def __init__(self, monitor, process, directory):
+        self.directory = directory
         self.execute = monitor.execute
         self.process = process
 
@@ -116,7 +117,9 @@ class Owner:
             command = ["qemu-system-x86_64", "-nodefaults", "-display", "none", "-S", "-m", "16"]
             command += ["-blockdev", json.dumps(node), "-qmp", f"unix:{socket},server=on,wait=off"]
             command += ["-device", "virtio-blk-pci,id=root,drive=disk-root"]
-            process = await trio.lowlevel.open_process(command, stdout=subprocess.DEVNULL)
+            process = await trio.lowlevel.open_process(
+                command, stdout=subprocess.DEVNULL, cwd=directory
+            )
             try:
                 monitor = None
                 while monitor is None:
@@ -128,7 +131,7 @@ class Owner:
                         )
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(monitor.listen)
-                    self.guest = BareQemu(monitor, process)
+                    self.guest = BareQemu(monitor, process, Path(directory))
                     yield self.guest
                     nursery.cancel_scope.cancel()
             finally:

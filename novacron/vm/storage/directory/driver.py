@@ -230,7 +230,7 @@ class DirectoryDriver(PoolDriver):
         await block_jobs.cancel(guest)
         merger = merging.OverlayMerger(self._pools, self.pool, directory_of(vm_id), owner, None)
         async with self._changing():
-            await merger.reconcile(written)
+            await merger.reconcile(guest, written)
 
     async def has_unmerged_overlays(self, vm_id: str, needed: Collection[str]) -> bool:
         tree = await self.list_vm_volumes(vm_id)

@@ -19,8 +19,16 @@ from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError, VmConflictError
-from novacron.vm.storage import bitmaps, block_jobs, block_nodes, files, qcow2, qemu_img
-from novacron.vm.storage.block_nodes import RunningVm
+from novacron.vm.storage import (
+    bitmaps,
+    block_jobs,
+    block_nodes,
+    files,
+    missed_writes,
+    qcow2,
+    qemu_img,
+)
+from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
 from novacron.vm.storage.directory import chains, rebasing, stored_bitmaps
 from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pool import Pool, sync
@@ -31,6 +39,8 @@ from novacron.vm.storage.volumes import overlays_of, plan_deletions
 MARKER_SUFFIX = ".merged"  # so that a committed, unrecorded overlay is deleted even after a crash
 CHEAP_STREAM_BYTES = 256 * MIB
 """A live commit renames a snapshot's volume, which is not worth it to save copying this much."""
+WALK_RATIO = 256
+"""QEMU's stream visits every 512 KiB of a disk, which is like copying this fraction of its size."""
 ACTION = "merge overlays"
 
 
@@ -98,10 +108,14 @@ class OverlayMerger:
                     raise refusal
                 return
 
-    async def reconcile(self, written: Collection[str]) -> None:
+    async def reconcile(self, guest: RunningVm, written: Collection[str]) -> None:
         """Update the VM's record to name the files that QEMU is really writing to."""
         await self._load_backing_file_tree()
+        await block_jobs.remove_filter(guest)
+        await self._bypass_committed_overlays(guest)
         for name in written:
+            if name in self._nodes:
+                await missed_writes.forget(guest, self._nodes[name])
             backing = self._tree.get(name, "")
             unopened = not self._nodes.keys() & overlays_of(self._tree).get(backing, ())
             if backing in self._nodes and unopened and backing not in self._owner.needed():
@@ -168,7 +182,9 @@ class OverlayMerger:
             )
         else:
             active = not self._nodes.keys() & overlays_of(self._tree)[upper]
-            commit = await self._should_commit(merge, 0 if active else CHEAP_STREAM_BYTES)
+            commit = await self._should_commit(
+                merge, 0 if active else CHEAP_STREAM_BYTES, walk_bytes=await self._walk_bytes(upper)
+            )
             async with block_jobs.cancelled_on_error(guest):
                 if not commit:
                     await self._stream_live(guest, merge)
@@ -177,13 +193,22 @@ class OverlayMerger:
                 else:
                     await self._commit_live(guest, merge)
 
-    async def _should_commit(self, merge: Merge, stream_up_to_bytes: int = 0) -> bool:
-        """Choose commit over stream if it copies less. Raises _NoSpaceError if neither fits."""
+    async def _walk_bytes(self, name: str) -> int:
+        header = await trio.to_thread.run_sync(qcow2.read_header, self._pool.path_of(name))
+        return header.size_bytes // WALK_RATIO
+
+    async def _should_commit(
+        self, merge: Merge, stream_up_to_bytes: int = 0, *, walk_bytes: int = 0
+    ) -> bool:
+        """Choose commit over stream if it copies less. Raises _NoSpaceError if neither fits.
+
+        *walk_bytes* is what only a stream costs besides its data.
+        """
         lower, upper = (self._pool.path_of(name) for name in merge)
         lower_bytes, upper_bytes = [await files.used_bytes(self._pool, [name]) for name in merge]
         free_bytes = (await self._pools.space(self._pool)).free_bytes
         may_commit = not merge.lower.endswith(qcow2.LINKED_SUFFIX)
-        commit = may_commit and lower_bytes >= max(upper_bytes, stream_up_to_bytes)
+        commit = may_commit and lower_bytes + walk_bytes >= max(upper_bytes, stream_up_to_bytes)
         if 2 * (upper_bytes if commit else lower_bytes) <= free_bytes:
             return commit
         growth = qcow2.growth_bytes
@@ -250,7 +275,9 @@ class OverlayMerger:
         if backing := (await self._backing_of(merge.lower))[0]:
             reference = chains.backing_reference(merge.upper, backing)
             arguments |= {"base-node": self._nodes[backing], "backing-file": reference}
-        await block_jobs.run_copy_phase(guest, "block-stream", arguments, self._progress)
+        await block_jobs.start(guest, "block-stream", arguments)
+        await block_jobs.wait_copied(guest, self._progress)
+        await self._write_back(merge.upper)
         await block_jobs.flush(guest, self._nodes[merge.upper])
         await block_jobs.finalize(guest, self._nodes[merge.lower])
         await trio.to_thread.run_sync(sync, self._pool.path_of(merge.upper))
@@ -260,13 +287,19 @@ class OverlayMerger:
         """Commit the active overlay, pausing the guest while the record switches files."""
         lower, upper = (self._nodes[name] for name in merge)
         arguments = {"device": upper, "base-node": lower}
-        # An active commit is a mirror job.
-        is_lossy = await block_nodes.has_lossy_mirror_start(guest)
-        async with self._owner.paused() if is_lossy else contextlib.nullcontext():
-            await block_jobs.start(guest, "block-commit", arguments)
+        if await block_nodes.has_lossy_mirror_start(guest):  # An active commit is a mirror job.
+            await missed_writes.start_recording(guest, upper)
+            # The job must not end by itself while the node writes to the backing file.
+            await block_jobs.start(guest, "block-commit", arguments | {"on-error": "stop"})
             await block_jobs.wait_scanned(guest)
+            await missed_writes.stop_recording(guest, upper)
+            await block_jobs.wait_copied(guest, self._progress)
+            await missed_writes.copy(guest, upper, lower)
+        else:
+            await block_jobs.start(guest, "block-commit", arguments)
         await block_jobs.wait_copied(guest, self._progress)
         await bitmaps.replace(guest, upper, lower)
+        await self._write_back(*merge)
         async with self._owner.paused():
             await block_jobs.complete(guest)
             await block_jobs.finalize(guest, upper)
@@ -275,22 +308,14 @@ class OverlayMerger:
 
     async def _commit_live(self, guest: RunningVm, merge: Merge) -> None:
         """Commit a running VM's overlay; QEMU reopens files by name, so the record is updated."""
-        overlays = overlays_of(self._tree)
-        top = merge.upper
-        while opened := [name for name in overlays[top] if name in self._nodes]:
-            top = opened[0]
-        reference = chains.backing_reference(merge.upper, merge.lower)
-        arguments = {
-            "device": self._nodes[top],
-            "top-node": self._nodes[merge.upper],
-            "base-node": self._nodes[merge.lower],
-            "backing-file": reference,
-        }
-        await block_jobs.run_copy_phase(guest, "block-commit", arguments, self._progress)
-        await block_jobs.flush(guest, self._nodes[merge.lower])
+        lower, upper = (self._nodes[name] for name in merge)
+        await block_jobs.start_commit_below(guest, upper, lower)
+        await block_jobs.wait_copied(guest, self._progress)  # A ready job has flushed.
         await self._record_commit(merge)
-        await block_jobs.finalize(guest, self._nodes[merge.upper])
-        for name in overlays[merge.upper]:
+        await block_jobs.complete_commit_below(guest)
+        await self._bypass_committed_overlays(guest)
+        reference = chains.backing_reference(merge.upper, merge.lower)
+        for name in overlays_of(self._tree)[merge.upper]:
             path = self._pool.path_of(name)
             if name not in self._nodes:
                 await qemu_img.rebase(
@@ -301,6 +326,36 @@ class OverlayMerger:
                     sandbox=self._sandbox(merge),
                 )
             await trio.to_thread.run_sync(sync, path)
+
+    async def _bypass_committed_overlays(self, guest: RunningVm) -> None:
+        """Take the committed overlays that QEMU no longer reads out of the open files' headers."""
+        marked = await trio.to_thread.run_sync(marked_overlays, self._pool, self._directory)
+        overlays = overlays_of(self._tree)
+        for committed in sorted((marked | self._committed) & self._tree.keys()):
+            opened = self._nodes.keys() & overlays[committed]
+            if not opened or self._tree[committed] not in self._nodes:
+                continue
+            if committed in self._nodes:
+                # QEMU refuses this while the chain has the node.
+                await block_jobs.close_node(guest, self._nodes[committed])
+                if self._nodes[committed] in await block_nodes.query_block_node_names(guest):
+                    continue
+                del self._nodes[committed]
+            top = name = min(opened)
+            while above := self._nodes.keys() & overlays[top]:
+                top = min(above)
+            arguments = {
+                "device": self._nodes[top],
+                "image-node-name": self._nodes[name],
+                "backing-file": chains.backing_reference(name, self._tree[committed]),
+            }
+            await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
+            await trio.to_thread.run_sync(sync, self._pool.path_of(name))
+
+    async def _write_back(self, *names: str) -> None:
+        """Empty the host's page cache of these files, so that QEMU's flush stalls no guest."""
+        for name in names:
+            await trio.to_thread.run_sync(sync, self._pool.path_of(name))
 
     async def _record_commit(self, merge: Merge) -> None:
         """Point the record at the lower file, and mark the committed overlay for deletion."""

@@ -7,10 +7,13 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
+from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError
+from novacron.vm.storage import block_jobs
 from novacron.vm.storage.directory import merging
 from novacron.vm.storage.pool import Space
 from novacron.vm.storage.volumes import plan_deletions
+from tests.vm.storage.sparse_disks import TIB, Reference, qemu_io
 from tests.vm.storage.volume_owner import BLOCK, VM, Owner
 
 either_state = pytest.mark.parametrize("running", [False, True], ids=["stopped", "running"])
@@ -144,3 +147,56 @@ async def test_a_live_commit_may_be_interrupted_around_its_record(
     owner.check()
     files = {f"machines/{VM}/{path.name}" for path in driver.pool.vms.glob("*/*")}
     assert files == owner.needed()
+
+
+@pytest.mark.parametrize("command", ["block-commit", "blockdev-del", "change-backing-file"])
+async def test_a_commit_below_the_active_overlay_may_be_interrupted(driver, monkeypatch, command):
+    monkeypatch.setattr(merging, "CHEAP_STREAM_BYTES", 0)
+    owner = await Owner(driver).create()
+    await owner.write(0, 40, 1)
+    oldest = await owner.snapshot()
+    await owner.write(39, 2, 2)
+    async with owner.running() as guest:
+        await owner.snapshot()
+        execute = guest.execute
+
+        async def die(name, arguments=None, **options):
+            if name == command and arguments.get("node-name") != block_jobs.FILTER_NODE:
+                raise NodeDiedError
+            return await execute(name, arguments, **options)
+
+        guest.execute = die
+        with pytest.raises(NodeDiedError):
+            await owner.delete_snapshot(oldest)
+        guest.execute = execute
+        owner.check()
+        await driver.reconcile(VM, owner, [owner.disk])
+        await owner.write(40, 2, 3)
+        await driver.merge_unneeded_overlays(VM, owner)
+    owner.check()
+    assert set(await driver.list_vm_volumes(VM)) == owner.needed()
+
+
+async def test_a_running_merge_of_older_overlays_visits_only_their_data(driver, tmp_path):
+    owner, reference, visited = Owner(driver), Reference(tmp_path / "reference"), []
+    await driver.create(owner.disk, 8 * TIB)
+    for command in ("write -P 1 7T 1M", "write -P 2 0 2M", "write -P 3 1M 2M"):
+        await qemu_io(driver.blockdev(owner.disk), command)
+        reference.note(command)
+        await owner.snapshot()
+    async with owner.running() as guest:
+        execute = guest.execute
+
+        async def note(command, *arguments, **options):
+            result = await execute(command, *arguments, **options)
+            if command == "query-jobs":
+                visited.extend(job["total-progress"] for job in result)
+                assert max(visited, default=0) <= 2 * MIB
+            return result
+
+        guest.execute = note
+        for _ in range(2):
+            tree = await driver.list_vm_volumes(VM)
+            await owner.delete_snapshot(next(name for name in tree if not tree[name]))
+    assert (len(await driver.list_vm_volumes(VM)), max(visited)) == (2, 2 * MIB)
+    await reference.assert_equals(driver.blockdev(owner.disk))
