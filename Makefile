@@ -26,11 +26,11 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs manual lock wheel deb repository clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs manual lock wheel deb repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
-	@sed -n 's/^\([a-z-]*\):.*## /  make \1|/p' Makefile | while IFS='|' read -r target text; do \
+	@sed -n 's/^\([a-z0-9-]*\):.*## /  make \1|/p' Makefile | while IFS='|' read -r target text; do \
 	  printf '%-20s %s\n' "$$target" "$$text"; done
 
 # `exec`: the node is make's own child, so a signal that reaches make reaches the node, make waits
@@ -54,7 +54,7 @@ packages: ## Like run-packages, plus the packages that the tests use.
 # Precompile bytecode, or every worker and test subprocess would compile the tests again.
 define pytest
 @$(BIN)/python -m guest || echo 'Tests that boot a guest cannot run.' >&2
-@PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -rsfE -n $(JOBS) $(1) $(OPTIONS) $(ARGS)
+@PYTHONDONTWRITEBYTECODE= exec $(2) $(BIN)/python -m pytest -q -rsfE -n $(JOBS) $(1) $(OPTIONS) $(ARGS)
 endef
 # Each file runs on one worker, so that its shared fixtures are set up once.
 BY_FILE := --dist loadfile --no-loadscope-reorder --slow-first
@@ -70,6 +70,9 @@ test-slow: packages develop $(VENV)/.stamp-bytecode ## Run the tests that make t
 
 test-all: packages develop $(VENV)/.stamp-bytecode ## Run the quick and slow tests together, which is faster than in sequence.
 	$(call pytest,$(BY_FILE))
+
+test-qemu10: packages develop $(VENV)/.stamp-bytecode ## Run the main paths of disks and migration on Debian 13's QEMU 10, or all that ARGS names.
+	$(call pytest,--suite qemu10 -p tests.qemu_version --dist worksteal,$(BIN)/python -m guest.qemu10)
 
 lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root where packages are missing).
 	@tests/lab/prepare

@@ -21,8 +21,7 @@ from guest.build import BUILD_DIR, GuestError, run
 MAJOR_VERSION = 10
 PROGRAMS = ("qemu-system-x86_64", "qemu-img", "qemu-io", "qemu-nbd", "qemu-storage-daemon")
 PACKAGES = ("qemu-system-x86", "qemu-utils", "qemu-block-extra")
-KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
-SOURCE = f"deb [arch=amd64 signed-by={KEYRING}] http://deb.debian.org/debian trixie main"
+SUITE = "trixie"
 
 ROOTS_CACHE = Path("/var/cache/novacron-qemu10")
 """Under root, QEMU runs as another user, who may be unable to enter the checkout."""
@@ -58,9 +57,9 @@ def _unpacked(report: Callable[[str], None]) -> Path:
     prefix = cache / hashlib.sha256(bytes(cache) + Path(__file__).read_bytes()).hexdigest()[:12]
     if prefix.exists():
         return prefix
-    for tool, package in ("apt-get", "apt"), ("dpkg-deb", "dpkg"), ("patchelf", "patchelf"):
+    for tool in "mmdebstrap", "patchelf":
         if not shutil.which(tool):
-            raise GuestError(f"Fetching QEMU 10 requires {tool}, from Debian's package {package}.")
+            raise GuestError(f"Fetching QEMU 10 requires {tool}: apt install {tool}")
     cache.mkdir(parents=True, exist_ok=True)
     cache.chmod(0o755)
     with (cache / "lock").open("w") as lock:
@@ -75,41 +74,16 @@ def _unpacked(report: Callable[[str], None]) -> Path:
 def _assemble(scratch: Path, prefix: Path) -> Path:
     """Return a directory in *scratch* whose programs work once it is renamed to *prefix*."""
     whole, tree = scratch / "whole", scratch / "tree"
-    for package in _download(scratch / "apt"):
-        run("dpkg-deb", "--extract", str(package), str(whole))
+    # It unpacks all dependencies too, which apt has checked against Debian's keys.
+    mode = "root" if os.geteuid() == 0 else "chrootless"
+    options = f"--mode={mode}", "--variant=extract", f"--include={','.join(PACKAGES)}"
+    run("mmdebstrap", *options, "--skip=chroot/mount", SUITE, str(whole))
     for part in _KEPT:
         (tree / part).parent.mkdir(parents=True, exist_ok=True)
         (whole / "usr" / part).rename(tree / part)
     _relocate(tree, prefix)
     run("chmod", "-R", "a+rX", str(tree))
     return tree
-
-
-def _download(state: Path) -> list[Path]:
-    """Return the packages with all their dependencies. apt checks them against Debian's keys."""
-    for directory in "lists/partial", "archives/partial", "empty":
-        (state / directory).mkdir(parents=True)
-    (state / "status").touch()
-    (state / "sources.list").write_text(f"{SOURCE}\n")
-    settings = {
-        "Dir::Etc::SourceList": state / "sources.list",
-        "Dir::Etc::SourceParts": state / "empty",
-        "Dir::Etc::Preferences": state / "none",
-        "Dir::Etc::PreferencesParts": state / "empty",
-        "Dir::State": state,
-        "Dir::State::Lists": state / "lists",
-        "Dir::State::Status": state / "status",
-        "Dir::Cache": state,
-        "Dir::Cache::Archives": state / "archives",
-        "APT::Default-Release": "",
-        "APT::Install-Recommends": "false",
-        "Acquire::Languages": "none",
-        "Acquire::Retries": "3",
-    }
-    apt = "apt-get", "-q", *(f"-o{name}={value}" for name, value in settings.items())
-    run(*apt, "update", "--error-on=any")
-    run(*apt, "install", "--download-only", "--yes", *PACKAGES)
-    return sorted(state.glob("archives/*.deb"))
 
 
 def _relocate(tree: Path, prefix: Path) -> None:

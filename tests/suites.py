@@ -1,4 +1,7 @@
-"""Divides the tests into the quick and the slow suite by `suites.toml`, and orders them."""
+"""Divides the tests into the quick and the slow suite by `suites.toml`, and orders them.
+
+A third suite repeats some of either on QEMU 10.
+"""
 
 from __future__ import annotations
 
@@ -18,23 +21,27 @@ class Table:
 
     slow_paths: frozenset[str]
     main_paths: frozenset[str]
+    on_qemu10: frozenset[str]
 
     @classmethod
     def read(cls, root: Path) -> Table:
         table = tomllib.loads((root / "tests/suites.toml").read_text())
         return cls(
             frozenset(f"tests/{path}" for path in table["slow_paths"]),
-            frozenset(f"tests/{path}" for paths in table["main_paths"].values() for path in paths),
+            _entries(table["main_paths"]),
+            _entries(table.get("qemu10", {})),
         )
 
     def is_slow_path(self, path: str) -> bool:
         return not self.slow_paths.isdisjoint(_with_parents(path))
 
-    def has_main_path(self, path: str) -> bool:
-        return any(f"{entry}/".startswith((f"{path}/", f"{path}::")) for entry in self.main_paths)
+    def is_in(self, suite: str, item: pytest.Item) -> bool:
+        if suite == "qemu10":
+            return _is_named(item, self.on_qemu10)
+        return self.is_quick(item) == (suite == "quick")
 
     def is_quick(self, item: pytest.Item) -> bool:
-        if not self.main_paths.isdisjoint((item.nodeid, item.nodeid.partition("[")[0])):
+        if _is_named(item, self.main_paths):
             return True
         if item.get_closest_marker("slow"):
             return False
@@ -44,6 +51,18 @@ class Table:
 TABLE = pytest.StashKey[Table]()
 LISTED = pytest.StashKey[set[str]]()
 """The files of `--files-from`, and their directories."""
+
+
+def _entries(by_feature: dict[str, list[str]]) -> frozenset[str]:
+    return frozenset(f"tests/{entry}" for entries in by_feature.values() for entry in entries)
+
+
+def _is_named(item: pytest.Item, entries: frozenset[str]) -> bool:
+    return not entries.isdisjoint((item.nodeid, item.nodeid.partition("[")[0]))
+
+
+def _holds_any(path: str, entries: frozenset[str]) -> bool:
+    return any(f"{entry}/".startswith((f"{path}/", f"{path}::")) for entry in entries)
 
 
 def _with_parents(path: str) -> Iterable[str]:
@@ -58,14 +77,14 @@ def _suite(config: pytest.Config) -> str | None:
     """None for all tests. What a path, -k or -m chooses need not be quick."""
     option = config.option
     chosen = config.args_source is config.ArgsSource.ARGS or option.keyword or option.markexpr
-    return None if chosen and option.suite == "quick" else option.suite
+    return None if chosen and option.suite in ("quick", "qemu10") else option.suite
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--suite",
-        choices=("quick", "slow"),
-        help="run only these tests; a path, -k or -m overrides quick",
+        choices=("quick", "slow", "qemu10"),
+        help="run only these tests; a path, -k or -m overrides quick and qemu10",
     )
     parser.addoption(
         "--files-from", type=Path, metavar="FILE", help="run only the test files that FILE lists"
@@ -94,17 +113,18 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     path = Path(os.path.relpath(collection_path, config.rootpath)).as_posix()
     if LISTED in config.stash and path not in config.stash[LISTED]:
         return True
-    if _suite(config) == "quick":
-        table = config.stash[TABLE]
-        if table.is_slow_path(path) and not table.has_main_path(path):
-            return True
+    suite, table = _suite(config), config.stash[TABLE]
+    if suite == "quick" and table.is_slow_path(path) and not _holds_any(path, table.main_paths):
+        return True
+    if suite == "qemu10" and not _holds_any(path, table.on_qemu10):
+        return True
     return None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     table = config.stash[TABLE]
     if suite := _suite(config):
-        others = {item for item in items if table.is_quick(item) != (suite == "quick")}
+        others = {item for item in items if not table.is_in(suite, item)}
         items[:] = [item for item in items if item not in others]
         config.hook.pytest_deselected(items=list(others))
     if config.option.slow_first:

@@ -18,12 +18,17 @@ FEATURES = {
     *("networks", "replication", "scheduler", "snapshots", "vms", "web"),
     *(file.parent.name for file in TESTS.parent.glob("novacron/orchestration/*/component.py")),
 }
+ON_QEMU10 = {
+    *("snapshot", "merge", "clone", "resize", "move", "migration", "replica", "site_round"),
+    *("backup", "restore"),
+}
 
 SLOW = "import pytest\n@pytest.mark.slow\n"
 SAMPLE = {
     "suites.toml": """
         slow_paths = ["vm", "test_server.py"]
         main_paths.vms = ["vm/test_start.py::test_main", "vm/disks/test_whole.py"]
+        qemu10.disks = ["vm/test_start.py::test_main_again", "test_unit.py::test_unit"]
     """,
     "test_early.py": "def test_early(): pass",
     "test_server.py": "open('imported', 'w').close()\ndef test_server(): pass",
@@ -78,10 +83,19 @@ def test_a_slow_path_has_tests(path: str) -> None:
     assert (TESTS / path).is_file() or any((TESTS / path).rglob("test_*.py"))
 
 
-@pytest.mark.parametrize("feature", TABLE["main_paths"])
-def test_the_main_paths_of_a_feature_exist(feature: str) -> None:
-    for entry in TABLE["main_paths"][feature]:
+def test_every_operation_on_disks_runs_on_qemu_10() -> None:
+    missing = ON_QEMU10 - {operation for operation, paths in TABLE["qemu10"].items() if paths}
+    assert not missing, "name a test of each in tests/suites.toml"
+
+
+@pytest.mark.parametrize(
+    ("table", "feature"),
+    [(table, one) for table in ("main_paths", "qemu10") for one in TABLE[table]],
+)
+def test_the_main_paths_of_a_feature_exist(table: str, feature: str) -> None:
+    for entry in TABLE[table][feature]:
         file, _, name = entry.partition("::")
+        assert name or table == "main_paths", f"{entry} names no test"
         source = (TESTS / file).read_text()
         assert name in re.findall(r"^(?:async )?def (test_\w+)", source, re.M) or not name, entry
         if not name:
@@ -92,6 +106,13 @@ def test_the_quick_suite_imports_only_files_with_quick_tests(
     selected: Selected, tmp_path: Path
 ) -> None:
     assert set(selected("--suite", "quick")) == QUICK
+    assert not (tmp_path / "imported").exists()
+
+
+def test_the_suite_of_qemu_10_imports_and_runs_only_what_it_names(
+    selected: Selected, tmp_path: Path
+) -> None:
+    assert set(selected("--suite", "qemu10")) == {"main_again", "unit"}
     assert not (tmp_path / "imported").exists()
 
 

@@ -233,12 +233,12 @@ def test_decisions_are_numbered_once_and_say_why_and_what() -> None:
 
 def test_every_make_target_a_document_names_exists() -> None:
     makefile = (ROOT / "Makefile").read_text()
-    targets = set(re.findall(r"^([a-z-]+):", makefile, re.MULTILINE))
+    targets = set(re.findall(r"^([a-z0-9-]+):", makefile, re.MULTILINE))
     named = {
         (str(page), target)
         for page in DOCUMENTS
         for code in CODE.findall((ROOT / page).read_text())
-        for target in re.findall(r"(?<!install )\bmake ([a-z][a-z-]*)", code)
+        for target in re.findall(r"(?<!install )\bmake ([a-z][a-z0-9-]*)", code)
     }
     assert named
     assert not [(page, target) for page, target in named if target not in targets]
@@ -248,5 +248,5 @@ def test_every_make_target_is_explained_by_help() -> None:
     makefile = (ROOT / "Makefile").read_text()
     declared = re.search(r"^\.PHONY: (.*)$", makefile, re.MULTILINE)
     assert declared
-    explained = set(re.findall(r"^([a-z-]+):.*## ", makefile, re.MULTILINE))
+    explained = set(re.findall(r"^([a-z0-9-]+):.*## ", makefile, re.MULTILINE))
     assert explained == set(declared[1].split())

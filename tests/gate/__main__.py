@@ -1,4 +1,4 @@
-"""Runs the linters, the quick tests, the installed hosts, and the slow checks of what has changed."""
+"""Runs the linters, the quick tests, those on QEMU 10, the installed hosts, and the slow checks of a change."""
 
 from __future__ import annotations
 

@@ -7,8 +7,8 @@ from fnmatch import fnmatch
 
 from tests.gate.selection import Selection
 
-LINT, QUICK, HOSTS, NATIVE = WHOLE = "lint", "quick", "hosts", "native"
-ALWAYS = LINT, QUICK, HOSTS
+LINT, QUICK, QEMU10, HOSTS, NATIVE = WHOLE = "lint", "quick", "qemu10", "hosts", "native"
+ALWAYS = LINT, QUICK, QEMU10, HOSTS
 
 LAB = "tests/lab/guest/"
 _LAB_RUNNERS = "tests/lab/machine/__main__.py", "tests/lab/prepare"

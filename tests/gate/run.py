@@ -7,7 +7,7 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from tests.gate.checks import HOSTS, LAB, LINT, NATIVE, QUICK, WHOLE
+from tests.gate.checks import HOSTS, LAB, LINT, NATIVE, QEMU10, QUICK, WHOLE
 from tests.gate.stages import Stage, Stages
 
 MAKE = "make", "--no-print-directory"
@@ -26,7 +26,13 @@ _LAB_STAGE = "Tests in the guest kernel"
 _SANITIZER_STAGE = "C tests under the sanitizers"
 _QUICK_STAGE = "Quick tests"
 _HOSTS_STAGE = "Installed hosts"
-_CHECKS_OF = {_SANITIZER_STAGE: [NATIVE], _QUICK_STAGE: [QUICK], _HOSTS_STAGE: [HOSTS]}
+_QEMU10_STAGE = "Disks and migration on QEMU 10"
+_CHECKS_OF = {
+    _SANITIZER_STAGE: [NATIVE],
+    _QUICK_STAGE: [QUICK],
+    _QEMU10_STAGE: [QEMU10],
+    _HOSTS_STAGE: [HOSTS],
+}
 
 
 class FailedError(Exception):
@@ -74,6 +80,9 @@ class Run:
         if lab:
             self._judge(stages.finish(lab), *self._in_lab)
         self._run_hosts_and_quick_tests()
+        if QEMU10 in self._chosen:
+            passed = stages.run(_QEMU10_STAGE, *MAKE, "test-qemu10", f"OPTIONS={COSTS}")
+            self._judge(passed, QEMU10)
         if self._slow:
             self._run_slow_tests()
 

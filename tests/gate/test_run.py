@@ -19,7 +19,7 @@ COPIED = ".ci/run", "tests/costs.py", "tests/outcomes.py", "tests/suites.py"
 NOTE = "\t@echo $@ >>$$NOTES; test ! -e $$NOTES.$@\n"
 SAMPLE = {
     ".gitignore": ".lab/\n.venv/\n__pycache__/\n",
-    "Makefile": f"develop lab lint test test-host test-lab:\n{NOTE}"
+    "Makefile": f"develop lab lint test test-qemu10 test-host test-lab:\n{NOTE}"
     "test-slow:\n\t@.venv/bin/python -m pytest -q -n 1 --suite slow $(OPTIONS)\n",
     "native/tests/Makefile": f"sanitize thread:\n{NOTE}",
     "native/fuzz/Makefile": f"fuzz:\n{NOTE}",
@@ -73,7 +73,7 @@ def test_a_full_run_goes_on_after_a_fix_and_then_spares_unchanged_tests(checkout
     status, output, targets = gate(checkout, "--all")
     assert (status, checkout.base()) == (1, None)
     assert "== FAILED: tests/test_b.py\n" in output
-    assert targets >= {"lint", "test", "test-host", "sanitize", "thread", "fuzz"}
+    assert targets >= {"lint", "test", "test-qemu10", "test-host", "sanitize", "thread", "fuzz"}
 
     commit(checkout, **{"tests/test_b.py": "def test_b(): pass\n"})
     status, output, targets = gate(checkout, "--all", "rest")
@@ -85,10 +85,12 @@ def test_a_full_run_goes_on_after_a_fix_and_then_spares_unchanged_tests(checkout
     assert (status, checkout.base()) == (0, first)
     assert "  tests/test_b.py\n" in output
     assert "test_a.py" not in output
-    assert targets == {"develop", "lab", "lint", "test", "test-host"}
+    assert targets == {"develop", "lab", "lint", "test", "test-qemu10", "test-host"}
 
 
-@pytest.mark.parametrize("target", ["develop", "lint", "sanitize", "fuzz", "test", "test-host"])
+@pytest.mark.parametrize(
+    "target", ["develop", "lint", "sanitize", "fuzz", "test", "test-qemu10", "test-host"]
+)
 def test_a_failed_stage_fails_the_gate_and_keeps_the_base(checkout, target):
     commit(checkout, **{"tests/test_b.py": "def test_b(): pass\n"})
     (checkout.root.parent / f"notes.{target}").touch()

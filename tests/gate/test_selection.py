@@ -85,7 +85,7 @@ def test_a_change_chooses_the_checks_that_reach_it(tmp_path, changed, expected):
         (tmp_path / name).write_text(text)
     chosen = checks.for_change(checks.all_checks(SAMPLE), Selection(tmp_path, SAMPLE, [changed]))
     names = {Path(check).stem.removeprefix("test_") for check in chosen}
-    assert names == {"lint", "quick", "hosts", *expected}
+    assert names == {"lint", "quick", "qemu10", "hosts", *expected}
 
 
 def test_the_table_names_only_what_exists():
