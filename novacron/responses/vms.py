@@ -178,6 +178,8 @@ class Vm(OtherSettings, VmSummary):
     """The UUID that the guest sees: the setting uuid, or else the VM's id."""
     generation_id: NotRequired[str | None]
     """The VM generation ID, which changes when the guest's time goes back; null without vmgenid."""
+    cpu_warning: NotRequired[str]
+    """What the guest lacks of its CPU model, and whether the next start repairs that; or empty."""
     secure_boot_certificates: NotRequired[list[str]]
     """With Secure Boot, the names of the certificates in the VM's own db."""
     secure_boot_warning: NotRequired[str]

@@ -18,7 +18,14 @@ from novacron.orchestration.networks.firewall_rules import (
     parse_traffic,
 )
 from novacron.parsing.address import join_address
-from novacron.placement.processors import AUTO, LEVELS, MITIGATIONS, expand_model, features
+from novacron.placement.processors import (
+    AUTO,
+    LEVELS,
+    MITIGATIONS,
+    expand_model,
+    features,
+    repair_model,
+)
 from novacron.vm.spec import FirewallRule
 
 _BOOLEANS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
@@ -171,4 +178,4 @@ def same_cpu_model(wanted: str, current: str | None) -> bool:
     # A flag that the operator turned off is missing, although the nodes had it.
     named = {flag.lstrip("+-").partition("=")[0] for flag in wanted.lower().split(",")[1:]}
     expanded = expand_model(wanted.strip(",") or AUTO, [offered | named])
-    return expanded.lower() == (current or "").lower()
+    return expanded.lower() == repair_model(current or "").lower()

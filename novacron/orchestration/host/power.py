@@ -12,6 +12,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
+from novacron.orchestration.host import cold_starts
 from novacron.orchestration.host.admission import Purpose, VmAdmission
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
@@ -208,25 +209,18 @@ class VmPower:
         return updated if is_saved else vm.model_copy(update={"taken": taken})
 
     async def make_bootable(self, vm: Vm) -> Vm:
-        """Switch a VM that is about to boot to a machine type that this QEMU has, and save it."""
+        """Give a VM that is about to boot the hardware changes that wait for that, and save them."""
         qemu = (await self._hypervisor.capabilities()).qemu
-        machine_type = bootable_machine_type(qemu, vm.machine_type, vm.chipset)
-        if machine_type == vm.machine_type:
+        if (changed := cold_starts.for_cold_start(vm, qemu)) is vm:
             return vm
-        log.warning(
-            "QEMU %s lacks machine type %s; the VM now uses %s",
-            qemu.text,
-            vm.machine_type,
-            machine_type,
-            extra={"vm": vm.name},
-        )
-        change = {"machine_type": machine_type}
+        for change in cold_starts.describe_changes(vm, changed, qemu):
+            log.warning("%s", change, extra={"vm": vm.name})
         saved = self._inventory.vms.get(vm.id)
         if saved is vm:
-            return await self._inventory.save(vm.model_copy(update=change))
+            return await self._inventory.save(changed)
         if saved is not None:
-            await self._inventory.save(saved.model_copy(update=change))
-        return vm.model_copy(update=change)
+            await self._inventory.save(cold_starts.for_cold_start(saved, qemu))
+        return changed
 
     async def open_disks(self, vm: Vm, *, incoming: bool = False) -> Guest:
         """Start a QEMU that only opens the disks of *vm*, using no guest memory or ports.

@@ -1,17 +1,82 @@
-"""Checks the CPU model of a new or edited VM against this host's QEMU."""
+"""Checks the CPU model of a new or edited VM against this host's QEMU, and against its guest."""
 
 from __future__ import annotations
 
+import contextlib
 import logging
+from weakref import WeakKeyDictionary
 
-from novacron.placement.processors import NAMED_LEVELS, level_of
-from novacron.vm.errors import VmInvalidError
+import trio
+
+from novacron.orchestration.host.cold_starts import next_cpu_model
+from novacron.pacing.timeouts import hang_timeout
+from novacron.placement.processors import (
+    NAMED_LEVELS,
+    flag_values,
+    level_of,
+    prerequisites,
+    repair_model,
+)
+from novacron.vm.devices.registry import devices_of
+from novacron.vm.devices.windows import HyperV
+from novacron.vm.errors import VmError, VmInvalidError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_models import normalize_model
 from novacron.vm.qemu.cpu_probe import CpuProbeError
+from novacron.vm.qemu.features import GuestCpu, query_guest_cpu
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Vm
 
 log = logging.getLogger("novacron.vm")
+
+QUERY_SECONDS = hang_timeout(1.0)
+"""How long a VM's view waits for QEMU, before it goes without the features that are missing."""
+
+
+class CpuWarnings:
+    """Says where a guest's CPU falls short of what the view of its VM lists."""
+
+    def __init__(self, hypervisor: Hypervisor) -> None:
+        self._hypervisor = hypervisor
+        self._cpus: WeakKeyDictionary[Guest, GuestCpu] = WeakKeyDictionary()
+        """A running QEMU never changes its CPU, so it is queried once."""
+
+    async def describe(self, vm: Vm, guest: Guest | None) -> str:
+        """Return the warning for *vm*, or an empty string. *guest* is None unless it runs."""
+        warnings = [_describe_repair(vm)]
+        if guest is not None:
+            running = await self._hypervisor.hardware(vm)
+            if unusable := await self._unusable_features(guest, running.cpu_model):
+                warnings.append(
+                    f"the guest runs without {', '.join(unusable)}: this host lacks them, or the "
+                    "CPU model lacks a feature that they depend on"
+                )
+            is_emulated = self._hypervisor.accelerator_name == "tcg"
+            if is_emulated and any(isinstance(one, HyperV) for one in devices_of(running)):
+                warnings.append("the guest runs without the Hyper-V features, which need KVM")
+        return "; ".join(filter(None, warnings))
+
+    async def _unusable_features(self, guest: Guest, model: str) -> list[str]:
+        if model in ("", CPU_MODEL):
+            return []
+        if guest not in self._cpus and guest.state in ("running", "paused"):
+            with trio.move_on_after(QUERY_SECONDS), contextlib.suppress(VmError):
+                self._cpus[guest] = await query_guest_cpu(guest, model)
+        if (cpu := self._cpus.get(guest)) is None:
+            return []
+        listed = (flag for flag, value in flag_values(model).items() if value == "on")
+        stranded = {flag for flag in listed if not cpu.features.issuperset(prerequisites(flag))}
+        return sorted(cpu.unavailable | stranded)
+
+
+def _describe_repair(vm: Vm) -> str:
+    if repair_model(vm.cpu_model) == vm.cpu_model:
+        return ""
+    problem = "the CPU model hides XSAVE or AVX from the guest"
+    if next_cpu_model(vm) == vm.cpu_model:
+        return f"{problem}, and is too long to be repaired: set a shorter one with --cpu-model"
+    return f"{problem}; it is repaired when the VM is next started or restarted from the host"
 
 
 async def checked_cpu_model(hypervisor: Hypervisor, text: str) -> str:

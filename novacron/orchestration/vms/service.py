@@ -16,7 +16,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.vms.blueprint import apply_edit, build_vm, needs_restart, outline_vm
-from novacron.orchestration.vms.cpu_model import checked_cpu_model
+from novacron.orchestration.vms.cpu_model import CpuWarnings, checked_cpu_model
 from novacron.orchestration.vms.device_models import (
     check_boot_disk,
     check_same_models,
@@ -63,6 +63,7 @@ class VmService:
         self._inventory = host.inventory
         self._pools = host.pools
         self._hypervisor = host.hypervisor
+        self._cpu_warnings = CpuWarnings(host.hypervisor)
         self._power = host.power
         self._admission = host.admission
         self._tasks = host.tasks
@@ -125,6 +126,7 @@ class VmService:
         copied_at = shown["replica"]["copied_at"] if shown["replica"] else None
         certificates, warning = await describe_secure_boot(self._pools, vm)
         return shown | {
+            "cpu_warning": await self._cpu_warnings.describe(vm, self._power.running_guest(vm.id)),
             "secure_boot_certificates": certificates,
             "secure_boot_warning": warning,
             "live_restore": live_restore_view(vm, self._live_restores.loaded),

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     class _ListedSettings(responses.ListedSettings, closed=True): ...
 
     class _OtherSettings(responses.OtherSettings, total=False):
+        cpu_warning: Never
         live_restore: Never
         secure_boot_certificates: Never
         secure_boot_warning: Never

@@ -86,9 +86,10 @@ def test_an_emulated_kernel_does_not_count_a_late_timer():
     assert values(line(machine(kernel="k")), "append") == ["no_timer_check"]
 
 
-def ask_qemu(arguments, command):
+def ask_qemu(arguments, command, **parameters):
     """The answer of a real QEMU whose guest never runs."""
-    requests = [{"execute": "qmp_capabilities"}, {"execute": command, "id": 1}, {"execute": "quit"}]
+    query = {"execute": command, "arguments": parameters, "id": 1}
+    requests = [{"execute": "qmp_capabilities"}, query, {"execute": "quit"}]
     done = subprocess.run(
         [PROGRAM, "-S", "-nodefaults", "-display", "none", "-qmp", "stdio", *arguments],
         input="\n".join(map(json.dumps, requests)),
