@@ -41,6 +41,7 @@ from novacron.vm.networks.drivers import driver_of, with_live_settings
 from novacron.vm.passthrough.allocator import PciAllocator
 from novacron.vm.pool_access import PoolAccess, fencing_drivers
 from novacron.vm.qemu import (
+    address_space,
     allowances,
     command_line,
     error_log,
@@ -189,6 +190,9 @@ class Hypervisor:
         async with self.pci.allocating(vm) as devices:
             capabilities = await self.capabilities()
             qemu, accelerator = capabilities.qemu, capabilities.accelerator.name
+            if not incoming or disks_only:
+                size = command_line.memory_bytes(vm, accelerator, qemu.version)
+                vm = vm.model_copy(update={"address_bits": address_space.bits_at_boot(vm, size)})
             context = LaunchContext(
                 qemu.version,
                 accelerator,

@@ -192,6 +192,9 @@ class Hardware(Stored, HardwareSettings):
     portable_nics: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
     """Whether the NICs offer no feature that depends on the host, as in every guest that this
     release boots. A guest that an earlier one booted may use some, and resumes only with them."""
+    address_bits: Annotated[int, Since(8, "about 1 TiB of memory or more"), OMITTED_IF_EMPTY] = 0
+    """The physical address width that a very large guest booted with; 0 if every release derives
+    the same from its memory. See ``qemu/address_space.py``."""
 
     def published_ports(self) -> list[Publish]:
         """Return the ports that QEMU forwards from this host, which are those of user NICs."""

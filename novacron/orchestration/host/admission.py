@@ -47,6 +47,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks import tap
+from novacron.vm.qemu.address_space import check_bootable
 from novacron.vm.qemu.allowances import guest_capacity_bytes
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
@@ -452,6 +453,9 @@ class VmAdmission:
         # Each by itself, so that a VM from a larger host can be reduced in two steps.
         if request.runs or request.changes(lambda vm: vm.memory_bytes):
             self._check_memory_size(request.vm, request.purpose)
+        is_resized = request.changes(lambda vm: (vm.memory_bytes, vm.cpu_model))
+        if (request.runs or is_resized) and not request.saved_memory:
+            check_bootable(request.vm)
         if request.runs or request.changes(lambda vm: vm.cpus):
             self._check_vcpu_count(request.vm, request.purpose)
         if request.runs:

@@ -11,7 +11,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from novacron.record import Record
-from novacron.units import GIB, KIB, MIB
+from novacron.units import KIB, MIB
+from novacron.vm.qemu import address_space
 from novacron.vm.spec import Vm
 
 CONSOLE, AGENT, MONITOR, OPERATORS_MONITOR, SCREEN = "console", "agent", "qmp", "monitor", "screen"
@@ -30,8 +31,6 @@ depend on any feature that it has seen, so a newer model is the operator's choic
 
 SANDBOX = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 TCG_PADDING_BYTES = 8 * KIB
-LARGEST_40_BIT_GUEST_BYTES = 1009 * GIB
-"""QEMU's default of 40 address bits ends here: more would reach the range that AMD reserves below 1 TiB."""
 
 
 Option = tuple[str, str | None]
@@ -84,7 +83,7 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
         ("uuid", vm.id),
         ("machine", ",".join(machine)),
         ("accel", qemu.accelerator + (",thread=multi" if qemu.accelerator == "tcg" else "")),
-        ("cpu", (vm.cpu_model or CPU_MODEL) + _physical_address_bits(vm)),
+        ("cpu", (vm.cpu_model or CPU_MODEL) + address_space.cpu_properties(vm)),
         ("smp", f"cpus={vm.cpus}"),
         ("m", f"size={size // KIB}K"),
         ("object", _memory_backend(size, qemu)),
@@ -114,15 +113,6 @@ def _memory_backend(size: int, qemu: Invocation) -> str:
         return f"memory-backend-file,id={RAM_ID},size={size},share=on,mem-path={path}"
     backend = f"memory-backend-ram,id={RAM_ID},size={size},dump=off"
     return backend + (",reserve=off" if qemu.noreserve else "")
-
-
-def _physical_address_bits(vm: Vm) -> str:
-    """Return ``phys-bits`` for a very large guest, from its RAM size alone so all hosts agree."""
-    if vm.memory_bytes <= LARGEST_40_BIT_GUEST_BYTES:
-        return ""
-    # On an AMD vCPU the memory begins at 1 TiB. PCI devices are mapped above it.
-    highest_address = 1024 * GIB + vm.memory_bytes + 64 * GIB
-    return f",phys-bits={highest_address.bit_length()}"
 
 
 def _exit_on_guest_panic_options(version: tuple[int, int]) -> Sequence[tuple[str, str]]:

@@ -1,0 +1,72 @@
+"""The physical address width of a guest with about a terabyte of RAM or more. Pure.
+
+The width is chosen when the guest boots, and is then part of the hardware that migrations and
+memory snapshots carry.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from novacron.parsing.text import format_size
+from novacron.units import GIB
+from novacron.vm.errors import VmInvalidError
+from novacron.vm.spec import Hardware, Vm
+
+MAX_MEMORY_BYTES: Final = 8192 * GIB
+"""The RAM above 4 GiB is one memory slot of KVM, which takes less than 2**31 pages."""
+
+_LARGEST_WITH_40_BITS: Final = {"i440fx": 1009 * GIB, "q35": 978 * GIB}
+"""AMD reserves the addresses from 1012 GiB to 1 TiB. Below that must fit the RAM, the gap below
+4 GiB (1 GiB on i440fx, 2 on q35) and the 64-bit PCI window (2 GiB on i440fx, 32 on q35)."""
+_LARGEST_UEFI_WITH_40_BITS: Final = 991 * GIB
+"""OVMF's own PCI window takes 32 GiB, and is aligned to its size."""
+_RELEASED_BOUND_BYTES: Final = 1009 * GIB
+"""Above this, releases before spec version 8 widen every guest, and give it no 1 GiB pages."""
+
+
+def bits_at_boot(hardware: Hardware, ram_bytes: int) -> int:
+    """Return ``address_bits`` for a guest that boots with *ram_bytes*, which include any padding."""
+    is_uefi, largest = hardware.firmware == "uefi", _LARGEST_WITH_40_BITS[hardware.chipset]
+    if ram_bytes <= (min(largest, _LARGEST_UEFI_WITH_40_BITS) if is_uefi else largest):
+        return 0
+    chosen = re.findall(r",phys[-_]bits=([1-9]\d)\b", hardware.cpu_model)
+    bits = max([_needed_bits(hardware), *map(int, chosen)])
+    # A guest that earlier releases would build alike stays free to migrate to them.
+    return 0 if bits == _released_bits(hardware) and not is_uefi else bits
+
+
+def cpu_properties(hardware: Hardware) -> str:
+    """Return what follows the model in QEMU's ``-cpu``."""
+    bits = hardware.address_bits or _released_bits(hardware)
+    # Without 1 GiB pages OVMF uses at most 40 bits, and hangs if there is RAM above them.
+    pages = ",pdpe1gb=on" if hardware.address_bits and hardware.firmware == "uefi" else ""
+    return f"{pages},phys-bits={bits}" if bits else ""
+
+
+def check_bootable(vm: Vm) -> None:
+    """Raise VmInvalidError if the guest could not address its RAM on any host."""
+    what = f"{vm.name} cannot have {format_size(vm.memory_bytes)} of memory"
+    if vm.memory_bytes > MAX_MEMORY_BYTES:
+        raise VmInvalidError(
+            what,
+            why=f"KVM maps at most {format_size(MAX_MEMORY_BYTES)} for a VM without a NUMA layout",
+            remedy="choose less with --memory",
+        )
+    needs_large_pages = vm.firmware == "uefi" and vm.memory_bytes > _LARGEST_UEFI_WITH_40_BITS
+    if needs_large_pages and re.search(r",(-pdpe1gb|pdpe1gb=off)\b", vm.cpu_model):
+        raise VmInvalidError(
+            what,
+            why="UEFI needs 1 GiB pages to address it, and the CPU model turns pdpe1gb off",
+            remedy="set --cpu-model without that flag, or choose less with --memory",
+        )
+
+
+def _released_bits(hardware: Hardware) -> int:
+    return _needed_bits(hardware) if hardware.memory_bytes > _RELEASED_BOUND_BYTES else 0
+
+
+def _needed_bits(hardware: Hardware) -> int:
+    # On an AMD vCPU the memory begins at 1 TiB. PCI devices are mapped above it.
+    return (1024 * GIB + hardware.memory_bytes + 64 * GIB).bit_length()
