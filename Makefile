@@ -85,6 +85,7 @@ test-guest: lab ## Test PCI passthrough, WireGuard and VLANs in the guest kernel
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)
 	@tests/install-packages mmdebstrap:mmdebstrap
 	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py $(ARGS) || [ $$? = 5 ]
+	@$(BIN)/python -m pytest -v tests/guest/every_hardware.py tests/guest/memtest_migrations.py $(ARGS) || [ $$? = 5 ]
 	@tests/lab/prepare
 	@$(BIN)/python -m pytest -v tests/guest/emulated_devices.py tests/guest/generation_id.py $(ARGS) || [ $$? = 5 ]
 	@exec $(BIN)/python -m pytest -v tests/guest/debian_guest.py $(ARGS)

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
+
 import pytest
 
+from guest.build import APPEND, build
+from tests.guest.hardware_report import SCRIPT, assert_guest_matches
 from tests.host import guests
 from tests.host.hosts import Site, wait_for
 from tests.host.matrix.emulated_host import EmulatedHost
@@ -27,6 +31,8 @@ def host(site: Site) -> EmulatedHost:
     template.install()
     guests.put_counter_image(template, "counter.qcow2")
     template.novacron("image import counter.qcow2")
+    for file, name in zip(build(print), ("kernel", "initrd"), strict=True):
+        template.put(file, name)
     template.follow("Pool locations")
     template.configure(
         api={"tls": "on"}, vm={"pools": {"team": "/srv/vms"}, "shared_pools": ["team"]}
@@ -59,6 +65,26 @@ def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
     assert has_memory_limit(host, *host.qemu_pids())
     # A single node gives the best model too, with the mitigation that the emulated CPU has.
     assert {"+avx2", "+virt-ssbd"} <= set(host.json("vm show web")["cpu_model"].split(","))
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--cpu-model auto",
+        # Linux prefers KVM's own interface to Hyper-V's, unless that is hidden.
+        "--cpu-model x86-64-v2,kvm=off --hyperv on --chipset q35",
+    ],
+)
+def test_a_guest_finds_the_hardware_that_is_shown(host: EmulatedHost, options: str) -> None:
+    boot = f"--kernel kernel --initrd initrd --append {shlex.quote(APPEND)}"
+    host.novacron(f"vm create asked {boot} --memory 256M {options}")
+    try:
+        guests.wait_for_agent(host, "asked")
+        shown = host.json("vm show asked")
+        assert (shown["accelerator"], shown["cpu_warning"]) == ("kvm", "")
+        assert_guest_matches(shown, guests.in_guest(host, "asked", SCRIPT))
+    finally:
+        host.novacron("vm delete asked --force")
 
 
 def test_the_doctor_finds_kvm(host: EmulatedHost) -> None:
