@@ -82,6 +82,7 @@ test-lab: lab ## Boot the guest kernel and run tests/lab/guest in it. ARGS: make
 
 test-guest: lab ## Test PCI passthrough, WireGuard and VLANs in the guest kernel, and a Debian cloud-init image (as root).
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/pci_passthrough.py)
+	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/large_disks.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)
 	@tests/install-packages mmdebstrap:mmdebstrap
 	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py $(ARGS) || [ $$? = 5 ]

@@ -17,9 +17,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Above all of a child's target fds, so that dup2 overwrites no source. */
-enum { MIN_TEMPORARY_FD = MAX_PASSED_FDS + 48 };
-
 struct child *child_find(const char *id)
 {
     for (size_t i = 0; i < launcher.children_count; i++)
@@ -88,9 +85,10 @@ static void setup_child_fds(const struct launch *launch, int memory, int *report
     from[count++] = memory >= 0 ? memory : null;
     for (size_t i = 1; i < launch->passed_count; i++)
         from[count++] = launch->passed[i];
-    *report = fcntl(*report, F_DUPFD_CLOEXEC, MIN_TEMPORARY_FD);
+    /* Above all of the child's target fds, so that dup2 overwrites no source. */
+    *report = fcntl(*report, F_DUPFD_CLOEXEC, count);
     for (int i = 0; i < count; i++)
-        from[i] = fcntl(from[i], F_DUPFD_CLOEXEC, MIN_TEMPORARY_FD);
+        from[i] = fcntl(from[i], F_DUPFD_CLOEXEC, count);
     /* All other fds are close-on-exec. */
     for (int i = 0; i < count; i++)
         if (dup2(from[i], i) != i)

@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -144,6 +145,32 @@ bool group_create(const struct launch *launch)
            write_cgroup_file(name, "memory.max",
                              launch->memory_max != NULL ? launch->memory_max : "max") &&
            write_cgroup_file(name, "cpu.max", launch->cpu_max != NULL ? launch->cpu_max : "max");
+}
+
+/* It never lowers the limit: that write would reclaim memory, and wait for the VM's disks. */
+bool group_raise_memory(const char *id, unsigned long long bytes, const char *swap)
+{
+    char name[NAME_SIZE], path[NAME_SIZE + 32], text[32] = "";
+    ssize_t size;
+    int file;
+
+    if (root < 0)
+        return true;
+    (void)snprintf(path, sizeof path, "%s/memory.max", format_cgroup_name(id, name));
+    file = openat(root, path, O_RDONLY | O_CLOEXEC);
+    if (file < 0)
+        return errno == ENOENT;
+    size = read(file, text, sizeof text - 1);
+    (void)close(file);
+    if (size <= 0)
+        return false;
+    if (strcmp(text, "max\n") != 0 && strtoull(text, NULL, 10) < bytes) {
+        (void)snprintf(text, sizeof text, "%llu", bytes);
+        if (!write_cgroup_file(name, "memory.max", text))
+            return false;
+    }
+    /* A kernel without swap accounting lacks the file. */
+    return write_cgroup_file(name, "memory.swap.max", swap) || errno == ENOENT;
 }
 
 void group_enter(const char *id)

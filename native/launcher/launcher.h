@@ -16,14 +16,15 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 7
+#define LAUNCHER_VERSION 8
 
 enum {
     MAX_CHILDREN = 4096,
     MAX_CLIENTS = 64,
     MAX_PACKET_BYTES = 131072,
     MAX_FIELDS = 2048,
-    MAX_PASSED_FDS = 80, /* The log, and a tap and vhost-net for 8 queues of 4 NICs. */
+    MAX_MESSAGE_FDS = 80,
+    MAX_PASSED_FDS = 2160, /* The log, and a tap and vhost-net for 255 queues of 4 NICs. */
     MAX_TEXT_BYTES = 512,
     ID_SIZE = 65,
     LIST_PAGE_ENTRIES = 500,
@@ -126,6 +127,8 @@ void groups_prepare(void);
 void groups_enter_leaf(void);
 /* Create the child's cgroup; returns whether the requested limits are in force. */
 bool group_create(const struct launch *launch);
+/* Raise memory.max to `bytes` and set memory.swap.max, where they exist. Fails with errno. */
+bool group_raise_memory(const char *id, unsigned long long bytes, const char *swap);
 void group_enter(const char *id);
 void group_remove(const char *id);
 

@@ -229,6 +229,62 @@ static bool id_is_valid(const char *id)
     return id[0] != '\0' && strlen(id) < ID_SIZE && id[strspn(id, letters)] == '\0';
 }
 
+/* Raise a memory limit, also an orphan's. Fields: name, bytes, and the limit for swap. */
+static void serve_limit(const struct request *request)
+{
+    if (request->count != 4 || !id_is_valid(request->fields[1]))
+        send_error(request->client, "invalid", "limit requires a name, bytes and a swap limit");
+    else if (!group_raise_memory(request->fields[1], strtoull(request->fields[2], NULL, 10),
+                                 request->fields[3]))
+        send_error(request->client, "failed", "cannot write to its cgroup: %s", strerror(errno));
+    else
+        request_respond(request->client, "ok", 2, -1);
+}
+
+/* Receive one message, and append its descriptors to the request's, which must have room. */
+static ssize_t receive(int from, struct request *request, char *bytes, size_t size, int *ret_flags)
+{
+    union {
+        struct cmsghdr header;
+        char bytes[CMSG_SPACE(MAX_MESSAGE_FDS * sizeof(int))];
+    } control;
+    struct iovec part = {.iov_base = bytes, .iov_len = size};
+    struct msghdr message = {.msg_iov = &part,
+                             .msg_iovlen = 1,
+                             .msg_control = &control,
+                             .msg_controllen = sizeof control};
+    ssize_t received = recvmsg(from, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
+
+    *ret_flags = message.msg_flags;
+    for (struct cmsghdr *header = received < 0 ? NULL : CMSG_FIRSTHDR(&message); header != NULL;
+         header = CMSG_NXTHDR(&message, header))
+        if (header->cmsg_level == SOL_SOCKET && header->cmsg_type == SCM_RIGHTS) {
+            size_t count = (header->cmsg_len - CMSG_LEN(0)) / sizeof(int);
+
+            memcpy(&request->passed[request->passed_count], CMSG_DATA(header), count * sizeof(int));
+            request->passed_count += count;
+        }
+    return received;
+}
+
+/* Replace the request's one descriptor, a socket, by those that wait in it: a message has room for
+ * too few. Returns whether it got them all. */
+static bool unpack_bundle(struct request *request)
+{
+    int bundle, flags = 0;
+    ssize_t size = 1;
+    char byte;
+
+    if (request->passed_count != 1)
+        return false;
+    bundle = request->passed[--request->passed_count];
+    while (size > 0 && (flags & MSG_CTRUNC) == 0 &&
+           request->passed_count + MAX_MESSAGE_FDS <= MAX_PASSED_FDS)
+        size = receive(bundle, request, &byte, 1, &flags);
+    (void)close(bundle);
+    return size == 0;
+}
+
 static const char *option_value(const char *option, const char *key)
 {
     size_t size = strlen(key);
@@ -239,7 +295,7 @@ static const char *option_value(const char *option, const char *key)
 /* Parse a `start` request into `launch`; returns NULL or the unmet requirement. */
 static const char *parse_launch(struct request *request, struct launch *launch)
 {
-    bool has_directory_fd = false;
+    bool has_directory_fd = false, has_bundle = false;
     size_t i;
 
     if (request->count < 2 || !id_is_valid(request->fields[1]))
@@ -250,7 +306,6 @@ static const char *parse_launch(struct request *request, struct launch *launch)
         .directory_fd = -1,
         .options = &request->fields[2],
         .passed = request->passed,
-        .passed_count = request->passed_count,
     };
     for (i = 2; i < request->count && strcmp(request->fields[i], "--") != 0; i++) {
         const char *value;
@@ -271,10 +326,15 @@ static const char *parse_launch(struct request *request, struct launch *launch)
             launch->memory_max = value;
         else if ((value = option_value(request->fields[i], "cpu_max")) != NULL)
             launch->cpu_max = value;
+        else if ((value = option_value(request->fields[i], "bundle")) != NULL)
+            has_bundle = value[0] == '1';
         else if (option_value(request->fields[i], "rw") == NULL &&
                  option_value(request->fields[i], "ro") == NULL)
             return "known options";
     }
+    if (has_bundle && !unpack_bundle(request))
+        return "fewer descriptors, or a higher limit of open files";
+    launch->passed_count = request->passed_count;
     if (has_directory_fd && launch->passed_count == 0)
         return "a descriptor for directory_fd";
     if (has_directory_fd)
@@ -374,6 +434,8 @@ static void dispatch_request(struct request *request)
         serve_kill(request);
     else if (strcmp(name, "watch") == 0)
         serve_watch(request);
+    else if (strcmp(name, "limit") == 0)
+        serve_limit(request);
     else if (strcmp(name, "forget") == 0)
         serve_forget(request);
     else if (strcmp(name, "upgrade") == 0)
@@ -384,31 +446,15 @@ static void dispatch_request(struct request *request)
         send_error(request->client, "invalid", "unknown launcher request");
 }
 
-static void collect_passed_fds(struct request *request, struct msghdr *message)
-{
-    for (struct cmsghdr *header = CMSG_FIRSTHDR(message); header != NULL;
-         header = CMSG_NXTHDR(message, header))
-        if (header->cmsg_level == SOL_SOCKET && header->cmsg_type == SCM_RIGHTS) {
-            request->passed_count = (header->cmsg_len - CMSG_LEN(0)) / sizeof(int);
-            memcpy(request->passed, CMSG_DATA(header), request->passed_count * sizeof(int));
-        }
-}
-
 void request_serve(int client)
 {
     static char packet[MAX_PACKET_BYTES + 1];
     static struct request request;
-    union {
-        struct cmsghdr header;
-        char bytes[CMSG_SPACE(MAX_PASSED_FDS * sizeof(int))];
-    } control;
-    struct iovec part = {.iov_base = packet, .iov_len = MAX_PACKET_BYTES};
-    struct msghdr message = {.msg_iov = &part,
-                             .msg_iovlen = 1,
-                             .msg_control = &control,
-                             .msg_controllen = sizeof control};
-    ssize_t size = recvmsg(client, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
+    ssize_t size;
+    int flags;
 
+    request.passed_count = 0;
+    size = receive(client, &request, packet, MAX_PACKET_BYTES, &flags);
     if (size <= 0) {
         if (size == 0 || errno != EAGAIN)
             client_close(client);
@@ -418,17 +464,15 @@ void request_serve(int client)
     children_reap();
     request.client = client;
     request.count = 0;
-    request.passed_count = 0;
-    collect_passed_fds(&request, &message);
     packet[size] = '\0';
     for (char *field = packet; field <= packet + size && request.count < MAX_FIELDS;
          field += strlen(field) + 1)
         request.fields[request.count++] = field;
     request.fields[request.count] = NULL;
-    if ((message.msg_flags & (MSG_TRUNC | MSG_CTRUNC)) != 0 || request.count == MAX_FIELDS)
+    if ((flags & (MSG_TRUNC | MSG_CTRUNC)) != 0 || request.count == MAX_FIELDS)
         send_error(client, "invalid",
                    "a request is limited to %d bytes, %d fields and %d descriptors",
-                   MAX_PACKET_BYTES, MAX_FIELDS - 1, MAX_PASSED_FDS);
+                   MAX_PACKET_BYTES, MAX_FIELDS - 1, MAX_MESSAGE_FDS);
     else
         dispatch_request(&request);
     for (size_t i = 0; i < request.passed_count; i++)

@@ -54,12 +54,14 @@ from novacron.vm.qemu import (
 )
 from novacron.vm.qemu.accelerator import Accelerator, choose
 from novacron.vm.qemu.aio_probe import AioProbe
+from novacron.vm.qemu.allowances import OpenDisk
 from novacron.vm.qemu.command_line import Invocation
 from novacron.vm.qemu.cpu_probe import CpuProbe
 from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.installation import Qemu, QemuLocator
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
+from novacron.vm.qemu.memory_limit import MemoryLimit
 from novacron.vm.qemu.processes import Process
 from novacron.vm.qemu.ram_padding import incoming_is_padded
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
@@ -262,7 +264,7 @@ class Hypervisor:
             with contextlib.suppress(VmError):
                 await self._launcher.ensure()
         io = await self._aio.choose(qemu, registry.writable_disks(vm), direct=bound)
-        images = await self._readable_images(vm, sandbox.read_only)
+        images, disks = await self._files_to_open(vm, sandbox.read_only)
         descriptors: list[int] = []
         try:
             opened_pools = {vm.pool, *(disk.pool for disk in vm.disks)}
@@ -279,7 +281,7 @@ class Hypervisor:
                 read_write=tuple(map(str, sandbox.read_write)),
                 read_only=images,
                 descriptors=tuple(descriptors),
-                memory_max=allowances.memory_limit_bytes(size, vm.cpus),
+                memory_max=allowances.memory_limit_bytes(size, vm.cpus, disks),
                 cpu_max=allowances.cpu_limit(vm.cpus),
                 bound=bound,
                 deadline=deadline,
@@ -303,14 +305,18 @@ class Hypervisor:
                 await trio.to_thread.run_sync(run_records.mark_confined, directory, process)
         return self.adopt(vm, process)
 
-    async def _readable_images(self, vm: Vm, named: Sequence[Path]) -> tuple[str, ...]:
-        """Return the *named* files and the base images of the VM's disks: no other project's."""
-        paths = set(map(str, named))
+    async def _files_to_open(
+        self, vm: Vm, named: Sequence[Path]
+    ) -> tuple[tuple[str, ...], list[OpenDisk]]:
+        """Return the *named* files and the VM's base images (no other project's), and its disks."""
+        paths, disks = set(map(str, named)), []
         for disk in registry.writable_disks(vm):
-            if disk.restoring is None:
-                paths |= {file.path for file in await self.backing_files(disk) if file.is_image}
+            files = [] if disk.restoring else await self.backing_files(disk)
+            paths |= {file.path for file in files if file.is_image}
+            count = len(disk.restoring.files if disk.restoring else files)
+            disks.append(OpenDisk(disk.size_bytes, 1, count))
         # Of a missing file, QEMU says what it is needed for.
-        return tuple([path for path in sorted(paths) if await trio.Path(path).exists()])
+        return tuple([path for path in sorted(paths) if await trio.Path(path).exists()]), disks
 
     @property
     def tap_sources(self) -> TapSources:
@@ -543,6 +549,20 @@ class Hypervisor:
             bridged=any(nic.kind != "user" for nic in vm.nics),
             user_netdev=user_netdev_id(vm),
             memory_bytes=vm.memory_bytes,
+            memory_limit=self._memory_limit(vm),
+        )
+
+    def _memory_limit(self, vm: Vm) -> MemoryLimit | None:
+        if not self._launcher.is_service:
+            return None  # It shares the node's cgroup, and so makes none for VMs.
+        # At its limit a VM would swap its RAM out in favour of its own page cache, on an empty host.
+        swap = self._settings.memory_overcommit > 1
+        disks = registry.writable_disks(vm)
+        return MemoryLimit(
+            vm.name,
+            allowances.memory_limit_bytes(vm.memory_bytes, vm.cpus),
+            {registry.drive_of(disk).device_id: disk.size_bytes for disk in disks},
+            partial(self._launcher.raise_memory_limit, vm.id, swap=swap),
         )
 
 

@@ -10,7 +10,7 @@ from novacron.vm.devices import pci
 from novacron.vm.devices.boot_order import boot_arguments
 from novacron.vm.devices.device import LaunchContext, Sandbox, with_failover_options
 from novacron.vm.devices.drive import Drive, VirtioDrive
-from novacron.vm.qemu.disk_io import DiskIo
+from novacron.vm.qemu.disk_io import MAX_CACHED_DISK_BYTES, DiskIo, table_cache_options
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import backup_chains
 from novacron.vm.storage.drivers import driver_for
@@ -49,6 +49,9 @@ class WritableDisk(Drive):
         assert node is not None
         if path := node["file"].get("filename"):
             node["file"] |= io.file_options(path)
+        if node["driver"] == "qcow2":
+            # An archive may bring smaller clusters, but hardly for a disk of that size.
+            node |= table_cache_options(own_clusters=self.disk.size_bytes > MAX_CACHED_DISK_BYTES)
         if self.disk.restoring is not None:
             node["backing"] = backup_chains.backing_node(self.disk)
         # Blocks that the guest discards or zeroes take no space on the host.

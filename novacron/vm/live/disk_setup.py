@@ -13,6 +13,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import START_MARKER, START_TIMEOUT_SECONDS, Hypervisor
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
 from novacron.vm.pool_access import written_pools
+from novacron.vm.qemu.allowances import OpenDisk
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.driver import BackingFile
@@ -86,14 +87,18 @@ async def open_disk(
 ) -> None:
     """Open the volume of *disk* as the block node *name*, by default that of its drive."""
     node = await hypervisor.blockdev(vm, disk, await guest.disk_io())
+    files = await hypervisor.backing_files(disk)
+    if guest.memory_limit is not None:
+        opened = OpenDisk(disk.size_bytes, 1, len(files))
+        await guest.memory_limit.make_room_for_disk(guest.execute, drive_of(disk).device_id, opened)
     if name:
         node["node-name"] = name
         node["file"].pop("locking", None)  # No former QEMU has this new volume open.
-    elif path := node["file"].get("filename"):
-        files = await hypervisor.backing_files(disk)
+    elif (path := node["file"].get("filename")) and (
         # QEMU's sandbox has only the images that it was started with.
-        if any(file.is_image for file in files) or await guest.passed_files.passes(path):
-            await _pass_backing_files(guest, node, files)
+        any(file.is_image for file in files) or await guest.passed_files.passes(path)
+    ):
+        await _pass_backing_files(guest, node, files)
     await add_node(hypervisor, guest, vm, disk.pool, node)
 
 

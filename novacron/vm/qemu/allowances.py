@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from novacron.record import Record
 from novacron.units import GIB, MIB
+from novacron.vm.qemu import disk_io
 
 QEMU_BYTES = 512 * MIB  # for QEMU itself; emulation keeps translated code
-DISK_IO_BYTES = 256 * MIB  # for qcow2's caches, the buffers of block jobs, and writes in flight
+DISK_IO_BYTES = 256 * MIB  # for writes in flight, and a backup's buffers
+DISK_BYTES = 96 * MIB  # for a disk's block jobs, and librbd's cache or that of its base image
+FILE_BYTES = MIB  # for an open qcow2 file's first-level table and reference counts
+DEFAULT_CACHE_DISK_BYTES = 256 * GIB  # what QEMU's default table cache of 32 MiB covers
+BITMAPS_PER_FILE = 8  # of backup targets, sites, the replica and block jobs
+DISK_BYTES_PER_BITMAP_BYTE = 8 * disk_io.CLUSTER_BYTES
 QEMU_CPUS = 2.0  # for the main thread, which serves the disks, and for a migration
 NETWORK_CPUS_PER_VCPU = 0.25  # vhost-net's threads count towards the VM
 VCPU_BYTES = 8 * MIB  # for a vCPU's thread, its queues and KVM's state
@@ -15,10 +24,36 @@ the memory is shared, and 2 MiB of KVM's tables. This rounds them up to 8 MiB.""
 SECONDS_PER_GIB = 1.0  # to map or free a guest's memory, page by page, on a busy host
 
 
-def memory_limit_bytes(guest_bytes: int, vcpus: int) -> int:
+class OpenDisk(Record):
+    """A disk, and how many files QEMU has open for it."""
+
+    size_bytes: int
+    written_files: int
+    """Those that it opened for writing, with :func:`disk_io.table_cache_options`."""
+    backing_files: int
+
+
+def memory_limit_bytes(guest_bytes: int, vcpus: int, disks: Iterable[OpenDisk] = ()) -> int:
     """Return a VM's cgroup ``memory.max``; page tables count twice as a margin against OOM."""
     tables = guest_bytes // GUEST_BYTES_PER_TABLE_BYTE
-    return guest_bytes + 2 * tables + QEMU_BYTES + DISK_IO_BYTES + vcpus * VCPU_BYTES
+    own_bytes = QEMU_BYTES + DISK_IO_BYTES + vcpus * VCPU_BYTES
+    return guest_bytes + 2 * tables + own_bytes + disks_bytes(disks)
+
+
+def disks_bytes(disks: Iterable[OpenDisk]) -> int:
+    """Return the memory that QEMU takes for *disks* once the guest has used all of them."""
+    return sum(
+        DISK_BYTES
+        + disk.written_files * file_bytes(disk.size_bytes)
+        + disk.backing_files * file_bytes(disk.size_bytes, DEFAULT_CACHE_DISK_BYTES)
+        for disk in disks
+    )
+
+
+def file_bytes(size_bytes: int, covered_bytes: int = disk_io.MAX_CACHED_DISK_BYTES) -> int:
+    """Return the memory for one file of a disk, whose table cache covers up to *covered_bytes*."""
+    cache_bytes = min(size_bytes, covered_bytes) // disk_io.DISK_BYTES_PER_TABLE_BYTE
+    return FILE_BYTES + cache_bytes + BITMAPS_PER_FILE * size_bytes // DISK_BYTES_PER_BITMAP_BYTE
 
 
 def cpu_limit(vcpus: int) -> float:

@@ -25,6 +25,7 @@ from novacron.vm.qemu.disk_io import DiskIo, of_process
 from novacron.vm.qemu.forward import open_port
 from novacron.vm.qemu.freeze import FilesystemFreezer
 from novacron.vm.qemu.guest_agent import GuestAgent
+from novacron.vm.qemu.memory_limit import MemoryLimit
 from novacron.vm.qemu.passed_files import PassedFiles
 from novacron.vm.qemu.processes import Process, is_running, wait_for_exit
 from novacron.vm.qemu.qmp import QmpError, QmpMonitor
@@ -86,6 +87,7 @@ class Guest:
         bridged: bool = False,
         user_netdev: str | None = None,
         memory_bytes: int = 0,
+        memory_limit: MemoryLimit | None = None,
     ) -> None:
         self.id = id
         self.name = name
@@ -140,6 +142,8 @@ class Guest:
         self._on_change = on_change
         self._kill = kill
         self.memory_bytes = memory_bytes
+        self.memory_limit = memory_limit
+        """None where the launcher sets no limits."""
         self._monitor: QmpMonitor | None = None
         self._connected = trio.Event()
         self.next_event = trio.Event()  # set by the next QMP event, and then replaced
@@ -218,6 +222,8 @@ class Guest:
                     return
                 await self._poll_qemu_run_state(monitor)
                 self._connected.set()
+                if self.memory_limit is not None:
+                    nursery.start_soon(self.memory_limit.follow, self.execute)
                 while True:
                     await trio.sleep(HEARTBEAT_SECONDS)
                     await self._poll_qemu_run_state(monitor)
@@ -396,6 +402,8 @@ class Guest:
         **options: Any,
     ) -> Any:
         """Run a QMP command (:meth:`QmpMonitor.execute`), by default waiting while QEMU is busy."""
+        if self.memory_limit is not None and arguments:
+            await self.memory_limit.make_room(self.execute, command, arguments)
         if self._monitor is None:
             raise VmUnresponsiveError(
                 f"cannot reach QEMU of {self.name}",

@@ -24,6 +24,7 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
+from novacron.system import descriptor_bundles
 from novacron.system.system_calls import memfd_create
 from novacron.system.unix_sockets import connect_socket
 from novacron.vm.errors import (
@@ -42,6 +43,8 @@ UNIT = "novacron-launcher.service"
 
 FIRST_CONFINING_VERSION = 7
 """From this version on, the launcher filters system calls and takes a directory as a descriptor."""
+FIRST_RAISING_VERSION = 8
+"""From this version on, it raises memory limits, and takes descriptors in a bundle."""
 REQUEST_TIMEOUT_SECONDS = hang_timeout(30.0)
 KILL_TIMEOUT_SECONDS = 1.0
 """How long a cancelled caller waits for the launcher to kill its program."""
@@ -109,6 +112,7 @@ class Launcher:
         self.run_root = data.root / "vm" / "run"
         """Has each VM's run directory, and is closed to QEMU's user."""
         self._start_lock = trio.Lock()
+        self._upgrade_lock = trio.Lock()
 
     @property
     def is_service(self) -> bool:
@@ -228,6 +232,10 @@ class Launcher:
                 opened.callback(os.close, directory)
                 fields.append("directory_fd=1")
                 descriptors.append(directory)
+            if len(descriptors) > descriptor_bundles.DESCRIPTORS_PER_MESSAGE:
+                descriptors = [descriptor_bundles.pack(descriptors)]
+                opened.callback(os.close, descriptors[0])
+                fields.append("bundle=1")
             response, _ = await self._request(
                 "start", *fields, "--", *launch.argv, descriptors=descriptors
             )
@@ -271,6 +279,22 @@ class Launcher:
         """
         known = () if process is None else (str(process.pid), str(process.started))
         await self._request("kill", id, str(int(number)), *known)
+
+    async def raise_memory_limit(self, id: str, limit_bytes: int, *, swap: bool) -> None:
+        """Raise a process's memory limit, if it has a lower one, and allow or forbid it to *swap*.
+
+        This also reaches a process that an earlier launcher started. Raises VmUnavailableError if the
+        launcher is from an earlier release and cannot be replaced.
+        """
+        async with self._upgrade_lock:
+            if (await self.hello())[0] < FIRST_RAISING_VERSION:
+                await self.ensure()
+            if (await self.hello())[0] < FIRST_RAISING_VERSION:
+                raise VmUnavailableError(
+                    "the VM launcher is from an earlier release",
+                    remedy=f"install this release's units, and run: systemctl reload {UNIT}",
+                )
+        await self._request("limit", id, str(limit_bytes), "max" if swap else "0")
 
     async def set_watchdog(self, ids: Sequence[str], deadline: float | None) -> set[str]:
         """Arm the watchdog to freeze these processes at *deadline* (CLOCK_BOOTTIME seconds).

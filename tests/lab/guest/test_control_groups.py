@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,6 +15,7 @@ from novacron.data_directory import DataDirectory
 from novacron.vm.qemu.launcher import PROGRAM, Child, Launch, Launcher
 from novacron.vm.qemu.processes import wait_for_exit
 from tests.vm.launching import nothing_left
+from tests.waiting import wait_until
 
 MOUNT = Path("/sys/fs/cgroup")
 MIB = 1024**2
@@ -81,3 +83,44 @@ async def test_an_older_landlock_confines_as_well(launcher: Launcher) -> None:
     said = (launcher.socket.parent / "log").read_text()
     assert said == "cat: /etc/passwd: Permission denied\nmine\n"
     assert os.listdir(launcher.socket.parent).count("made") == 0
+
+
+async def test_a_memory_limit_only_rises(launcher: Launcher, delegated: Path) -> None:
+    await start(launcher, "exec sleep 1000", memory_max=64 * MIB)
+    await launcher.upgrade()
+    for wanted_mib in (96, 32):
+        await launcher.raise_memory_limit("one", wanted_mib * MIB, swap=True)
+        assert (delegated / "machine-one/memory.max").read_text() == f"{96 * MIB}\n"
+    await launcher.raise_memory_limit("none", MIB, swap=True)
+
+
+@pytest.fixture
+def swap_space() -> Iterator[None]:
+    subprocess.run(["modprobe", "zram"], check=True)
+    Path("/sys/block/zram0/disksize").write_text("64M")
+    subprocess.run("mkswap -q /dev/zram0 && swapon /dev/zram0", shell=True, check=True)
+    yield
+    subprocess.run(["swapoff", "/dev/zram0"], check=True)
+    Path("/sys/block/zram0/reset").write_text("1")
+
+
+@pytest.mark.parametrize("swap", [True, False])
+async def test_its_own_reads_push_a_process_into_swap_only_where_that_is_allowed(
+    swap_space: None, launcher: Launcher, delegated: Path, swap: bool
+) -> None:
+    place, file = launcher.socket.parent, shutil.which("qemu-system-x86_64")
+    assert os.stat(file).st_size > 10 * MIB
+    # So that the file's pages are charged to this reader.
+    with open(file, "rb") as cached:
+        os.posix_fadvise(cached.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    # dd holds its 16 MiB until the pipe is read.
+    reads = f"head -c1; for _ in 1 2 3 4; do cat {file}; done >/dev/null; >done; exec sleep 1000"
+    script = f"until [ -e go ]; do sleep 1; done; dd if=/dev/zero bs=16M count=1 | ({reads})"
+    await start(launcher, script, memory_max=24 * MIB)
+    await launcher.raise_memory_limit("one", 24 * MIB, swap=swap)
+    (place / "go").touch()
+    wait_until((place / "done").exists, "the reads")
+    group = delegated / "machine-one"
+    assert "oom_kill 0" in (group / "memory.events").read_text()
+    assert "max 0" not in (group / "memory.events").read_text()
+    assert (int((group / "memory.swap.current").read_text()) > 0) == swap

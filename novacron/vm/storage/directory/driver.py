@@ -15,6 +15,7 @@ import trio
 
 from novacron.durable import fsync_directory
 from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.qemu.disk_io import table_cache_options
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import bitmaps, block_jobs, block_nodes, files, nbd, qcow2, qemu_img
 from novacron.vm.storage.bitmaps import Action
@@ -372,12 +373,12 @@ class DirectoryDriver(PoolDriver):
     async def switch_actions(self, guest: RunningVm, current: str, overlay: str) -> list[Action]:
         # QEMU's own node names begin with a character that it refuses from others.
         node, path = f"layer-{secrets.token_hex(8)}", str(self.pool.path_of(overlay))
-        # An overlay inherits the cache mode, but not ``aio``.
-        options = await guest.file_options(path)
-        file = {"driver": "file", "filename": path, **options}
+        # An overlay inherits the cache mode, but neither ``aio`` nor the size of the table cache.
+        file = {"driver": "file", "filename": path, **await guest.file_options(path)}
+        options = {"file": file, **table_cache_options(own_clusters=True)}
         data = {
             "node-name": await self.require_node(guest, current),
-            "snapshot-file": "json:" + json.dumps({"file": file}) if options else path,
+            "snapshot-file": "json:" + json.dumps(options),
             "snapshot-node-name": node,
             "format": "qcow2",
             "mode": "existing",
