@@ -80,7 +80,7 @@ lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root 
 test-lab: lab ## Boot the guest kernel and run tests/lab/guest in it. ARGS: make test-lab ARGS="-k rxe".
 	@exec $(BIN)/python -m tests.lab.machine $(ARGS)
 
-test-guest: lab ## Test PCI passthrough, WireGuard and VLANs in the guest kernel, and a Debian cloud-init image (as root).
+test-guest: lab ## Test PCI passthrough, large disks, WireGuard and VLANs in the guest kernel, and a Debian cloud-init image (as root).
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/pci_passthrough.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/large_disks.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)

@@ -27,7 +27,7 @@ from novacron.system.unix_sockets import listener_pid
 from novacron.vm import companions
 from novacron.vm.devices import registry, tap_records
 from novacron.vm.devices.device import LaunchContext
-from novacron.vm.devices.nic import user_netdev_id
+from novacron.vm.devices.nic import nic_of, nics_of, user_netdev_id
 from novacron.vm.errors import (
     VmConflictError,
     VmError,
@@ -37,7 +37,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.driver import PortOpener, TapSources
-from novacron.vm.networks.drivers import driver_of, with_live_settings
+from novacron.vm.networks.drivers import with_live_settings
 from novacron.vm.passthrough.allocator import PciAllocator
 from novacron.vm.pool_access import PoolAccess, fencing_drivers
 from novacron.vm.qemu import (
@@ -102,6 +102,9 @@ class Hypervisor:
         ports: PortOpener | None = None,
     ) -> None:
         self._settings = settings
+        # At its limit, a VM swaps its RAM out for its own page cache, however empty the host is.
+        # Where overcommit needs the swap, disks bypass that cache instead.
+        self._lets_vms_swap = settings.memory_overcommit > 1
         self._pools = pools
         self._on_change = on_change
         self._qemu_locator = QemuLocator(settings.qemu)
@@ -263,7 +266,8 @@ class Hypervisor:
             # Nor can it open private RAM.
             with contextlib.suppress(VmError):
                 await self._launcher.ensure()
-        io = await self._aio.choose(qemu, registry.writable_disks(vm), direct=bound)
+        direct = bound or (self._launcher.is_service and self._lets_vms_swap)
+        io = await self._aio.choose(qemu, registry.writable_disks(vm), direct=direct)
         images, disks = await self._files_to_open(vm, sandbox.read_only)
         descriptors: list[int] = []
         try:
@@ -282,7 +286,7 @@ class Hypervisor:
                 read_only=images,
                 descriptors=tuple(descriptors),
                 memory_max=allowances.memory_limit_bytes(size, vm.cpus, disks),
-                cpu_max=allowances.cpu_limit(vm.cpus),
+                cpu_max=allowances.cpu_limit(vm.cpus, [nic.queues for nic in nics_of(vm)]),
                 bound=bound,
                 deadline=deadline,
             )
@@ -326,7 +330,7 @@ class Hypervisor:
         """Append the NICs' descriptors, for the caller to close; return the slots with vhost-net."""
         vhost_slots = set()
         for nic in vm.nics:
-            port = await driver_of(nic).open(vm, self.tap_sources)
+            port = await nic_of(nic, vm).driver.open(vm, self.tap_sources)
             descriptors += port.taps + port.vhosts
             await self.record_tap(vm, nic, port.taps)
             if port.vhosts:
@@ -555,14 +559,12 @@ class Hypervisor:
     def _memory_limit(self, vm: Vm) -> MemoryLimit | None:
         if not self._launcher.is_service:
             return None  # It shares the node's cgroup, and so makes none for VMs.
-        # At its limit a VM would swap its RAM out in favour of its own page cache, on an empty host.
-        swap = self._settings.memory_overcommit > 1
         disks = registry.writable_disks(vm)
         return MemoryLimit(
             vm.name,
             allowances.memory_limit_bytes(vm.memory_bytes, vm.cpus),
             {registry.drive_of(disk).device_id: disk.size_bytes for disk in disks},
-            partial(self._launcher.raise_memory_limit, vm.id, swap=swap),
+            partial(self._launcher.raise_memory_limit, vm.id, swap=self._lets_vms_swap),
         )
 
 

@@ -36,6 +36,7 @@ ABSENT_UUIDS: Final = (
 )
 """With these, SMBIOS says that there is no UUID."""
 MAX_PCI_DEVICES: Final = 8
+MAX_NIC_QUEUES: Final = 255  # one for each vCPU; a tap can have 256
 MANAGED_BY_VERSION: Final = 6  # the spec version of ``Vm.managed_by``
 
 DiskBus = Literal["virtio", "sata", "scsi"]
@@ -230,6 +231,24 @@ class HardwareSettings:
             listed=False,
         ),
     ] = "auto"
+    nic_queues: Annotated[
+        int,
+        Since(8, "--nic-queues"),
+        Setting(
+            "Queue pairs of each virtio NIC on a bridge or in a guest network, but no more than the "
+            "VM has vCPUs. 0: one on a bridge, and up to 8 in a guest network.",
+            Option(
+                "--nic-queues",
+                "queues of each virtio NIC, at most one per vCPU (0: one on a bridge, up to 8 in a "
+                "guest network)",
+                "hardware",
+                "N",
+            ),
+            listed=False,
+            ge=0,
+            le=MAX_NIC_QUEUES,
+        ),
+    ] = 0
     boot_order: Annotated[
         tuple[str, ...],
         Since(4, "a boot order"),

@@ -48,6 +48,8 @@ def _nic_fields(nic: responses.NicView, loopback_why: str) -> dict[str, object]:
         fields |= {"queues": nic["queues"], "anti_spoofing": nic["anti_spoofing"]}
         fields["rate_limit"] = format_bit_rate(limit) if limit else None
         fields["trunk"] = nic.get("trunk")
+    elif nic.get("queues", 1) > 1:
+        fields["queues"] = nic["queues"]
     elif nic["kind"] == "user" and nic.get("host_loopback", True):  # Always, on older releases.
         fields["host_loopback"] = "open"
     elif nic["kind"] == "user":

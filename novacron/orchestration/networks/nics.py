@@ -314,7 +314,7 @@ def _with_new_nic(vm: Vm, nic: Nic, managed_by: str | None) -> Vm:
 
 
 def _result(vm: Vm, nic: Nic, warning: str) -> responses.NicResult:
-    result: responses.NicResult = {"id": vm.id, "name": vm.name, "nic": nic_view(nic)}
+    result: responses.NicResult = {"id": vm.id, "name": vm.name, "nic": nic_view(nic, vm)}
     return result | {"warning": warning} if warning else result
 
 

@@ -355,10 +355,11 @@ class NicReservations:
 
     def _queues(self, vm: Vm, network: GuestNetwork) -> int:
         """Return a NIC's number of queues; without vhost-net one thread would serve them all."""
-        from novacron.vm.networks.description import MAX_QUEUES
+        from novacron.vm.networks.description import MAX_DEFAULT_QUEUES
 
         nodes = [one for one in self._topology.nodes.values() if network.id in one.ready]
-        return min(vm.cpus, MAX_QUEUES) if nodes and all(one.vhost_net for one in nodes) else 1
+        has_vhost = nodes and all(one.vhost_net for one in nodes)
+        return min(vm.cpus, MAX_DEFAULT_QUEUES) if has_vhost else 1
 
     @contextlib.asynccontextmanager
     async def _reserving(self, vm: Vm, drafts: Sequence[_Draft]) -> AsyncIterator[Vm]:

@@ -18,6 +18,7 @@ from novacron.parsing.text import format_size
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
 from novacron.vm.devices.cdrom import cdrom_disk
+from novacron.vm.devices.nic import check_queues_apply
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import cdrom_drives
 from novacron.vm.devices.seed import cloud_init_seed_disk
@@ -133,6 +134,8 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
         edited = with_checked_boot_order(edited)
     if request.disk_buses or edited.boot_order != vm.boot_order:
         check_boot_disk(edited)
+    if edited.nic_queues != vm.nic_queues:
+        check_queues_apply(edited)
     return inventory.with_current_names(edited)
 
 

@@ -31,6 +31,7 @@ from novacron.orchestration.vms.views import details, live_restore_view, summary
 from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
+from novacron.vm.devices.nic import check_queues_apply
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import hot_plug
@@ -161,6 +162,7 @@ class VmService:
         devices = [one.id for one in vm.nics]
         vm = vm.with_manager(request.managed_by, vm.id, *devices)
         check_boot_disk(vm)
+        check_queues_apply(vm)
         await self._admission.admit(vm, Purpose.CREATE, runs=request.start)
         async with self._reservations.creating(vm, request) as vm:
             return await self._provisioner.create(vm, start=request.start, caller=caller)

@@ -10,6 +10,7 @@ from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
 from novacron.parsing.project_names import project_of
 from novacron.vm.devices.boot_order import boot_name
+from novacron.vm.devices.nic import nic_of
 from novacron.vm.networks.trunks import format_trunk
 from novacron.vm.qemu import loopback_guard, run_records
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
@@ -106,7 +107,7 @@ def details(
             for disk in vm.disks
         ],
         "nics": [
-            nic_view(nic)
+            nic_view(nic, vm)
             | {"publishes": bool(nic.publish), "managed_by": vm.managed_by.get(nic.id)}
             for nic in vm.nics
         ],
@@ -151,7 +152,7 @@ def live_restore_view(vm: Vm, copies: LiveRestores | None) -> responses.LiveRest
     }
 
 
-def nic_view(nic: Nic) -> responses.NicView:
+def nic_view(nic: Nic, vm: Vm) -> responses.NicView:
     """Return a NIC's fields. Those that its kind of network lacks are null or false."""
     return {
         "name": boot_name(nic),
@@ -162,7 +163,7 @@ def nic_view(nic: Nic) -> responses.NicView:
         "network": nic.network,
         "addresses": _reserved_addresses(nic),
         "mtu": nic.mtu,
-        "queues": nic.queues,
+        "queues": nic_of(nic, vm).queues,
         "anti_spoofing": nic.network is not None and nic.anti_spoofing,
         "limit_bits_per_second": nic.limit_bits_per_second,
         "trunk": format_trunk(nic.trunk) or None,

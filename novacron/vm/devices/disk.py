@@ -49,6 +49,8 @@ class WritableDisk(Drive):
         assert node is not None
         if path := node["file"].get("filename"):
             node["file"] |= io.file_options(path)
+            if "cache" in node["file"]:
+                node["cache"] = node["file"]["cache"]  # for the backing files, which inherit it
         if node["driver"] == "qcow2":
             # An archive may bring smaller clusters, but hardly for a disk of that size.
             node |= table_cache_options(own_clusters=self.disk.size_bytes > MAX_CACHED_DISK_BYTES)

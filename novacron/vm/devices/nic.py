@@ -14,6 +14,7 @@ from novacron.vm.qemu.command_line import Option
 from novacron.vm.spec import Hardware, Nic, Vm
 
 QUEUES = range(1, 9)
+"""In a NIC's own record, as every release takes them. ``Hardware.nic_queues`` overrides that."""
 MTUS = range(576, 65536)
 
 _HOST_DEPENDENT_FEATURES = {
@@ -31,12 +32,14 @@ class NicDevice(Device):
     frontend: ClassVar[str]
     multiqueue: ClassVar[bool] = False
 
-    def __init__(self, nic: Nic) -> None:
+    def __init__(self, nic: Nic, wanted_queues: int = 0) -> None:
         self.nic = nic
-        self.driver = driver_of(nic)
+        self.takes_queues = self.multiqueue and nic.kind != "user"
+        self.queues = wanted_queues if wanted_queues and self.takes_queues else nic.queues
+        self.driver = driver_of(nic.model_copy(update={"queues": self.queues}))
         self.netdev_id = f"net{nic.number()}"
         self.device_id = f"nic{nic.number()}"
-        self.tap_count = 0 if nic.kind == "user" else nic.queues
+        self.tap_count = 0 if nic.kind == "user" else self.queues
 
     def validate_spec(self) -> None:
         nic = self.nic
@@ -49,7 +52,7 @@ class NicDevice(Device):
         if nic.queues not in (QUEUES if self.driver.managed and self.multiqueue else QUEUES[:1]):
             raise VmInvalidError(
                 f"the NIC {nic.mac} cannot have {nic.queues} queues",
-                remedy=f"use 1, or up to {QUEUES[-1]} with virtio in a guest network",
+                remedy=f"use 1, or up to {QUEUES[-1]} with virtio in a guest network; --nic-queues sets more",
             )
         if nic.mtu is not None and nic.mtu not in MTUS:
             raise VmInvalidError(
@@ -107,9 +110,9 @@ class VirtioNic(NicDevice):
         nic, arguments = self.nic, super().qemu_device_arguments(qemu_version)
         if nic.mtu is not None:
             arguments["host_mtu"] = nic.mtu
-        if nic.queues > 1:
+        if self.queues > 1:
             # An interrupt for each direction of each queue, for the control queue and for changes.
-            arguments |= {"mq": True, "vectors": 2 * nic.queues + 2}
+            arguments |= {"mq": True, "vectors": 2 * self.queues + 2}
         # The user network has neither a tap nor vhost-net.
         for since, features in _HOST_DEPENDENT_FEATURES.items() if self.tap_count else ():
             always_off = self.driver.managed and since <= _KNOWN_TO_EARLIER_RELEASES
@@ -127,14 +130,29 @@ class E1000eNic(NicDevice):
         return super().qemu_netdev_arguments(taps, ())  # vhost-net serves only virtio.
 
 
-def nic_of(nic: Nic) -> NicDevice:
-    """Return the device object for an entry of a VM's ``nics``."""
-    return E1000eNic(nic) if nic.model == "e1000e" else VirtioNic(nic)
+def nic_of(nic: Nic, hardware: Hardware) -> NicDevice:
+    """Return the device object for a NIC that *hardware* has, or is to get."""
+    kind = E1000eNic if nic.model == "e1000e" else VirtioNic
+    return kind(nic, min(hardware.nic_queues, hardware.cpus))
+
+
+def nics_of(hardware: Hardware) -> list[NicDevice]:
+    return [nic_of(nic, hardware) for nic in hardware.nics]
+
+
+def check_queues_apply(vm: Vm) -> None:
+    """Raise VmInvalidError if *vm* asks for several queues, and none of its NICs can have them."""
+    if vm.nic_queues > 1 and vm.nics and not any(nic.takes_queues for nic in nics_of(vm)):
+        raise VmInvalidError(
+            f"the NICs of {vm.name} cannot have {vm.nic_queues} queues",
+            why="the user network and the model e1000e have only one",
+            remedy="use a virtio NIC with --bridge or --network, or set --nic-queues 0",
+        )
 
 
 def user_netdev_id(hardware: Hardware) -> str | None:
     """Return QEMU's id of the VM's user network, if it has one."""
-    return next((nic_of(nic).netdev_id for nic in hardware.nics if nic.kind == "user"), None)
+    return next((one.netdev_id for one in nics_of(hardware) if one.nic.kind == "user"), None)
 
 
 def _encode_option(arguments: dict[str, Any], first: str) -> str:

@@ -26,7 +26,7 @@ from novacron.vm.devices.emulated_disks import SataDisk, ScsiDisk
 from novacron.vm.devices.firmware import VARIABLES_NAME, Uefi
 from novacron.vm.devices.identity import GenerationId, GuestUuid
 from novacron.vm.devices.kernel import DirectKernel
-from novacron.vm.devices.nic import nic_of
+from novacron.vm.devices.nic import nics_of
 from novacron.vm.devices.onboard import OnboardDevices
 from novacron.vm.devices.passthrough import PciPassthrough
 from novacron.vm.devices.seed import CloudInitSeed
@@ -66,7 +66,7 @@ def devices_of(hardware: Hardware) -> Iterator[Device]:
     if hardware.display == "vnc":
         yield VncDisplay()
     yield from map(drive_of, hardware.disks)
-    yield from map(nic_of, hardware.nics)
+    yield from nics_of(hardware)
     if hardware.kernel is not None:
         yield DirectKernel(hardware.kernel, hardware.initrd, hardware.append)
     yield from optional_devices(hardware)

@@ -18,7 +18,7 @@ from novacron.vm.spec import Nic, Vm
 
 async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, nic: Nic) -> None:
     """Hot-plug *nic*. Idempotent; after a VmError, :func:`unplug` removes what is left."""
-    device = nic_of(nic)
+    device = nic_of(nic, await hypervisor.hardware(vm))
     if not await hot_plug.is_attached(guest, device.device_id):
         await _delete_netdev(guest, device)
         # The package may have been upgraded since this QEMU started.
@@ -41,7 +41,7 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, nic: Nic) -> None:
 
 async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, nic: Nic) -> None:
     """Hot-unplug *nic*. Idempotent. Raises VmConflictError if the guest holds on."""
-    device = nic_of(nic)
+    device = nic_of(nic, await hypervisor.hardware(vm))
     if not await hot_plug.detach(guest, device.device_id):
         raise VmConflictError(
             f"{guest.name} did not release the NIC {nic.mac}",

@@ -10,6 +10,7 @@ from novacron.config.schema import VmSettings
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.networks import tap
 from novacron.vm.networks.client import NetworkServiceClient
+from novacron.vm.networks.messages import PortDescriptors
 
 
 def check_bridge(bridge: str, allowed: tuple[str, ...]) -> None:
@@ -39,3 +40,10 @@ class Bridges:
         if self._service is None:
             return await trio.to_thread.run_sync(tap.open_tap, bridge)
         return await self._service.open_tap(bridge)
+
+    async def open_queues(self, bridge: str, queues: int) -> PortDescriptors:
+        """Like :meth:`open_tap`, but with several queues, and vhost-net if the host has it."""
+        check_bridge(bridge, self._allowed)
+        if self._service is None:
+            return await trio.to_thread.run_sync(tap.open_queues, bridge, queues)
+        return await self._service.open_queues(bridge, queues)

@@ -46,6 +46,11 @@ class NetworkServiceClient:
             )
         return descriptors[0]
 
+    async def open_queues(self, bridge: str, queues: int) -> messages.PortDescriptors:
+        """Create a tap with several queues on *bridge*; the caller closes the descriptors."""
+        result, descriptors = await self.request(messages.OpenTapQueues(bridge, queues))
+        return messages.decode_port(result, descriptors, queues, f"cannot connect a VM to {bridge}")
+
     async def request(self, request: Request) -> tuple[dict[str, Any], list[int]]:
         """Send *request*; return the result, and descriptors for the caller to close."""
         packet, attached = messages.pack(messages.encode_request(request))

@@ -27,7 +27,7 @@ VXLAN_PORT: Final = 4789
 WIREGUARD_PORT: Final = 51830
 DNS_SUFFIX: Final = "internal"
 """A guest is NAME.NETWORK.internal; ICANN reserves the suffix for private use."""
-MAX_QUEUES: Final = 8
+MAX_DEFAULT_QUEUES: Final = 8  # of a new NIC; earlier releases take no more
 
 _T = TypeVar("_T")
 

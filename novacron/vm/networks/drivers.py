@@ -53,6 +53,8 @@ class BridgeDriver(_TapDriver):
         check_bridge(self.network_name, allowed_bridges)
 
     async def open(self, vm: Vm, sources: TapSources) -> PortDescriptors:
+        if self.nic.queues > 1:
+            return await sources.bridges.open_queues(self.network_name, self.nic.queues)
         return PortDescriptors((await sources.bridges.open_tap(self.network_name),), ())
 
 

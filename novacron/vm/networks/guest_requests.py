@@ -33,8 +33,7 @@ def respond(
     _check_sandbox()
     try:
         if isinstance(request, messages.OpenPort):
-            taps, vhosts = reconciler.open_port(request.mac, request.queues)
-            return {"descriptors": len(taps + vhosts)}, [*taps, *vhosts]
+            return messages.encode_port(reconciler.open_port(request.mac, request.queues))
         return _result(request, reconciler, node_arguments), []
     except tap.TapExistsError:
         return {"in_use": True}, []  # the node waits, so that this service need not

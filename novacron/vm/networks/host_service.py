@@ -84,15 +84,7 @@ class NetworkService:
                     remedy="stop the other VM that has this MAC address, or wait for its QEMU to exit",
                 )
             await trio.sleep(RETRY_SECONDS)
-        if len(descriptors) != result["descriptors"]:
-            for descriptor in descriptors:
-                os.close(descriptor)
-            raise VmUnavailableError(
-                f"cannot connect the NIC {mac}",
-                why="not all descriptors were received; the node may have too many open files",
-                remedy="restart the node; VMs keep running",
-            )
-        return PortDescriptors(tuple(descriptors[:queues]), tuple(descriptors[queues:]))
+        return messages.decode_port(result, descriptors, queues, f"cannot connect the NIC {mac}")
 
     async def announce_trunk(self, mac: str) -> None:
         """Tell the switches in the VLANs of a described port that it is now on this host."""

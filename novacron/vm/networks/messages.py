@@ -18,6 +18,7 @@ from typing import Any, ClassVar, get_args, get_origin, get_type_hints
 
 from novacron.errors import NovaCronError
 from novacron.record import Record
+from novacron.system import descriptor_bundles
 from novacron.system.system_calls import memfd_create
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 
@@ -43,6 +44,14 @@ class OpenTap(Record):
 
     kind: ClassVar[str] = "open_tap"
     bridge: str
+
+
+class OpenTapQueues(Record):
+    """A request for the descriptors of a new tap with several queues, as :class:`OpenPort` has them."""
+
+    kind: ClassVar[str] = "open_tap_queues"
+    bridge: str
+    queues: int
 
 
 class Probe(Record):
@@ -132,6 +141,7 @@ class ProbeNetwork(Record):
 Request = (
     Ping
     | OpenTap
+    | OpenTapQueues
     | Probe
     | CheckLan
     | Apply
@@ -300,3 +310,32 @@ def decode_response(packet: bytes) -> dict[str, Any]:
         case {"error": error}:
             raise decode_error(error)
     raise ValueError("malformed response: neither a result nor an error")
+
+
+def encode_port(port: PortDescriptors) -> tuple[dict[str, Any], list[int]]:
+    """Return the result and the descriptors of a response with *port*, which it takes over."""
+    descriptors = [*port.taps, *port.vhosts]
+    if len(descriptors) <= MAX_DESCRIPTORS:
+        return {"descriptors": len(descriptors)}, descriptors
+    try:
+        return {"descriptors": len(descriptors)}, [descriptor_bundles.pack(descriptors)]
+    finally:
+        for descriptor in descriptors:
+            os.close(descriptor)
+
+
+def decode_port(
+    result: dict[str, Any], descriptors: list[int], queues: int, what: str
+) -> PortDescriptors:
+    """Reverse :func:`encode_port`. Raises VmUnavailableError, which begins with *what*."""
+    if result["descriptors"] > MAX_DESCRIPTORS and descriptors:
+        descriptors = descriptor_bundles.unpack(descriptors[0])
+    if len(descriptors) != result["descriptors"]:
+        for descriptor in descriptors:
+            os.close(descriptor)
+        raise VmUnavailableError(
+            what,
+            why="not all descriptors were received; the node may have too many open files",
+            remedy="restart the node; VMs keep running",
+        )
+    return PortDescriptors(tuple(descriptors[:queues]), tuple(descriptors[queues:]))

@@ -27,7 +27,7 @@ from novacron.errors import NovaCronError
 from novacron.system import exits
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.networks import messages, tap
-from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status
+from novacron.vm.networks.messages import UNIT, OpenTap, OpenTapQueues, Ping, Request, Status
 
 if TYPE_CHECKING:
     from novacron.vm.networks.kernel.reconciler import Reconciler
@@ -146,13 +146,17 @@ class Server:
         match request:
             case Ping():
                 return Status(__version__, allowed_bridges(self._node_arguments))._asdict(), []
-            case OpenTap(bridge=bridge):
+            case OpenTap(bridge=bridge) | OpenTapQueues(bridge=bridge):
                 allowed = allowed_bridges(self._node_arguments)
                 if bridge not in allowed:
                     raise _bridge_not_allowed_error(bridge[:64], allowed)
-                descriptor = tap.open_tap(bridge)
+                response = (
+                    messages.encode_port(tap.open_queues(bridge, request.queues))
+                    if isinstance(request, OpenTapQueues)
+                    else ({}, [tap.open_tap(bridge)])
+                )
                 log.info("created a tap device on bridge %s", bridge)
-                return {}, [descriptor]
+                return response
         from novacron.vm.networks import guest_requests
 
         return guest_requests.respond(request, self._guest_networks(), self._node_arguments)

@@ -8,8 +8,11 @@ import fcntl
 import os
 import socket
 import struct
+from collections.abc import Sequence
 
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
+from novacron.vm.networks.messages import PortDescriptors
+from novacron.vm.settings import MAX_NIC_QUEUES
 
 BRIDGE_TAP_PREFIX = "nctap"
 """Of the taps of ``--bridge`` NICs, which no description lists and no filter matches."""
@@ -81,21 +84,41 @@ def open_tap(bridge: str) -> int:
 
 def open_named_tap(bridge: str) -> tuple[int, str]:
     """Like :func:`open_tap`, but return the tap's name too."""
-    from novacron.vm.networks.kernel import netlink
-
     check_exists(bridge)
     descriptor, name = _open_queue(f"{BRIDGE_TAP_PREFIX}%d", 0)
+    _connect(name, bridge, [descriptor])
+    return descriptor, name
+
+
+def open_queues(bridge: str, queues: int) -> PortDescriptors:
+    """Like :func:`open_tap`, but with several queues, and vhost-net for them if the host has it."""
+    check_queues(queues, f"cannot connect a VM to {bridge}")
+    check_exists(bridge)
+    taps = create_queues(f"{BRIDGE_TAP_PREFIX}%d", queues)
+    _connect(name_of(taps[0]), bridge, taps)
+    return PortDescriptors(taps, open_vhosts(queues))
+
+
+def check_queues(queues: int, what: str) -> None:
+    if not 1 <= queues <= MAX_NIC_QUEUES:
+        raise VmInvalidError(what, why=f"a NIC has 1 to {MAX_NIC_QUEUES} queues")
+
+
+def _connect(name: str, bridge: str, descriptors: Sequence[int]) -> None:
+    """Bring a new tap up on *bridge*, or close its *descriptors* and raise VmError."""
+    from novacron.vm.networks.kernel import netlink
+
     try:
         attach(name, bridge)
         set_up(name)
     except VmError:
-        os.close(descriptor)
+        for descriptor in descriptors:
+            os.close(descriptor)
         raise
     # The alias tells where the tap belongs once its bridge has been deleted. The service's unit of
     # older releases forbids netlink.
     with contextlib.suppress(OSError):
         netlink.set_alias(name, bridge)
-    return descriptor, name
 
 
 def create_queues(name: str, queues: int) -> tuple[int, ...]:
@@ -107,7 +130,7 @@ def create_queues(name: str, queues: int) -> tuple[int, ...]:
     descriptors: list[int] = []
     with contextlib.ExitStack() as undo:
         for _ in range(queues):
-            descriptor, _ = _open_queue(name, flags | (0 if descriptors else _IFF_TUN_EXCL))
+            descriptor, name = _open_queue(name, flags | (0 if descriptors else _IFF_TUN_EXCL))
             undo.callback(os.close, descriptor)
             descriptors.append(descriptor)
             # Any user may add a queue to a tap without an owner, and so read its traffic.

@@ -56,9 +56,11 @@ def file_bytes(size_bytes: int, covered_bytes: int = disk_io.MAX_CACHED_DISK_BYT
     return FILE_BYTES + cache_bytes + BITMAPS_PER_FILE * size_bytes // DISK_BYTES_PER_BITMAP_BYTE
 
 
-def cpu_limit(vcpus: int) -> float:
+def cpu_limit(vcpus: int, nic_queues: Iterable[int] = ()) -> float:
     """Return a VM's cgroup ``cpu.max`` in CPUs, such that I/O and migration take no vCPU's time."""
-    return vcpus * (1 + NETWORK_CPUS_PER_VCPU) + QEMU_CPUS
+    # Each queue has a thread. QEMU's share covers that of a NIC with one.
+    network_cpus = max(vcpus * NETWORK_CPUS_PER_VCPU, sum(count - 1 for count in nic_queues))
+    return vcpus + network_cpus + QEMU_CPUS
 
 
 def guest_capacity_bytes(host_bytes: int) -> int:

@@ -1,5 +1,5 @@
-# A boot sector. It fills its 64 MiB of RAM, and then reads a sector in every 512 MiB of the first
-# 128 GiB of its two disks through the BIOS. It tells the serial port how that went.
+# A boot sector. It fills its 64 MiB of RAM, and then reads a sector in every 512 GiB of the first
+# 4 TiB of its two disks through the BIOS. It tells the serial port how that went.
         .code16
         cli
         xor     %ax, %ax
@@ -24,8 +24,9 @@ span:   mov     $0x80, %dl
         call    read
         mov     $0x81, %dl
         call    read
-        addl    $0x100000, sector
-        cmpl    $0x10000000, sector
+        addl    $0x40000000, sector
+        adcl    $0, sector + 4
+        cmpl    $2, sector + 4
         jb      span
         mov     $done, %si
 print:  mov     $0x3f8, %dx

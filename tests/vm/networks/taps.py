@@ -31,6 +31,9 @@ class Switch:
     async def open_tap(self, bridge):
         return self._create_tap(1)[0]
 
+    async def open_queues(self, bridge, queues):
+        return PortDescriptors(self._create_tap(queues))
+
     def _create_tap(self, queues):
         self._count += 1
         name = f"tap{self._count}"

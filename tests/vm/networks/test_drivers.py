@@ -7,15 +7,17 @@ import pytest
 
 from bench.lab.netns import Lab
 from novacron.vm.devices.device import LaunchContext
-from novacron.vm.devices.nic import QUEUES, VirtioNic
+from novacron.vm.devices.nic import QUEUES, VirtioNic, check_queues_apply, nic_of
 from novacron.vm.devices.registry import device_options, validate_devices
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.live import hot_plug, nic_hot_plug
-from novacron.vm.networks.description import MAX_QUEUES
+from novacron.vm.networks.description import MAX_DEFAULT_QUEUES
 from novacron.vm.networks.driver import TapSources
 from novacron.vm.networks.drivers import DRIVERS, driver_of
 from novacron.vm.qemu.installation import PROGRAM
+from novacron.vm.settings import MAX_NIC_QUEUES
 from novacron.vm.spec import Nic, Publish, Vm
+from novacron.vm.versions import check_receiver
 from tests.lab.privilege import needs_lab
 from tests.orchestration.qemu_host import MIB, Host
 from tests.vm.networks.taps import Switch
@@ -110,7 +112,7 @@ def test_descriptors_are_numbered_in_the_order_in_which_they_are_opened():
     assert options(NICS["lan"], vhost_slots={5})[0].endswith("fd=4,vhost=on,vhostfd=5")
     assert "queue_reset" not in options(first, version=(6, 2))[1]
     assert "host_uso=off" in options(first, version=(10, 0))[1]
-    assert QUEUES[-1] == MAX_QUEUES
+    assert QUEUES[-1] == MAX_DEFAULT_QUEUES
 
 
 @pytest.mark.parametrize(
@@ -183,12 +185,43 @@ async def test_a_hot_plugged_nic_equals_one_from_the_command_line(start, switch,
 @needs_lab
 async def test_qemu_gets_the_most_queues_that_a_vm_can_have(start):
     host, start_paused = start
-    nics = [
-        NICS["lan"].model_copy(update={"slot": slot, "queues": MAX_QUEUES}) for slot in range(3, 7)
-    ]
+    kinds = enumerate(("bridge", "bridge", "lan", "private"), 3)
+    vm = vm_with(*(NICS[kind].model_copy(update={"slot": slot}) for slot, kind in kinds))
+    vm = vm.model_copy(update={"cpus": MAX_NIC_QUEUES, "nic_queues": MAX_NIC_QUEUES})
     async with host.running() as parts:
-        lines = await described(await start_paused(parts, vm_with(*nics)))
-    assert sum("type=tap" in line for line in lines) == 4 * MAX_QUEUES
+        lines = await described(await start_paused(parts, vm))
+    assert sum("type=tap" in line for line in lines) == 4 * MAX_NIC_QUEUES
+
+
+@needs_lab
+async def test_a_hot_plugged_nic_gets_the_queues_that_the_vm_started_with(start):
+    host, start_paused = start
+    vm = vm_with().model_copy(update={"cpus": 3, "nic_queues": 16})
+    async with host.running() as parts:
+        guest = await start_paused(parts, vm)
+        edited = vm.model_copy(update={"cpus": 8})
+        await nic_hot_plug.plug(parts.hypervisor, guest, edited, NICS["bridge"])
+        assert sum("type=tap" in line for line in await described(guest)) == 3
+
+
+@pytest.mark.parametrize(
+    ("nic", "queues"),
+    [
+        (NICS["bridge"], 12),
+        (NICS["private"], 12),
+        (NICS["user"], 1),
+        (NICS["bridge"].model_copy(update={"model": "e1000e"}), 1),
+    ],
+)
+def test_a_virtio_nic_with_a_tap_has_up_to_one_queue_for_each_vcpu(nic, queues):
+    vm = vm_with(nic).model_copy(update={"cpus": 12, "nic_queues": 64})
+    validate_devices(vm)
+    assert nic_of(nic, vm).queues == queues
+    with pytest.raises(VmUnavailableError, match="--nic-queues"):
+        check_receiver(vm, 7, "cannot migrate web", "old")
+    if queues == 1:
+        with pytest.raises(VmInvalidError, match="only one"):
+            check_queues_apply(vm)
 
 
 @needs_lab

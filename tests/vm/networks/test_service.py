@@ -16,6 +16,7 @@ from novacron import __version__
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.networks import client, messages
 from novacron.vm.networks.client import NetworkServiceClient
+from novacron.vm.networks.tap import name_of
 from tests.integration.node_process import DEADLINE
 from tests.vm.networks.links import add_bridge, service, taps
 
@@ -53,6 +54,28 @@ async def test_a_tap_belongs_to_who_asked_for_it_and_outlives_the_service(path: 
         assert [tap["master"] for tap in taps()] == ["br0", "br0"]
         os.close(first)
         os.close(second)
+        assert taps() == []
+
+
+@pytest.mark.parametrize("queues", [2, 255])
+async def test_a_tap_on_a_bridge_has_the_queues_that_were_asked_for(
+    path: Path, queues: int
+) -> None:
+    add_bridge("br0")
+    add_bridge("br1")
+    network = NetworkServiceClient(path)
+    with service(path, *BR0):
+        for bridge, count in ("br1", queues), ("br0", 0), ("br0", 256):
+            with pytest.raises(VmInvalidError):
+                await network.open_queues(bridge, count)
+        port = await network.open_queues("br0", queues)
+        [found] = taps()
+        assert found["master"] == "br0"
+        assert [name_of(descriptor) for descriptor in port.taps] == [found["ifname"]] * queues
+        assert len(port.vhosts) in (0, queues)
+        for descriptor in port.taps + port.vhosts:
+            os.close(descriptor)
+        await network.ping()  # The service has closed its own copies.
         assert taps() == []
 
 

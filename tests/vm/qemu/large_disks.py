@@ -20,25 +20,27 @@ CLUSTER = 64 * 1024
 SPAN = 512 * MIB  # of a disk, for each second-level table
 
 
-def write_qcow2(path, size_bytes, backing="", first_sector=b""):
+def write_qcow2(path, size_bytes, backing, first_sector, cluster):
     """Write a file in which every table exists, as a hole. Nothing may write to its disk."""
-    count, name = size_bytes // SPAN, backing.encode()
-    first_table = 8 * CLUSTER
+    count, name = size_bytes // (cluster * cluster // 8), backing.encode()
+    first_table = 8 * cluster
     header = struct.pack(
         ">4sIQIIQIIQQIIQQQQII",
-        *(b"QFI\xfb", 3, 512 if name else 0, len(name), 16, size_bytes, 0),
-        *(count, 2 * CLUSTER, CLUSTER, 1, 0, 0, 0, 0, 0, 4, 104),
+        *(b"QFI\xfb", 3, 512 if name else 0, len(name), cluster.bit_length() - 1, size_bytes, 0),
+        *(count, 2 * cluster, cluster, 1, 0, 0, 0, 0, 0, 4, 104),
     )
     if name:
         header += struct.pack(">II8s", 0xE2792ACA, 5, b"qcow2")
     with open(path, "wb") as file:
         file.write(header.ljust(512, b"\0") + name)
-        file.seek(2 * CLUSTER)
-        file.write(b"".join(struct.pack(">Q", first_table + n * CLUSTER) for n in range(count)))
+        file.seek(2 * cluster)
+        file.write(struct.pack(f">{count}Q", *(first_table + n * cluster for n in range(count))))
         if first_sector:
-            file.seek(7 * CLUSTER)
-            file.write(first_sector.ljust(CLUSTER, b"\0") + struct.pack(">Q", 7 * CLUSTER))
-        file.truncate(first_table + count * CLUSTER)
+            file.seek(7 * cluster)
+            file.write(first_sector)
+            file.seek(first_table)
+            file.write(struct.pack(">Q", 7 * cluster))
+        file.truncate(first_table + count * cluster)
 
 
 class LargeVm:
@@ -48,12 +50,12 @@ class LargeVm:
         self.vm = Vm(name="db", memory_bytes=64 * MIB, machine_type="pc", cpu_model="qemu64")
         self._sizes, self._boot_sector, self._depth = sizes, boot_sector, 0
 
-    async def create(self):
+    async def create(self, cluster=CLUSTER):
         assert await self.pools.prepare() == []
         await driver_for(self.pools, "local").create_vm(self.vm.id)
-        await self.snapshot()
+        await self.snapshot(cluster=cluster)
 
-    async def snapshot(self, guest=None):
+    async def snapshot(self, guest=None, cluster=CLUSTER):
         """Put a new file on top of each disk."""
         self._depth += 1
         disks = []
@@ -61,7 +63,7 @@ class LargeVm:
             file = f"machines/{self.vm.id}/d{number}_{self._depth}.qcow2"
             below = f"d{number}_{self._depth - 1}.qcow2" if self._depth > 1 else ""
             path = self.pools.get("local").path_of(file)
-            write_qcow2(path, size_bytes, below, b"" if below else self._boot_sector)
+            write_qcow2(path, size_bytes, below, b"" if below else self._boot_sector, cluster)
             disks.append(
                 Disk(name=f"d{number}", file=file, size_bytes=size_bytes, slot=10 + number)
             )

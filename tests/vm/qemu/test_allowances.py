@@ -3,7 +3,7 @@
 import pytest
 
 from novacron.units import GIB, MIB
-from novacron.vm.qemu.allowances import guest_capacity_bytes, memory_limit_bytes
+from novacron.vm.qemu.allowances import cpu_limit, guest_capacity_bytes, memory_limit_bytes
 
 MEASURED_TABLE_BYTES_PER_GIB = 6.5 * MIB
 
@@ -18,3 +18,8 @@ def test_a_guest_that_touched_all_its_memory_stays_below_its_limit(gib):
 def test_a_full_host_has_room_for_the_tables_of_its_guests(gib):
     guests = guest_capacity_bytes(gib * GIB)
     assert 0.99 * gib * GIB < guests + guests / GIB * MEASURED_TABLE_BYTES_PER_GIB <= gib * GIB
+
+
+def test_the_threads_of_nic_queues_take_no_vcpus_time():
+    assert cpu_limit(16, [1]) == cpu_limit(16) == 22
+    assert cpu_limit(16, [16, 16]) > 16 + 32 - 1

@@ -16,8 +16,10 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu import launcher as launcher_module
 from novacron.vm.qemu import memory_limit
 from novacron.vm.qemu.allowances import memory_limit_bytes
+from novacron.vm.qemu.disk_io import NATIVE_FILE_SYSTEMS
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
 from novacron.vm.qemu.qmp import QmpMonitor
+from novacron.vm.storage.mounts import file_system_of
 from tests.orchestration.qemu_host import Host, create, ended, take, until
 from tests.vm.launching import nothing_left
 from tests.vm.qemu.large_disks import GIB, MIB, SPAN, LargeVm
@@ -118,6 +120,25 @@ async def test_the_limit_is_raised_before_each_change_and_after_an_adoption(
     async with host.running() as parts:
         await until(lambda: covered_tib(limits.bytes) >= 12 * 5, "the adopted VM's limit")
     assert limits.swap == "max"  # This host overcommits memory.
+
+
+@pytest.mark.parametrize("overcommit", [1.0, 1.5])
+async def test_a_vm_either_cannot_swap_or_bypasses_the_page_cache(
+    tmp_path, service, limits, overcommit
+):
+    if file_system_of(tmp_path) not in NATIVE_FILE_SYSTEMS:
+        pytest.skip("needs ext4 or XFS")
+    settings = VmSettings(
+        launcher=service, accelerator="tcg", reserved_disk_bytes=0, memory_overcommit=overcommit
+    )
+    large = LargeVm(settings, DataDirectory(tmp_path), [GIB])
+    await large.create()
+    await large.snapshot()
+    async with large.paused() as guest:
+        await large.snapshot(guest)
+        nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+    direct = [node["cache"]["direct"] for node in nodes if node["drv"] == "file"]
+    assert (limits.swap, direct) == (("max", [True] * 3) if overcommit > 1 else ("0", [False] * 3))
 
 
 async def test_an_older_launcher_holds_up_no_snapshot_and_is_asked_again(

@@ -18,7 +18,6 @@ from novacron.durable import write_atomically
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks import tap
 from novacron.vm.networks.description import (
-    MAX_QUEUES,
     HostDescription,
     Port,
     PrivateNetwork,
@@ -344,8 +343,7 @@ class Reconciler:
         port = next((port for port in self._description.ports if port.mac == mac), None)
         if port is None or all(one.id != port.network for one in self._description.networks):
             raise VmInvalidError(what, why="the NIC is in none of this host's guest networks")
-        if not 1 <= queues <= MAX_QUEUES:
-            raise VmInvalidError(what, why=f"a NIC has 1 to {MAX_QUEUES} queues")
+        tap.check_queues(queues, what)
         self.repair()
         if self._layout is None or port.network in self._unsafe:
             raise self._unsafe[port.network]

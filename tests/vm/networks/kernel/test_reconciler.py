@@ -297,7 +297,7 @@ def test_an_entrusted_gateway_works_only_while_its_deputy_responds(
 
 def test_a_port_is_described_and_has_one_tap(host: Host) -> None:
     host.apply(**ALONE)
-    for refused, queues in (OTHER, 1), (WEB, 0), (WEB, 9):
+    for refused, queues in (OTHER, 1), (WEB, 0), (WEB, 256):
         with pytest.raises(VmInvalidError):
             host.plug(refused, queues)
     web = host.plug(WEB, queues=2)
