@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Collection
 from pathlib import Path
 from typing import Any
 
+from novacron.vm.qemu.disk_io import CLUSTER_BYTES, table_cache_options
 from novacron.vm.storage import block_nodes
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, LOCKED_FILE_PREFIX, RunningVm
 
@@ -63,6 +64,8 @@ async def _reopen_with_file_lock(
         "read-only": node["ro"],
         "detect-zeroes": node["detect_zeroes"],
     }
+    if node["drv"] == "qcow2":
+        options |= table_cache_options(own_clusters=node["image"]["cluster-size"] == CLUSTER_BYTES)
     # Never null: that would detach the backing file, whereas QEMU rejects a missing option.
     if backing is not None:
         options["backing"] = backing
