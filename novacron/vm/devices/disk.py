@@ -10,11 +10,12 @@ from novacron.vm.devices import pci
 from novacron.vm.devices.boot_order import boot_arguments
 from novacron.vm.devices.device import LaunchContext, Sandbox, with_failover_options
 from novacron.vm.devices.drive import Drive, VirtioDrive
-from novacron.vm.qemu.disk_io import MAX_CACHED_DISK_BYTES, DiskIo, table_cache_options
+from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import backup_chains
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.table_cache import MAX_CACHED_DISK_BYTES, table_cache_options
 from novacron.vm.storage.volumes import new_name
 
 ERROR_POLICY = {"werror": "enospc", "rerror": "report"}

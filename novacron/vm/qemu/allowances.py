@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from novacron.record import Record
 from novacron.units import GIB, MIB
-from novacron.vm.qemu import disk_io
+from novacron.vm.storage import table_cache
 
 QEMU_BYTES = 512 * MIB  # for QEMU itself; emulation keeps translated code
 DISK_IO_BYTES = 256 * MIB  # for writes in flight, and a backup's buffers
@@ -14,7 +14,7 @@ DISK_BYTES = 96 * MIB  # for a disk's block jobs, and librbd's cache or that of 
 FILE_BYTES = MIB  # for an open qcow2 file's first-level table and reference counts
 DEFAULT_CACHE_DISK_BYTES = 256 * GIB  # what QEMU's default table cache of 32 MiB covers
 BITMAPS_PER_FILE = 8  # of backup targets, sites, the replica and block jobs
-DISK_BYTES_PER_BITMAP_BYTE = 8 * disk_io.CLUSTER_BYTES
+DISK_BYTES_PER_BITMAP_BYTE = 8 * table_cache.CLUSTER_BYTES
 QEMU_CPUS = 2.0  # for the main thread, which serves the disks, and for a migration
 NETWORK_CPUS_PER_VCPU = 0.25  # vhost-net's threads count towards the VM
 VCPU_BYTES = 8 * MIB  # for a vCPU's thread, its queues and KVM's state
@@ -29,7 +29,7 @@ class OpenDisk(Record):
 
     size_bytes: int
     written_files: int
-    """Those that it opened for writing, with :func:`disk_io.table_cache_options`."""
+    """Those that it opened for writing, with :func:`table_cache.table_cache_options`."""
     backing_files: int
 
 
@@ -50,9 +50,9 @@ def disks_bytes(disks: Iterable[OpenDisk]) -> int:
     )
 
 
-def file_bytes(size_bytes: int, covered_bytes: int = disk_io.MAX_CACHED_DISK_BYTES) -> int:
+def file_bytes(size_bytes: int, covered_bytes: int = table_cache.MAX_CACHED_DISK_BYTES) -> int:
     """Return the memory for one file of a disk, whose table cache covers up to *covered_bytes*."""
-    cache_bytes = min(size_bytes, covered_bytes) // disk_io.DISK_BYTES_PER_TABLE_BYTE
+    cache_bytes = min(size_bytes, covered_bytes) // table_cache.DISK_BYTES_PER_TABLE_BYTE
     return FILE_BYTES + cache_bytes + BITMAPS_PER_FILE * size_bytes // DISK_BYTES_PER_BITMAP_BYTE
 
 

@@ -1,4 +1,4 @@
-"""With which ``aio`` and caches QEMU does a disk's I/O. The guest does not see it.
+"""With which ``aio`` QEMU does a disk's I/O. The guest does not see it.
 
 Disks get no iothread. With one, QEMU 10 can lose the interrupt of a request that completes while
 the VM pauses, as it does for a migration or a snapshot, and the guest then waits for that disk
@@ -16,18 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from novacron.record import Record
-from novacron.units import GIB, KIB
 
 FIRST_AIO_VERSION = (7, 2)
 """The oldest QEMU with which anything but ``aio=threads`` has been tried."""
 
 # Elsewhere, as on NFS, submitting a request can block QEMU's main thread, and with it the monitor.
 NATIVE_FILE_SYSTEMS = frozenset({"ext4", "xfs", "gfs2", "ocfs2"})
-
-CLUSTER_BYTES = 64 * KIB  # of every qcow2 file that a node creates
-DISK_BYTES_PER_TABLE_BYTE = CLUSTER_BYTES // 8
-MAX_CACHED_DISK_BYTES = 16 * 1024 * GIB
-"""Beyond it the table cache stops growing: QEMU searches all of it at every miss and flush."""
 
 
 class DiskIo(Record):
@@ -39,18 +33,6 @@ class DiskIo(Record):
     def file_options(self, path: str) -> dict[str, Any]:
         """Return the additional options of the block node that opens the disk file *path*."""
         return aio_options(self.aio.get(os.path.dirname(path), "threads"))
-
-
-def table_cache_options(*, own_clusters: bool) -> dict[str, Any]:
-    """Return the options with which a qcow2 node can cache all its tables.
-
-    QEMU takes no more than the disk's size needs, also after a resize, fills the cache only with
-    tables that are used, and frees those that were idle for ten minutes. Where the cache does not
-    cover the disk, it would split it into half a million entries. Only a file that is known to have
-    the node's *own_clusters* can be told not to.
-    """
-    options = {"l2-cache-size": MAX_CACHED_DISK_BYTES // DISK_BYTES_PER_TABLE_BYTE}
-    return options | ({"l2-cache-entry-size": CLUSTER_BYTES} if own_clusters else {})
 
 
 def aio_options(mode: str) -> dict[str, Any]:

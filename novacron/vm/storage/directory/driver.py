@@ -15,7 +15,6 @@ import trio
 
 from novacron.durable import fsync_directory
 from novacron.vm.errors import VmConflictError, VmInvalidError
-from novacron.vm.qemu.disk_io import table_cache_options
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import bitmaps, block_jobs, block_nodes, files, nbd, qcow2, qemu_img
 from novacron.vm.storage.bitmaps import Action
@@ -44,6 +43,7 @@ from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import publish, sync
 from novacron.vm.storage.qemu_img import Progress, Sandbox
+from novacron.vm.storage.table_cache import table_cache_options
 from novacron.vm.storage.volumes import (
     EMPTY_VOLUME_BYTES,
     Volume,

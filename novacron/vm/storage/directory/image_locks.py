@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable, Collection
 from pathlib import Path
 from typing import Any
 
-from novacron.vm.qemu.disk_io import CLUSTER_BYTES, table_cache_options
 from novacron.vm.storage import block_nodes
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, LOCKED_FILE_PREFIX, RunningVm
+from novacron.vm.storage.table_cache import CLUSTER_BYTES, table_cache_options
 
 
 async def acquire(
