@@ -15,17 +15,20 @@ from typing import Final, Self
 
 from novacron.record import Record
 from novacron.vm.backups.restic import Send
-from novacron.vm.storage import nbd
+from novacron.vm.storage import disk_ranges, nbd
 from novacron.vm.storage.driver import DiskReader
 
 CLUSTER_BITS: Final = 16
 CLUSTER_BYTES: Final = 1 << CLUSTER_BITS
 L2_ENTRIES: Final = CLUSTER_BYTES // 8
 SPAN_BYTES: Final = L2_ENTRIES * CLUSTER_BYTES
+WINDOW_BYTES: Final = disk_ranges.WINDOW_BYTES // SPAN_BYTES * SPAN_BYTES
 REFCOUNTS_PER_BLOCK: Final = CLUSTER_BYTES // 2
 
 _ABSENT, _ZEROS, _DATA = b"-", b"0", b"d"
+_EMPTY_SPAN: Final = _ABSENT * L2_ENTRIES
 _READ: Final = re.compile(_DATA + b"{1,16}")
+_PRESENT: Final = re.compile(b"%s+|%s+" % (_DATA, _ZEROS))
 _HEADER: Final = struct.Struct(">4sIQIIQIIQQI36xII")
 _BACKING_FORMAT: Final = struct.pack(">II8s", 0xE2792ACA, 5, b"qcow2")
 _BACKING_NAME_OFFSET: Final = 512
@@ -65,10 +68,11 @@ class Qcow2Stream:
     ) -> Self:
         """Plan a copy of *disk*, or with the bitmap *changes* an overlay of the file *backing*."""
         spans = []
-        for number, start in enumerate(range(0, disk_bytes, SPAN_BYTES)):
-            kinds = await _classify(disk, changes, start, min(SPAN_BYTES, disk_bytes - start))
-            if kinds.strip(_ABSENT):
-                spans.append(_Span(number, kinds.count(_DATA), zlib.compress(kinds, 1)))
+        for start in range(0, disk_bytes, WINDOW_BYTES):
+            window = await _classify(disk, changes, start, min(WINDOW_BYTES, disk_bytes - start))
+            for number, first in enumerate(range(0, len(window), L2_ENTRIES), start // SPAN_BYTES):
+                if (kinds := window[first : first + L2_ENTRIES]) != _EMPTY_SPAN:
+                    spans.append(_Span(number, kinds.count(_DATA), zlib.compress(kinds, 1)))
         return cls(disk, disk_bytes, backing, spans)
 
     async def write(self, send: Send, progress: Callable[[int, int], None]) -> None:
@@ -113,22 +117,26 @@ class Qcow2Stream:
 async def _classify(
     disk: DiskReader, changes: DiskReader | None, start: int, length: int
 ) -> bytearray:
-    """Return what the file must say about each cluster of a span."""
+    """Return what the file must say about each cluster of the spans in a range, if anything."""
 
     def clusters(extent: nbd.Extent) -> slice:
         offset = extent.offset - start
         return slice(offset // CLUSTER_BYTES, _divide_up(offset + extent.length, CLUSTER_BYTES))
 
-    kinds, wanted = bytearray(_ABSENT * L2_ENTRIES), [slice(None)]
+    wanted = [slice(None)]
     if changes is not None:
         extents = await changes.extents(start, length)
         wanted = [clusters(one) for one in extents if one.flags & nbd.DIRTY]
+    extents = await disk.extents(start, length) if wanted else []
+    data = [clusters(one) for one in extents if not one.flags & nbd.ZERO]
+    if not (data if changes is None else wanted):
+        return bytearray()
+    count = _divide_up(length, SPAN_BYTES) * L2_ENTRIES
     # In an overlay, zeros must hide the backing file's data.
-    content = bytearray((_ABSENT if changes is None else _ZEROS) * L2_ENTRIES)
-    for extent in await disk.extents(start, length) if wanted else ():
-        if not extent.flags & nbd.ZERO:
-            part = clusters(extent)
-            content[part] = _DATA * (part.stop - part.start)
+    content = bytearray((_ABSENT if changes is None else _ZEROS) * count)
+    for part in data:
+        content[part] = _DATA * (part.stop - part.start)
+    kinds = bytearray(_ABSENT * count)
     for part in wanted:
         kinds[part] = content[part]
     return kinds
@@ -136,8 +144,13 @@ async def _classify(
 
 def _l2_table(kinds: bytes, first_cluster: int) -> bytes:
     offsets = itertools.count(first_cluster * CLUSTER_BYTES | _COPIED, CLUSTER_BYTES)
-    others = {_ABSENT[0]: 0, _ZEROS[0]: _READS_AS_ZEROS}
-    return _pack_table([others[kind] if kind in others else next(offsets) for kind in kinds])
+    table = bytearray(CLUSTER_BYTES)
+    for run in _PRESENT.finditer(kinds):
+        count = len(run[0])
+        is_data = run[0].startswith(_DATA)
+        entries = [*itertools.islice(offsets, count)] if is_data else [_READS_AS_ZEROS] * count
+        table[8 * run.start() : 8 * run.end()] = _pack_table(entries)
+    return bytes(table)
 
 
 def _pack_table(entries: list[int]) -> bytes:

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from novacron.units import GIB, KIB, MIB
-from novacron.vm.backups.qcow2_stream import CLUSTER_BYTES, Qcow2Stream
+from novacron.vm.backups.qcow2_stream import CLUSTER_BYTES, WINDOW_BYTES, Qcow2Stream
 from novacron.vm.storage import nbd
 from novacron.vm.storage.qemu_img import Sandbox
 
@@ -86,3 +86,21 @@ async def test_refcounts_cover_a_file_that_fills_their_first_block(tmp_path, clu
         await stream.write(send, lambda done, total: None)
         assert file.truncate() == stream.file_bytes
     run("qemu-img", "check", tmp_path / "file")
+
+
+@pytest.mark.slow
+async def test_a_disk_of_terabytes_is_planned_in_few_requests(tmp_path, monkeypatch):
+    disk, size, requests, extents = tmp_path / "disk", 8192 * GIB, [], nbd.Export.extents
+
+    async def counted(export, offset, length):
+        requests.append(offset)
+        return await extents(export, offset, length)
+
+    monkeypatch.setattr(nbd.Export, "extents", counted)
+    run("qemu-img", "create", "-f", "qcow2", disk, size)
+    write(disk, f"write -P 1 {WINDOW_BYTES - MIB} 2M", f"write -P 2 {size - 512} 512")
+    run("qemu-img", "bitmap", "--add", disk, "changes")
+    assert (await copy(disk, size, tmp_path / "full")).file_bytes < 3 * MIB
+    write(disk, f"write -z {WINDOW_BYTES - CLUSTER_BYTES} 128k", "write -P 3 5T 1")
+    assert (await copy(disk, size, tmp_path / "next", "full")).data_bytes == CLUSTER_BYTES
+    assert len(requests) < 2 * size // (3 * GIB)
