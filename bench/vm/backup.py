@@ -2,7 +2,7 @@
 
 Needs root. A stopped VM's disk of 10 GiB holds 2 GiB of libraries; then noise overwrites 1 % of
 them in blocks of 64 KiB. restic alone gets the same disk as a sparse raw file, whose holes it reads
-and restores too. Only NovaCron flushes the restored disk.
+and restores too. Each side's time ends when what it has written is flushed.
 
 The disk's boot sector reads the first MiB and then prints a line. `live_to_full_restore` is the
 time from the request for a live restore until that line, less the same time for a start from a
@@ -108,6 +108,8 @@ class _Contest:
                 result = run_task(self._node, path, request)
             else:
                 self._restic(*words)
+            # NovaCron flushes a restored disk itself, and restic does not.
+            run(["sync", "--file-system", str(self._folder)], timeout=TIMEOUT_SECONDS)
             self.samples[f"{name}_{side}_s"].append(time.monotonic() - began)
             print_progress(f"{name}, {side}: {time.monotonic() - began:.1f} s\n")
         return result

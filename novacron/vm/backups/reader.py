@@ -13,6 +13,7 @@ from typing import Final, Self
 
 import trio
 
+from novacron.system.system_calls import start_writeback
 from novacron.vm import archive
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.manifest import FORMAT, Manifest
@@ -239,8 +240,16 @@ class BackupReader:
                 )
                 await trio.sleep(PROGRESS_INTERVAL_SECONDS)
 
+        async def write_back() -> None:
+            """Otherwise the disk would only begin to write when restic has ended."""
+            while True:
+                await trio.sleep(PROGRESS_INTERVAL_SECONDS)
+                with contextlib.suppress(OSError):  # The flush reports it.
+                    await trio.to_thread.run_sync(start_writeback, path, abandon_on_cancel=True)
+
         async with await trio.open_file(path, "xb", buffering=0) as file:
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(write_back)
                 nursery.start_soon(report_progress)
                 await self._repository.read(self._index, name, file.fileno())
                 nursery.cancel_scope.cancel()
