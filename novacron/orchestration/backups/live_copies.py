@@ -25,11 +25,11 @@ from novacron.pacing.retry import RetryPolicy
 from novacron.vm.backups.disk_server import DiskServer, problem_error
 from novacron.vm.errors import VmError
 from novacron.vm.live import disk_stream
-from novacron.vm.live.attached_backup import close_chain
 from novacron.vm.live.disk_stream import Copier, Step
+from novacron.vm.live.sparse_copy import SparseCopy
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import BackupChain, Disk, Vm
-from novacron.vm.storage.backup_chains import backing_node, restoring_disks
+from novacron.vm.storage.backup_chains import restoring_disks
 
 log = logging.getLogger("novacron.backups")
 
@@ -54,8 +54,11 @@ class LiveCopies:
         self._power = host.power
         self._fence = fence
         self._copier = partial(Copier, host.hypervisor, host.pools)
+        self._directory = host.hypervisor.directory
         self._sources = BackupSources("restore", library, host.hypervisor)
         self._positions: dict[str, int] = {}
+        self._sparse_copies: dict[str, SparseCopy] = {}
+        """The copy of each VM's first unfinished disk."""
         self._problems: dict[str, str] = {}
         self._copiers: dict[str, float] = {}
         """The copiers that this run of the node has started, by VM, with their next flush."""
@@ -127,7 +130,8 @@ class LiveCopies:
         async with self._sources.locked(id):
             if self._is_restoring(id):
                 try:
-                    await self._copy(id)
+                    if await self._copy(id):
+                        return 0.0
                 except NovaCronError as exc:
                     self._problems[id] = ": ".join(filter(None, (exc.what, exc.why)))
                     # It would only keep the disks locked.
@@ -138,19 +142,20 @@ class LiveCopies:
                 return None
         return POLL_INTERVAL_SECONDS
 
-    async def _copy(self, id: str) -> None:
+    async def _copy(self, id: str) -> bool:
+        """Take a step, and return whether the next is due at once."""
         vm = await self._record_copied_disks(id)
         if not (disks := restoring_disks(vm)):
-            return
+            return False
         server = await self._serve(vm)
         if (guest := self._power.guests.get(id)) is not None:
-            step = await self._copy_under_guest(guest, disks[0], server)
+            step = await self._copy_under_guest(id, guest, disks[0], server)
         elif self._power.is_launching(id) or self._tasks.busy(id):
-            return
+            return False
         elif vm.on_node_loss == "restart":
             # Another node may take its disks despite their locks; only a guest's QEMU is fenced.
             self._problems[id] = "a VM that fails over is copied only while it runs; start it"
-            return
+            return False
         else:
             step = await self._copy_while_stopped(vm, disks[0])
         if has_advanced := step.position_bytes > self._positions.get(id, 0):
@@ -163,13 +168,21 @@ class LiveCopies:
             raise VmError(f"cannot copy disk {disks[0].name} of {vm.name}", why=step.error)
         if has_advanced:
             self._problems.pop(id, None)
+        return step.is_driven
 
-    async def _copy_under_guest(self, guest: Guest, disk: Disk, server: DiskServer) -> Step:
+    def _sparse_copy(self, id: str, disk: Disk) -> SparseCopy:
+        if (copy := self._sparse_copies.get(id)) is None or copy.disk.file != disk.file:
+            copy = self._sparse_copies[id] = SparseCopy(self._directory(id), disk)
+        return copy
+
+    async def _copy_under_guest(
+        self, id: str, guest: Guest, disk: Disk, server: DiskServer
+    ) -> Step:
         if guest.state == "starting":
             return Step()
         if not server.problem:
             await _resume_after_read_error(guest)
-        step = await disk_stream.advance(guest, disk)
+        step = await disk_stream.advance(guest, disk, self._sparse_copy(id, disk))
         if step.is_new or step.error:
             await guest.refresh_disks()
         return step
@@ -186,7 +199,7 @@ class LiveCopies:
             if trio.current_time() >= self._copiers[vm.id]:
                 await disk_stream.flush(monitor, disk)
                 self._copiers[vm.id] = trio.current_time() + FLUSH_INTERVAL_SECONDS
-            return await disk_stream.advance(monitor, disk)
+            return await disk_stream.advance(monitor, disk, self._sparse_copy(vm.id, disk))
 
     async def _stop_copier(self, id: str) -> None:
         self._copiers.pop(id, None)
@@ -200,8 +213,7 @@ class LiveCopies:
             if not await disk_stream.is_copied(self._pools, disk):
                 continue
             if (guest := self._power.guests.get(id)) is not None:
-                await disk_stream.dismiss(guest, disk)
-                await close_chain(guest, backing_node(disk))
+                await disk_stream.clean_up(guest, disk)
                 await guest.refresh_disks()
                 await _resume_after_read_error(guest)
             # Before the record lets other tasks open the disks.
@@ -216,6 +228,7 @@ class LiveCopies:
         await self._stop_copier(id)
         await self._sources.release(id)
         self._without_copier.discard(id)
+        self._sparse_copies.pop(id, None)
         self._positions.pop(id, None)
         self._problems.pop(id, None)
 

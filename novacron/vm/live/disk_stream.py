@@ -1,7 +1,7 @@
 """Copies a disk's backup into its file with QEMU's ``block-stream``, which skips what the file has.
 
 The job belongs to QEMU, and so outlives the node. While a VM is stopped, a QEMU without a machine
-runs it.
+runs it. The data of a large disk is copied beforehand, by :mod:`novacron.vm.live.sparse_copy`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import contextlib
 import signal
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import trio
 
@@ -19,8 +19,12 @@ from novacron.record import Record
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.live import hot_plug
+from novacron.vm.live.attached_backup import close_chain
+from novacron.vm.live.sparse_copy import Monitor, SparseCopy
 from novacron.vm.qemu import command_line, error_log
 from novacron.vm.qemu.disk_io import DiskIo
+from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.launcher import Launch
 from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.spec import Disk, Vm
@@ -36,16 +40,13 @@ KILL_SECONDS: Final = 30.0
 POLL_INTERVAL_SECONDS: Final = 0.02
 
 
-class Monitor(Protocol):
-    async def execute(self, command: str, arguments: Any = None, *, within: float = ...) -> Any: ...
-
-
 class Step(Record):
     """The state of a disk's copy."""
 
     position_bytes: int = 0
     is_new: bool = False  # whether the job, and with it the disk's top node, has just been created
     error: str = ""  # of a job that has been dismissed; the next step starts another
+    is_driven: bool = False  # whether nothing is copied until the next step
 
 
 async def is_copied(pools: Pools, disk: Disk) -> bool:
@@ -64,11 +65,16 @@ async def is_copied(pools: Pools, disk: Disk) -> bool:
         return await trio.to_thread.run_sync(has_no_backing_file, abandon_on_cancel=True)
 
 
-async def advance(qemu: Monitor, disk: Disk) -> Step:
+async def advance(qemu: Monitor, disk: Disk, ahead: SparseCopy) -> Step:
     """Take the next step in copying a disk that still has its backing file. Raises VmError."""
     id, node = _job_id(disk), drive_of(disk).node_name
     job = await _find_job(qemu, disk)
     if job is None:
+        try:
+            if not await ahead.advance(qemu):
+                return Step(ahead.position_bytes, is_driven=True)
+        except VmError as exc:
+            return Step(ahead.position_bytes, error=exc.why or exc.what)
         options = {"job-id": id, "device": node, "filter-node-name": f"{id}-filter"}
         options_for_polling = {"auto-dismiss": False, "auto-finalize": False}
         await qemu.execute(
@@ -91,10 +97,13 @@ async def flush(qemu: Monitor, disk: Disk) -> None:
         raise VmError(f"cannot flush disk {disk.name}", why=why.strip())
 
 
-async def dismiss(qemu: Monitor, disk: Disk) -> None:
-    """Remove the job of a disk that has been copied, if this QEMU has it."""
-    if await _find_job(qemu, disk) is not None:
-        await qemu.execute("job-dismiss", {"id": _job_id(disk)})
+async def clean_up(guest: Guest, disk: Disk) -> None:
+    """Remove the job and the backup's nodes of a disk that has been copied, if QEMU has them."""
+    if await _find_job(guest, disk) is not None:
+        await guest.execute("job-dismiss", {"id": _job_id(disk)})
+    for name in (backup_chains.switch_node(disk), backup_chains.empty_node(disk)):
+        await hot_plug.delete_block_node(guest, name)
+    await close_chain(guest, backup_chains.source_node(disk))
 
 
 def _job_id(disk: Disk) -> str:

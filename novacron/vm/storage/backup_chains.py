@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from novacron.units import GIB, KIB
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import BackupChain, Disk, Hardware, Vm
 
@@ -16,6 +17,10 @@ There is no such file, so no program can mistake the missing blocks for zeros.
 """
 RECONNECT_SECONDS: Final = 20
 """How long a read waits for the server, as during a restart of the node, before it fails."""
+TABLE_BYTES: Final = 64 * KIB
+"""An L2 table of a backup. QEMU would fetch those of a large disk in sixteen requests each."""
+MAX_STREAMED_BYTES = 16 * GIB
+"""Up to this size, ``block-stream`` passes over all holes of a disk in a fraction of a second."""
 
 
 def blockdevs(chain: BackupChain, socket: str, top: str) -> list[dict[str, Any]]:
@@ -30,6 +35,7 @@ def blockdevs(chain: BackupChain, socket: str, top: str) -> list[dict[str, Any]]
             "driver": "qcow2",
             "node-name": name,
             "read-only": True,
+            "l2-cache-entry-size": TABLE_BYTES,
             "file": server | {"export": file, "reconnect-delay": RECONNECT_SECONDS},
             "backing": backing,
         }
@@ -37,14 +43,40 @@ def blockdevs(chain: BackupChain, socket: str, top: str) -> list[dict[str, Any]]
     ]
 
 
-def backing_node(disk: Disk) -> str:
+def source_node(disk: Disk) -> str:
+    """Return the top node of the chain from which a disk is being restored."""
     return f"restore-source-{disk.slot}"
+
+
+def switch_node(disk: Disk) -> str:
+    return f"restore-switch-{disk.slot}"
+
+
+def empty_node(disk: Disk) -> str:
+    return f"restore-empty-{disk.slot}"
+
+
+def backing_node(disk: Disk) -> str:
+    return switch_node(disk) if disk.size_bytes > MAX_STREAMED_BYTES else source_node(disk)
+
+
+def switch_blockdev(disk: Disk, below: str) -> dict[str, Any]:
+    """Return a node that only passes reads on, so that what is *below* a disk can be exchanged.
+
+    Reopening the disk's own node would need all the options with which it was opened. This filter
+    can be reopened, and does nothing while it is read-only.
+    """
+    name = switch_node(disk)
+    return {"driver": "preallocate", "node-name": name, "read-only": True, "file": below}
 
 
 def backing_blockdevs(disk: Disk) -> list[dict[str, Any]]:
     """Return the nodes that QEMU must open before a disk; none unless it is being restored."""
-    chain = disk.restoring
-    return [] if chain is None else blockdevs(chain, RESTORE_SOCKET, backing_node(disk))
+    if disk.restoring is None:
+        return []
+    source = source_node(disk)
+    nodes = blockdevs(disk.restoring, RESTORE_SOCKET, source)
+    return nodes if backing_node(disk) == source else [*nodes, switch_blockdev(disk, source)]
 
 
 def restoring_disks(hardware: Hardware) -> list[Disk]:

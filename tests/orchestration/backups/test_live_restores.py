@@ -29,8 +29,11 @@ from novacron.orchestration.storage.requests import (
     ResizeDisk,
     TakeSnapshot,
 )
+from novacron.units import GIB
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live import disk_stream
+from novacron.vm.qemu.qmp import QmpMonitor
+from novacron.vm.storage import block_nodes, nbd
 from novacron.vm.storage.backup_chains import RESTORE_SOCKET
 from tests.orchestration.backups.nodes import (
     assert_no_leftovers,
@@ -59,6 +62,7 @@ from tests.waiting import DEADLINE
 pytestmark = pytest.mark.slow
 
 LIVE = RestoreBackup(target="vault", source="db", live=True)
+TIB = 1024 * GIB
 WRITTEN = b"\x07" * 1024
 
 
@@ -67,8 +71,8 @@ def copying(monkeypatch):
     """No copy begins until this event is set."""
     allowed, advance = trio.Event(), disk_stream.advance
 
-    async def advance_if_allowed(qemu, disk):
-        return await advance(qemu, disk) if allowed.is_set() else disk_stream.Step()
+    async def advance_if_allowed(*arguments):
+        return await advance(*arguments) if allowed.is_set() else disk_stream.Step()
 
     monkeypatch.setattr(disk_stream, "advance", advance_if_allowed)
     monkeypatch.setattr(live_copies, "POLL_INTERVAL_SECONDS", 0.05)
@@ -294,4 +298,65 @@ async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):
     await do(b, b.commands.stop, StopVm(vm="rescue", force=True))
     await until(lambda: not holds(HOLDS), "the release of the backup")
     await do(a, a.backups.targets.delete_backup, deletion)
+    await assert_no_leftovers(a)
+
+
+@pytest.mark.parametrize("has_guest", [True, False])
+async def test_a_disk_of_terabytes_is_copied_without_a_walk_over_its_holes(
+    a, copying, tmp_path, monkeypatch, has_guest
+):
+    size, expected = 8 * TIB, tmp_path / "expected"
+    await trio.run_process(["qemu-img", "create", "-qf", "qcow2", expected, str(size)])
+
+    async def write_both(*commands):
+        for command in commands:
+            await write(a, command)
+        await trio.run_process(["qemu-io", *(f"-c{one}" for one in commands), expected])
+
+    await create(a, "db", disk_bytes=size, restart="no")
+    await write_both("write -qP 1 0 9M", "write -qP 2 3T 1M", f"write -qP 3 {size - 512} 512")
+    await back_up(a)
+    await write_both("write -qP 4 5T 1M", "write -qz 1M 1M")
+    await back_up(a)
+    await do(a, a.vms.delete, DeleteVm(vm="db", force=True))
+    await do(a, a.backups.restores.restore, LIVE)
+    await write_both("write -qP 5 3T 1k", "write -qz 5T 64k", "write -qP 6 7T 1k")
+
+    cached, cache, interrupted = [], nbd.Export.copy_on_read, trio.Event()
+
+    async def cache_until_interrupted(export, offset, length):
+        if offset >= 5 * TIB and not interrupted.is_set():
+            # What this QEMU has copied is not flushed, so the next must not rely on it.
+            os.kill(state(a, "db")["pid"], signal.SIGKILL)
+            await until(lambda: a.inventory.find_vm("db").wanted == "stopped", "the exit")
+            cached.clear()
+            interrupted.set()
+        cached.append(length)
+        await cache(export, offset, length)
+
+    walked, execute = [], QmpMonitor.execute
+
+    async def record_walk(monitor, command, *arguments, **options):
+        if command == "block-stream":
+            nodes = await execute(monitor, "query-named-block-nodes")
+            [disk] = (one["image"] for one in nodes if one["node-name"] == arguments[0]["device"])
+            walked.append(disk["backing-image"]["virtual-size"])
+        return await execute(monitor, command, *arguments, **options)
+
+    monkeypatch.setattr(nbd.Export, "copy_on_read", cache_until_interrupted)
+    monkeypatch.setattr(QmpMonitor, "execute", record_walk)
+    if has_guest:
+        interrupted.set()
+    copying.set()
+    await copied(a)
+    assert walked == [0]
+    assert 9 * MIB < sum(cached) < 12 * MIB
+    vm = a.inventory.find_vm("db")
+    if has_guest:
+        guest = a.power.guests[vm.id]
+        assert await guest.execute("query-block-exports") == []
+        nodes = await block_nodes.query_block_node_names(guest)
+        assert not [name for name in nodes if name.startswith("restore-")]
+        await write_both("write -qP 7 6T 1k")
+    await trio.run_process(["qemu-img", "compare", "-U", disk_path(a, vm.disks[0]), expected])
     await assert_no_leftovers(a)
