@@ -175,7 +175,7 @@ class Snapshots:
             async with guest.frozen():
                 await snapshot_disks_and_state()
         else:
-            size = snapshot.hardware.memory_bytes
+            size = (snapshot.hardware or vm).memory_bytes
             padded = ram_padding.is_padded(await ram_padding.running_bytes(guest))
             saved = await saved_memory.save(
                 guest,
