@@ -4,7 +4,6 @@ waiting."""
 from __future__ import annotations
 
 import contextlib
-import json
 import shutil
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -130,8 +129,8 @@ async def until_shared(node, machine, holder):
     store = (await node.host.state.service()).store
     while True:
         if entry := await store.get(SPEC_PREFIX + machine.id):
-            told = json.loads(entry.value)
-            if (told["holder"], told["machine"]["wanted"]) == (holder, "running"):
+            told = Description.decode(entry.value)
+            if (told.holder, told.machine.wanted) == (holder, "running"):
                 return
         await trio.sleep(0.1)
 
