@@ -40,6 +40,15 @@ class NodeSpec:
     checkout: Path = ROOT
     """Another checkout needs its own ``.venv``."""
 
+    @property
+    def ports(self) -> dict[str, int]:
+        first = _FIRST_PORT + 10 * self.number
+        return {name: first + number for number, name in enumerate(_PORTS)}
+
+    @property
+    def peer(self) -> str:
+        return f"{self.address}:{self.ports['network']}"
+
 
 class LabNode:
     """A node process in a lab namespace; as a context manager, kills the node on exit."""
@@ -49,8 +58,7 @@ class LabNode:
         self._spec = site
         self.id = str(uuid.uuid4())
         self.data = root / "data"
-        first = _FIRST_PORT + 10 * site.number
-        self._ports = {name: first + number for number, name in enumerate(_PORTS)}
+        self._ports = site.ports
         certificate, key = authority.issue(f"urn:novacron:node:{self.id}")
         for name, content in (
             ("ca.pem", authority.certificate),
@@ -120,7 +128,7 @@ class LabNode:
     @property
     def peer(self) -> str:
         """The ``host:port`` of the node's peer listener."""
-        return f"{self._spec.address}:{self._ports['network']}"
+        return self._spec.peer
 
     def wait_ready(self) -> None:
         """Wait until the node is READY; raise BenchError if it exits or times out."""
@@ -130,11 +138,9 @@ class LabNode:
                 raise BenchError(f"a node did not become READY:\n{self._log_tail()}")
             time.sleep(_POLL_SECONDS)
 
-    def request(self, path: str, body: object = None, *, method: str = "") -> Any:
-        """Return the JSON of a REST call to the node (POST if *body* is given); raises BenchError."""
+    def connect(self) -> tuple[http.client.HTTPConnection, dict[str, str]]:
+        """Return a connection to the REST API and the headers of an admin; raises BenchError."""
         token = (self.data / "secrets" / "admin.token").read_text().strip()
-        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-        text = None if body is None else json.dumps(body)
         # Connect explicitly: a socket belongs to the namespace it is created in.
         client = http.client.HTTPConnection(
             "127.0.0.1", self._ports["api"], timeout=_TIMEOUT_SECONDS
@@ -142,6 +148,16 @@ class LabNode:
         try:
             with self._spec.namespace.entered():
                 client.connect()
+        except OSError as exc:
+            raise BenchError(f"cannot reach the node: {exc}\n{self._log_tail()}") from exc
+        return client, {"Authorization": f"Bearer {token}"}
+
+    def request(self, path: str, body: object = None, *, method: str = "") -> Any:
+        """Return the JSON of a REST call to the node (POST if *body* is given); raises BenchError."""
+        client, headers = self.connect()
+        headers["Content-Type"] = "application/json"
+        text = None if body is None else json.dumps(body)
+        try:
             method = method or ("GET" if body is None else "POST")
             client.request(method, f"/api/v1/{path}", text, headers)
             response = client.getresponse()

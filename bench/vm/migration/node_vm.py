@@ -110,7 +110,7 @@ class NodeVm:
                     with contextlib.suppress(BenchError):
                         self.source.request(f"tasks/{task['id']}/cancel", {})
                 task = self.source.request(f"tasks/{task['id']}")
-        self.result = _wait_task(self.source, task)
+        self.result = wait_task(self.source, task)
         command_seconds = time.time() - began
         if not self.result:
             return {"seconds": math.inf}
@@ -156,11 +156,13 @@ class _QuietFileHandler(http.server.SimpleHTTPRequestHandler):
         """Suppress request logging."""
 
 
-def run_task(node: LabNode, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    return _wait_task(node, node.request(path, body)["task"])
+def run_task(
+    node: LabNode, path: str, body: Mapping[str, Any] | None, *, method: str = ""
+) -> dict[str, Any]:
+    return wait_task(node, node.request(path, body, method=method)["task"])
 
 
-def _wait_task(node: LabNode, task: dict[str, Any]) -> dict[str, Any]:
+def wait_task(node: LabNode, task: dict[str, Any]) -> dict[str, Any]:
     """Return a task's result, or {} if it was cancelled. Raises BenchError if it fails."""
     while task["state"] not in ENDED:
         task = node.request(f"tasks/{task['id']}?wait=5&version={task['version']}")
