@@ -12,3 +12,4 @@ NodeId = NewType("NodeId", str)  # a stored UUID in canonical lower case; never 
 KIB = 1024
 MIB = 1024 * KIB
 GIB = 1024 * MIB
+TIB = 1024 * GIB

@@ -149,6 +149,7 @@ nav:
       - internals/features.md
       - internals/vms.md
       - internals/migration-speed.md
+      - internals/migration-disks.md
       - internals/migration-downtime.md
       - internals/large-clusters.md
       - internals/large-lists.md

@@ -55,7 +55,9 @@ class BitmapTransfer:
         OFFER.serve(peers, self._receive)
         FETCH.serve(peers, self._serve_file)
 
-    async def send(self, vm: Vm, guest: Guest, move: Move, mirrors: Sequence[Mirror]) -> None:
+    async def send(
+        self, vm: Vm, guest: Guest, move: Move, mirrors: Sequence[Mirror], *, is_live: bool
+    ) -> None:
         """Call this once *mirrors* are in sync. A failure does not stop the migration."""
         sizes = {disk.name: disk.size_bytes for disk in writable_disks(vm)}
         for mirror in mirrors:
@@ -71,6 +73,10 @@ class BitmapTransfer:
             finally:
                 del self._offered[request]
         await self.drop_in_full_pools(vm, guest)
+        if is_live:
+            # QEMU would store them during the downtime, in files that are then deleted.
+            for mirror in (mirror for mirror in mirrors if mirror.name in sizes):
+                await bitmaps.keep_in_memory(guest, mirror.node)
 
     async def drop_in_full_pools(self, vm: Vm, guest: Guest) -> None:
         """QEMU stores its bitmaps at the switchover, which fails if there is no space for them."""

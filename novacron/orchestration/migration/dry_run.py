@@ -16,14 +16,20 @@ from novacron.orchestration.migration.forecast import (
     forecast,
     link_band,
     measure_dirty_rate,
+    switchover_seconds,
 )
 from novacron.orchestration.migration.messages import CheckResult, OfferResponse, Refusal
+from novacron.orchestration.migration.mirrors import survey_offered_disks
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.migration.routes import Route
+from novacron.orchestration.migration.routes import ClusterRoute, Route
 from novacron.orchestration.peers import Node
+from novacron.vm.devices.registry import writable_disks
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.storage import bitmaps
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -35,6 +41,7 @@ FULL_LINK_SHARE = 0.999
 async def dry_run(
     route: Route,
     hypervisor: Hypervisor,
+    pools: Pools,
     params: MigrateVm,
     node: Node,
     offer: Offer,
@@ -48,7 +55,7 @@ async def dry_run(
     """
     request = offer.model_copy(update={"dry_run": True, "report": True})
     peers, response = route.peers, await route.send_offer(node, request)
-    load = await estimate_load(hypervisor, node, offer, response, guest)
+    load = await estimate_load(hypervisor, pools, node, offer, response, guest)
     # An older release returns no checks; it raises an error instead.
     checks = [_check_to_json(one) for one in response.checks]
     disk_bytes, snapshot_bytes, image_bytes = _file_bytes_to_send(node, offer, response)
@@ -97,6 +104,7 @@ async def dry_run(
         min(rate.median, params.limit_bps or rate.median),
         written,
         params.max_downtime if runs else 0.0,
+        await estimate_switchover(route, pools, node, offer, guest) if guest else 0.0,
     )
     in_time = claim.seconds is None or (high is not None and high <= claim.seconds)
     return found | {
@@ -113,6 +121,21 @@ async def dry_run(
     }
 
 
+async def estimate_switchover(
+    route: Route, pools: Pools, node: Node, offer: Offer, guest: Guest
+) -> float:
+    """Return the downtime apart from sending the last pages."""
+    tracked_bytes = 0
+    for disk in writable_disks(offer.machine):
+        # Within the cluster, the bitmaps of a mirrored disk travel before the pause.
+        if disk.pool in (offer.same_storage or ()) or not isinstance(route, ClusterRoute):
+            driver = driver_for(pools, disk.pool)
+            block_node = await driver.node_name(guest, disk.file)
+            if block_node and driver.capabilities.qcow2_files:
+                tracked_bytes += disk.size_bytes * await bitmaps.count(guest, block_node)
+    return switchover_seconds(route.peers.round_trips().get(node.id) or 0.0, tracked_bytes)
+
+
 def _check_to_json(check: CheckResult) -> responses.MoveCheck:
     refusal = check.error or Refusal()
     return {
@@ -126,14 +149,21 @@ def _check_to_json(check: CheckResult) -> responses.MoveCheck:
 
 
 async def estimate_load(
-    hypervisor: Hypervisor, node: Node, offer: Offer, response: OfferResponse, guest: Guest | None
+    hypervisor: Hypervisor,
+    pools: Pools,
+    node: Node,
+    offer: Offer,
+    response: OfferResponse,
+    guest: Guest | None,
 ) -> MigrationLoad:
     """Return the bytes to send to *node*, given its *response* to the offer."""
-    files = sum(_file_bytes_to_send(node, offer, response))
+    _, snapshot_bytes, image_bytes = _file_bytes_to_send(node, offer, response)
+    disks = await survey_offered_disks(pools, offer, response)
+    files = snapshot_bytes + image_bytes + sum(disk.packed_bytes for disk in disks)
     if guest is None:
-        return MigrationLoad(files, 0, 0)
+        return MigrationLoad(files, 0, 0, disks)
     # Only the pages that the guest has touched count: the rest cost nothing to send.
-    return MigrationLoad(files, *await hypervisor.estimate_memory(guest, compressed_size))
+    return MigrationLoad(files, *await hypervisor.estimate_memory(guest, compressed_size), disks)
 
 
 def _file_bytes_to_send(node: Node, offer: Offer, response: OfferResponse) -> tuple[int, int, int]:

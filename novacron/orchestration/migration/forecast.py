@@ -11,11 +11,12 @@ from novacron.dwcp.pba.forecasts import Band
 from novacron.orchestration.peers import Peers
 from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
-from novacron.units import GIB, KIB, MIB
+from novacron.units import GIB, KIB, MIB, TIB
 from novacron.vm.errors import VmError
-from novacron.vm.live.migration import INITIAL_DOWNTIME_RATIO
+from novacron.vm.live.migration import INITIAL_DOWNTIME_RATIO, seconds_for_pages
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.ram import read_samples
+from novacron.vm.storage.disk_survey import DiskSurvey
 
 SERVICE = "vm.rate"
 MIN_PROBE_SECONDS = 0.1
@@ -26,7 +27,14 @@ DIRTY_SAMPLES_PER_GIB, MAX_DIRTY_SAMPLES_PER_GIB = 512, 4096
 """QEMU's default and limit."""
 SETUP_SECONDS = 2.0
 SWITCHOVER_SECONDS = 0.1
-"""Downtime in addition to sending the last dirty pages."""
+"""Downtime in addition to sending the last dirty pages, on a short link."""
+SWITCHOVER_ROUND_TRIPS = 2.5
+"""For the mirrors' last flush, the confirmation of the last pages, and the release."""
+BITMAP_SECONDS_PER_TIB = 0.02
+"""For the source to store a dirty bitmap, and the destination to load it: 2 MiB each."""
+SCAN_SECONDS_PER_TIB, TABLE_SECONDS_PER_TIB = 3.0, 8.0
+"""For QEMU to read the qcow2 tables of so much of a disk, and to create them."""
+CLUSTERS_PER_TABLE = 8192
 WARM_UP_SECONDS = 5.5
 """Duration of the load that gives a link its first bandwidth samples."""
 ENDLESS_BYTES = 1 << 50
@@ -45,12 +53,16 @@ class Scenario(Record):
     """Fraction of dirtied memory that is sent: small page changes travel as deltas."""
     max_bytes_per_second: float
     """Memory throughput of the hosts, however fast the link."""
+    disk_bytes_per_second: float
+    """Likewise for disks."""
+    table_ratio: float
+    """Actual seconds per second that :func:`table_seconds` predicts."""
 
 
 SCENARIOS = (
-    Scenario(0.2, 0.85, 0.0, 4096 * MIB),
-    Scenario(1.0, 1.0, 0.5, 1024 * MIB),
-    Scenario(SETUP_SECONDS, 1.1, 1.0, 256 * MIB),
+    Scenario(0.2, 0.85, 0.0, 4096 * MIB, 2048 * MIB, 0.4),
+    Scenario(1.0, 1.0, 0.5, 1024 * MIB, 512 * MIB, 1.0),
+    Scenario(SETUP_SECONDS, 1.1, 1.0, 256 * MIB, 128 * MIB, 2.5),
 )
 """Best, likely and worst case."""
 
@@ -62,7 +74,12 @@ class Forecast(Record):
 
 
 def forecast(
-    memory: int, files: int, bytes_per_second: float, written: float, downtime: float
+    memory: int,
+    files: int,
+    bytes_per_second: float,
+    written: float,
+    downtime: float,
+    switchover: float = SWITCHOVER_SECONDS,
 ) -> Forecast:
     """Estimate the duration and downtime of a migration.
 
@@ -71,28 +88,44 @@ def forecast(
       files: Bytes of disks, images and snapshots.
       written: The guest's dirty rate, in bytes per second.
       downtime: Maximum downtime in seconds.
+      switchover: The result of :func:`switchover_seconds`.
     """
     seconds = SETUP_SECONDS + files / bytes_per_second
     if not memory:
         return Forecast(seconds, 0.0)
     dirty_ratio = written / bytes_per_second
     if dirty_ratio >= 1:
-        return Forecast(None, downtime + SWITCHOVER_SECONDS)
+        return Forecast(None, seconds_for_pages(downtime, switchover) + switchover)
     # What is written during a round is sent in the next one.
     last = min(downtime * INITIAL_DOWNTIME_RATIO, dirty_ratio * memory / bytes_per_second)
-    return Forecast(
-        seconds + memory / bytes_per_second / (1 - dirty_ratio), last + SWITCHOVER_SECONDS
-    )
+    return Forecast(seconds + memory / bytes_per_second / (1 - dirty_ratio), last + switchover)
+
+
+def switchover_seconds(round_trip_seconds: float, tracked_bytes: int) -> float:
+    """Return the downtime apart from sending the last pages.
+
+    *tracked_bytes* has the size of a disk once for each dirty bitmap that QEMU stores meanwhile.
+    """
+    network_seconds = SWITCHOVER_ROUND_TRIPS * round_trip_seconds
+    return SWITCHOVER_SECONDS + network_seconds + BITMAP_SECONDS_PER_TIB * tracked_bytes / TIB
+
+
+def table_seconds(disk: DiskSurvey) -> float:
+    """Return the time that a disk's copy spends on qcow2 tables, whatever the link."""
+    created_bytes = disk.zero_bytes + min(disk.mapped_bytes, disk.data_bytes * CLUSTERS_PER_TABLE)
+    return (SCAN_SECONDS_PER_TIB * disk.mapped_bytes + TABLE_SECONDS_PER_TIB * created_bytes) / TIB
 
 
 class MigrationLoad(Record):
     """The bytes that a migration has to send."""
 
     files: int
+    """On the wire, with those of :attr:`disks`."""
     memory: int
     """Memory that the guest uses; 0 if it is not running."""
     packed: int
     """The size of that memory on the wire."""
+    disks: tuple[DiskSurvey, ...] = ()
 
     @property
     def total_wire_bytes(self) -> int:
@@ -114,10 +147,17 @@ def estimate_duration(
         shrunk = min(1.0, case.wire_ratio * max(load.packed, 1) / max(load.memory, 1))
         pages = min(min(per_second, limit or per_second) / shrunk, case.max_bytes_per_second)
         seconds = forecast(load.memory, 0, pages, written * case.dirty_ratio, 0.0).seconds
-        found.append(
-            seconds and seconds - SETUP_SECONDS + case.overhead_seconds + load.files / per_second
-        )
+        before = case.overhead_seconds + _file_seconds(load, case, per_second)
+        found.append(seconds and seconds - SETUP_SECONDS + before)
     return tuple(found)
+
+
+def _file_seconds(load: MigrationLoad, case: Scenario, link_bytes_per_second: float) -> float:
+    """Return the time for disks, snapshots and images. The link or the hosts limit the disks."""
+    on_link = sum(disk.packed_bytes for disk in load.disks) / link_bytes_per_second
+    on_hosts = sum(disk.data_bytes for disk in load.disks) / case.disk_bytes_per_second
+    on_tables = case.table_ratio * sum(map(table_seconds, load.disks))
+    return load.files / link_bytes_per_second + max(0.0, on_hosts - on_link) + on_tables
 
 
 async def link_band(peers: Peers, node: str, size: int, *, patient: bool) -> tuple[Band, bool]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import socket
 from collections.abc import Collection
 
+from novacron.orchestration.migration.messages import OfferResponse
+from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import Peers
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.errors import VmConflictError
@@ -12,6 +14,7 @@ from novacron.vm.live import mirroring
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage.disk_survey import DiskSurvey, survey
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
@@ -72,7 +75,28 @@ async def mirrors_of(
                 why=f"QEMU does not have disk {disk.name} open",
                 remedy="restart the VM, or migrate it with --offline",
             )
-        found.append(Mirror(disk.name, node, disk.name in changes_only))
+        if disk.name in changes_only:
+            found.append(Mirror(disk.name, node, "backed"))
+        else:
+            # Every release creates a new volume for such a disk, whatever else it has of the VM.
+            found.append(Mirror(disk.name, node, "empty", await survey(pools, disk, whole=True)))
+    # A new state file is a copy of a template.
     return found + [
-        Mirror(node, node, changes_only=False) for node in _state_file_block_nodes(vm, shared, live)
+        Mirror(node, node, "unknown") for node in _state_file_block_nodes(vm, shared, live)
     ]
+
+
+async def survey_offered_disks(
+    pools: Pools, offer: Offer, response: OfferResponse
+) -> tuple[DiskSurvey, ...]:
+    """Survey the disks that a migration would mirror, without the zeroes that it would skip."""
+    disks = _mirrored_disks(offer.machine, offer.same_storage or ())
+    # A destination that lacks a disk's image counts it as part of the disk.
+    lacks_image = response.disk_bytes > sum(offer.used_bytes.get(disk.id, 0) for disk in disks)
+    found = []
+    for disk in disks:
+        whole = disk.id not in offer.above and (lacks_image or disk.id not in offer.stands_on)
+        content = await survey(pools, disk, whole=whole)
+        skips_zeroes = whole and content.is_mostly_zeroes
+        found.append(content._replace(zero_bytes=0) if skips_zeroes else content)
+    return tuple(found)

@@ -89,7 +89,7 @@ class ClusterRoute:
     async def before_handover(
         self, task_id: str, offer: Offer, guest: Guest, move: Move, mirrors: Sequence[Mirror]
     ) -> None:
-        await self._bitmaps.send(offer.machine, guest, move, mirrors)
+        await self._bitmaps.send(offer.machine, guest, move, mirrors, is_live=offer.running)
 
     async def call_off(self, vm_id: str, move: Move) -> None:
         await self.has_taken(vm_id, move)

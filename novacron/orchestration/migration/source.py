@@ -26,7 +26,7 @@ from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
-from novacron.orchestration.migration.dry_run import dry_run, estimate_load
+from novacron.orchestration.migration.dry_run import dry_run, estimate_load, estimate_switchover
 from novacron.orchestration.migration.files import bytes_to_store, files_to_send, send_files
 from novacron.orchestration.migration.forecast import MigrationLoad
 from novacron.orchestration.migration.handover import Handover
@@ -62,7 +62,6 @@ from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task, TaskContext
 from novacron.vm.devices.registry import (
     check_state_can_be_saved,
-    drive_of,
     migration_blockers,
     writable_disks,
 )
@@ -74,9 +73,8 @@ from novacron.vm.qemu import command_line, ram_padding
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.spec import Move, Vm, next_generation
-from novacron.vm.storage import transfer
+from novacron.vm.storage import bitmaps, transfer
 from novacron.vm.storage.backup_chains import check_restored
-from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import pools_of
 
 if TYPE_CHECKING:
@@ -88,6 +86,8 @@ SHUTDOWN_SECONDS = 120.0
 """Time for a guest to shut down before an offline migration; scaled up for large guests."""
 PREPARE_SECONDS = 3600.0
 """Time for the destination to create disks and start QEMU. Its liveness is polled separately."""
+PREPARE_BYTES_PER_SECOND = 10_000_000
+"""The least rate at which it flushes the files that it has received, and copies images."""
 RETRY_SECONDS = 2.0
 OFFER_RETRIES = 2
 
@@ -190,7 +190,9 @@ class MigrationSource:
         route = self.routes.to(site)
         vm, node, offer = await self._offer_for_request(route, params)
         guest = self._power.guests.get(vm.id) if offer.running else None
-        return await dry_run(route, self._hypervisor, params, node, offer, guest, patient=patient)
+        return await dry_run(
+            route, self._hypervisor, self._pools, params, node, offer, guest, patient=patient
+        )
 
     async def estimate_load(self, params: MigrateVm) -> MigrationLoad:
         """Return the bytes that a migration would send."""
@@ -198,7 +200,7 @@ class MigrationSource:
         vm, node, offer = await self._offer_for_request(route, params)
         response = await _send_offer(route, node, offer, dry_run=True, report=True)
         guest = self._power.guests.get(vm.id)
-        return await estimate_load(self._hypervisor, node, offer, response, guest)
+        return await estimate_load(self._hypervisor, self._pools, node, offer, response, guest)
 
     async def _offer_for_request(self, route: Route, params: MigrateVm) -> tuple[Vm, Node, Offer]:
         """Return the VM, the destination node and the offer for a migration request."""
@@ -254,13 +256,7 @@ class MigrationSource:
         needed = images_of(vm) | images_of(described)
         images = tuple(image for image in known.values() if image.id in needed)
         files, above = await transfer.snapshot_files(self._pools, vm, images)
-        used_bytes, stands_on = {}, {}
-        for disk in vm.disks:
-            if drive_of(disk).writable:
-                driver, image = driver_for(self._pools, disk.pool), known.get(disk.image or "")
-                used_bytes[disk.id] = await driver.used_bytes([disk.file])
-                if image is not None and await transfer.is_backed_by(self._pools, disk, image):
-                    stands_on[disk.id] = image.id
+        used_bytes, stands_on = await transfer.disk_usage(self._pools, vm, known, above)
         cpu = await query_guest_cpu(guest, described.cpu_model) if guest is not None else None
         if guest is None:
             size = command_line.memory_bytes(described, accelerator, facts.qemu.version)
@@ -377,7 +373,8 @@ class MigrationSource:
         indexed = await self._page_indexes(offer)
         lanes = 0 if stopped else await self._memory(peers).lanes_to(node)
         prepare = PrepareRequest(move=move.id, id=vm.id, images=tuple(indexed), lanes=lanes)
-        prepared = await PREPARE.call(peers, node.id, prepare, timeout_seconds=PREPARE_SECONDS)
+        seconds = PREPARE_SECONDS + sum(offer.data_bytes.values()) / PREPARE_BYTES_PER_SECOND
+        prepared = await PREPARE.call(peers, node.id, prepare, timeout_seconds=seconds)
         watch.prepared = True
         indexes = [indexed[id] for id in prepared.images]
         # This decides which files are deleted here afterwards.
@@ -400,7 +397,8 @@ class MigrationSource:
         mirrors = await mirrors_of(
             self._pools, guest, vm, prepared.changes_only, shared, live=not stopped
         )
-        terms = MigrationLimits(arguments.max_downtime, arguments.limit_bps)
+        switchover = await estimate_switchover(route, self._pools, node, offer, guest)
+        terms = MigrationLimits(arguments.max_downtime, arguments.limit_bps, switchover)
         result: responses.MigrationResult = {"id": vm.id, "name": vm.name, "node": node.name}
         carry = partial(carry_disk, peers, node.id, f"vm.disk.{move.id}")
         async with (
@@ -509,6 +507,7 @@ class MigrationSource:
             await guest.wait_connected(START_TIMEOUT_SECONDS)
             await overlays.recover_guest(guest)
             await mirroring.cancel_mirrors(guest)
+            await bitmaps.store_again(guest)
             await migration.reset_capabilities(guest)
 
     async def _resolve_handover(self, task: TaskContext, arguments: Settle) -> None:

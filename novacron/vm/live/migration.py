@@ -48,8 +48,10 @@ _FAILED = ("failed", "cancelled", "cancelling")
 
 
 class MigrationLimits(Record):
-    downtime: float  # the maximum in seconds, as estimated by QEMU
+    downtime: float  # the maximum in seconds
     limit_bps: int  # bytes per second; 0 means unlimited
+    switchover_seconds: float = 0.0
+    """The part of the downtime that does not go to sending the last pages."""
 
 
 class RamProgress(Record):
@@ -85,16 +87,21 @@ class RoundCounter:
         return self._number
 
 
+def seconds_for_pages(downtime: float, switchover_seconds: float) -> float:
+    """Return how long the last pages may take. They get a share even of a limit that is too low."""
+    return max(downtime * INITIAL_DOWNTIME_RATIO, downtime - switchover_seconds)
+
+
 class ConvergencePolicy:
     """The convergence policy for a guest that dirties RAM faster than it can be sent. Pure.
 
     While rounds shrink the rest, it aims below the downtime limit. Rounds without progress first
     raise the aim to the limit, then the limit to the operator's maximum, then throttle the vCPUs,
-    and finally abort the migration.
+    and finally abort the migration. *switchover_seconds* of that maximum are not for the pages.
     """
 
-    def __init__(self, downtime: float) -> None:
-        self._max_downtime = downtime
+    def __init__(self, downtime: float, switchover_seconds: float = 0.0) -> None:
+        self._max_downtime = seconds_for_pages(downtime, switchover_seconds)
         self.downtime = downtime * INITIAL_DOWNTIME_RATIO
         """The current downtime limit, in seconds."""
         self.aim = min(FIRST_AIM_SECONDS, self.downtime)
@@ -248,7 +255,7 @@ async def send(
     """
     await guest.execute("getfd", {"fdname": FD_NAME}, descriptor=transfer.fileno())
     transfer.close_qemu_socket()
-    policy = ConvergencePolicy(limits.downtime)
+    policy = ConvergencePolicy(limits.downtime, limits.switchover_seconds)
     transfer.set_backlog(policy.backlog_seconds(None))
     guest.migration_status = ""
     await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})

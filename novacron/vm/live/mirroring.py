@@ -1,7 +1,7 @@
 """Mirrors a running VM's disks to the destination QEMU of a migration.
 
 The destination exports its disks over NBD. Guest writes reach both sides, so nothing is left to
-copy during the downtime.
+copy during the downtime. ``docs/internals/migration-disks.md`` says who copies what.
 """
 
 from __future__ import annotations
@@ -18,11 +18,14 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from functools import partial
 from pathlib import Path
+from typing import Literal
 from weakref import WeakKeyDictionary
 
 import trio
 
+from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.record import Record
 from novacron.system.unix_sockets import connect
@@ -30,13 +33,15 @@ from novacron.vm.errors import VmError
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
-from novacron.vm.storage import block_nodes, nbd
+from novacron.vm.storage import block_nodes, extent_copy, nbd
+from novacron.vm.storage.disk_survey import DiskSurvey
 
 SOCKET = "nbd"  # in the destination VM's run directory
 JOB_PREFIX = "mirror-"
 PROGRESS_SECONDS = 0.5
 """Between polls of the jobs' progress. A change of their state comes as an event."""
 EARLY_BITMAP = "mirror-early"
+TARGET_IS_ZERO_VERSION = (10, 1)
 
 
 class Mirror(Record):
@@ -46,12 +51,23 @@ class Mirror(Record):
     """The name of its NBD export."""
     node: str
     """The block node that the guest writes to."""
-    changes_only: bool
-    """Whether the destination has the same backing image and needs only the overlay."""
+    target: Literal["empty", "backed", "unknown"]
+    """What the destination has: only zeroes, an overlay of the same backing file, or anything."""
+    content: DiskSurvey = DiskSurvey()
+
+    @property
+    def is_copied_by_node(self) -> bool:
+        """Whether the node copies the data, and the job only the guest's writes."""
+        return self.target == "empty" and self.content.is_mostly_zeroes
 
 
-_tracked: WeakKeyDictionary[Guest, Sequence[Mirror]] = WeakKeyDictionary()
-"""The mirrors whose early writes are in a dirty bitmap, to be copied again at the end."""
+class _Started(Record):
+    socket_name: str
+    tracked: Sequence[Mirror]
+    """The mirrors whose job may miss early writes, which a dirty bitmap therefore records."""
+
+
+_started: WeakKeyDictionary[Guest, _Started] = WeakKeyDictionary()
 
 
 async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] = ()) -> None:
@@ -174,11 +190,12 @@ async def proxy_socket(
 
 async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: str) -> None:
     """Start block jobs that copy the disks and then mirror every guest write."""
-    if await block_nodes.has_lossy_mirror_start(guest):
-        _tracked[guest] = mirrors
-        await _remove_early_bitmaps(guest, mirrors)  # A node that was killed leaves them behind.
-        for mirror in mirrors:
-            await guest.execute("block-dirty-bitmap-add", _early_bitmap(mirror))
+    is_lossy = await block_nodes.has_lossy_mirror_start(guest)
+    tracked = [mirror for mirror in mirrors if is_lossy and not mirror.is_copied_by_node]
+    _started[guest] = _Started(socket_name, tracked)
+    await _remove_early_bitmaps(guest, tracked)  # A node that was killed leaves them behind.
+    for mirror in tracked:
+        await guest.execute("block-dirty-bitmap-add", _early_bitmap(mirror))
     for mirror in mirrors:
         await guest.execute(
             "blockdev-add",
@@ -197,55 +214,134 @@ async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: st
                 "job-id": f"{JOB_PREFIX}{mirror.name}",
                 "device": mirror.node,
                 "target": f"{JOB_PREFIX}{mirror.name}",
-                "sync": "top" if mirror.changes_only else "full",
                 "copy-mode": "write-blocking",
                 "auto-dismiss": False,
+                **await _sync_options(guest, mirror),
             },
             within=IO_TIMEOUT_SECONDS,
         )
 
 
+async def _sync_options(guest: Guest, mirror: Mirror) -> dict[str, object]:
+    """Return what the job is to copy. With ``full`` alone, it first zeroes the whole target."""
+    if mirror.is_copied_by_node:
+        return {"sync": "none"}
+    if mirror.target != "empty":
+        return {"sync": "top" if mirror.target == "backed" else "full"}
+    version = (await guest.execute("query-version"))["qemu"]
+    if (version["major"], version["minor"]) >= TARGET_IS_ZERO_VERSION:
+        return {"sync": "full", "target-is-zero": True}
+    # Without a backing file, `top` copies the same as `full`, and does not zero the target.
+    has_backing = "backing_file" in (await _query_nodes(guest))[mirror.node]
+    return {"sync": "full" if has_backing else "top"}
+
+
+async def _query_nodes(guest: Guest) -> dict[str, JsonObject]:
+    nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+    return {node["node-name"]: node for node in nodes}
+
+
 async def wait_ready(
     guest: Guest, mirrors: Sequence[Mirror], progress: Callable[[int, int], None]
 ) -> None:
-    """Wait until all disk mirrors are in sync. Raises VmError if one fails."""
-    scanning = {JOB_PREFIX + mirror.name: mirror for mirror in _tracked.get(guest, ())}
-    while mirrors:
+    """Wait until all disks are complete at the destination. Raises VmError if a mirror fails."""
+    socket_name, tracked = _started[guest]
+    by_node = [mirror for mirror in mirrors if mirror.is_copied_by_node]
+    rest_bytes = sum(mirror.content.data_bytes for mirror in by_node)
+    done_bytes = await _wait_for_jobs(
+        guest, tracked, lambda done, total: progress(done, total + rest_bytes)
+    )
+    if not (by_node or tracked):
+        return
+    nodes = await _query_nodes(guest)
+    early_bytes = {
+        mirror: bitmap["count"]
+        for mirror in tracked
+        for bitmap in nodes[mirror.node]["dirty-bitmaps"]
+        if bitmap.get("name") == EARLY_BITMAP and bitmap["count"]
+    }
+    total_bytes = done_bytes + rest_bytes + sum(early_bytes.values())
+
+    def count_piece(piece_bytes: int) -> None:
+        nonlocal done_bytes
+        done_bytes += piece_bytes
+        progress(done_bytes, max(done_bytes, total_bytes))
+
+    if rest := [*by_node, *early_bytes]:
+        await export(guest, {})
+        for mirror in rest:
+            size_bytes = nodes[mirror.node]["image"]["virtual-size"]
+            await _copy_rest(guest, mirror, size_bytes, socket_name, count_piece)
+        await close_exports(guest)
+        _raise_if_failed(guest, await _query_disk_mirror_jobs(guest))
+    await _remove_early_bitmaps(guest, tracked)
+
+
+async def _wait_for_jobs(
+    guest: Guest, tracked: Sequence[Mirror], progress: Callable[[int, int], None]
+) -> int:
+    """Wait until the jobs are ready, and return the bytes that they have copied."""
+    scanning = {JOB_PREFIX + mirror.name: mirror for mirror in tracked}
+    while True:
         next_event = guest.next_event
         jobs = await _query_disk_mirror_jobs(guest)
+        _raise_if_failed(guest, jobs)
         for job in jobs:
-            if "error" in job or job["status"] in ("concluded", "aborting"):
-                raise VmError(
-                    f"cannot mirror a disk of {guest.name}",
-                    why=str(job.get("error", "the destination disconnected")),
-                )
             # A job reports its total once it has scanned the disk.
             if job["id"] in scanning and (job["total-progress"] or job["status"] == "ready"):
                 bitmap = _early_bitmap(scanning.pop(str(job["id"])))
                 await guest.execute("block-dirty-bitmap-disable", bitmap)
-        progress(
-            sum(int(str(job["current-progress"])) for job in jobs),
-            sum(int(str(job["total-progress"])) for job in jobs),
-        )
+        done_bytes = sum(int(str(job["current-progress"])) for job in jobs)
+        if jobs:
+            progress(done_bytes, sum(int(str(job["total-progress"])) for job in jobs))
         if all(job["status"] == "ready" for job in jobs):
-            await _untrack_unwritten(guest)
-            return
+            return done_bytes
         with trio.move_on_after(POLL_SECONDS if scanning else PROGRESS_SECONDS):
             await next_event.wait()
 
 
-async def _untrack_unwritten(guest: Guest) -> None:
-    """Spare the downtime a job for each disk without early writes. The bitmaps are disabled."""
-    if not (mirrors := _tracked.get(guest)):
-        return
-    clean = {
-        node["node-name"]
-        for node in await guest.execute("query-named-block-nodes", {"flat": True})
-        for bitmap in node.get("dirty-bitmaps", ())
-        if bitmap.get("name") == EARLY_BITMAP and bitmap["count"] == 0
-    }
-    await _remove_early_bitmaps(guest, (one for one in mirrors if one.node in clean))
-    _tracked[guest] = [one for one in mirrors if one.node not in clean]
+def _raise_if_failed(guest: Guest, jobs: Iterable[Mapping[str, object]]) -> None:
+    for job in jobs:
+        if "error" in job or job["status"] in ("concluded", "aborting"):
+            raise VmError(
+                f"cannot mirror a disk of {guest.name}",
+                why=str(job.get("error", "the destination disconnected")),
+            )
+
+
+async def _copy_rest(
+    guest: Guest, mirror: Mirror, size_bytes: int, socket_name: str, progress: Callable[[int], None]
+) -> None:
+    """Copy what the ready job of *mirror* has left out: all data, or the early writes."""
+    name = JOB_PREFIX + mirror.name
+    options = {"type": "nbd", "id": name, "name": name, "node-name": mirror.node}
+    bitmaps = [] if mirror.is_copied_by_node else [EARLY_BITMAP]
+    await guest.execute(
+        "block-export-add", options | {"bitmaps": bitmaps}, within=IO_TIMEOUT_SECONDS
+    )
+    open_source = partial(_open_export, guest.directory / SOCKET, name)
+    open_target = partial(_open_export, guest.directory / socket_name, mirror.name)
+    try:
+        ranges = [(0, size_bytes)]
+        if not mirror.is_copied_by_node:
+            async with open_source(nbd.BITMAP + EARLY_BITMAP) as bitmap:
+                ranges = await extent_copy.dirty_ranges(bitmap, size_bytes)
+        await extent_copy.copy(
+            open_source, open_target, ranges, progress, skip_zeroes=mirror.target == "empty"
+        )
+    except (VmError, OSError, trio.BrokenResourceError, trio.TooSlowError) as exc:
+        why = exc.why if isinstance(exc, VmError) else str(exc)
+        raise VmError(
+            f"cannot mirror a disk of {guest.name}", why=why or "QEMU does not respond"
+        ) from exc
+
+
+@contextlib.asynccontextmanager
+async def _open_export(
+    path: Path, name: str, context: str = nbd.ALLOCATION
+) -> AsyncIterator[nbd.Export]:
+    async with await connect(path) as stream:
+        yield await nbd.Export.open(stream, name, context)
 
 
 async def complete_mirrors(guest: Guest, mirrors: Sequence[Mirror]) -> None:
@@ -253,15 +349,8 @@ async def complete_mirrors(guest: Guest, mirrors: Sequence[Mirror]) -> None:
 
     What remains of the jobs ends with QEMU, or in :func:`cancel_mirrors`.
     """
-    if not await _end_as_reported(guest, mirrors) or _tracked.get(guest):
-        await _finish_jobs(guest, end_mirrors=True)
-    if tracked := _tracked.get(guest):
-        for mirror in tracked:
-            name = JOB_PREFIX + mirror.name
-            job = {"job-id": name, "device": mirror.node, "target": name, "auto-dismiss": False}
-            early = {"sync": "bitmap", "bitmap": EARLY_BITMAP, "bitmap-mode": "never"}
-            await guest.execute("blockdev-backup", job | early, within=IO_TIMEOUT_SECONDS)
-        await _finish_jobs(guest, end_mirrors=False)
+    if not await _end_as_reported(guest, mirrors):
+        await _finish_jobs(guest)
 
 
 async def _end_as_reported(guest: Guest, mirrors: Sequence[Mirror]) -> bool:
@@ -279,8 +368,8 @@ async def _end_as_reported(guest: Guest, mirrors: Sequence[Mirror]) -> bool:
     return not guest.awaited_jobs
 
 
-async def _finish_jobs(guest: Guest, *, end_mirrors: bool) -> None:
-    """Wait until the jobs have ended, and dismiss them. Raises VmError if one failed."""
+async def _finish_jobs(guest: Guest) -> None:
+    """End the jobs, and dismiss them. Raises VmError if one failed."""
     next_event = guest.next_event
     while jobs := await _query_disk_mirror_jobs(guest):
         for job in jobs:
@@ -289,7 +378,7 @@ async def _finish_jobs(guest: Guest, *, end_mirrors: bool) -> None:
                 if "error" in job:
                     raise VmError(f"cannot mirror a disk of {guest.name}", why=str(job["error"]))
                 await guest.execute("job-dismiss", {"id": id})
-            elif end_mirrors and job["status"] in ("running", "ready", "paused", "standby"):
+            elif job["status"] in ("running", "ready", "paused", "standby"):
                 with contextlib.suppress(QmpError):
                     await guest.execute("block-job-cancel", {"device": id})
         with trio.move_on_after(POLL_SECONDS / 10):
@@ -299,6 +388,9 @@ async def _finish_jobs(guest: Guest, *, end_mirrors: bool) -> None:
 
 async def cancel_mirrors(guest: Guest) -> None:
     """Abort the mirror jobs, whatever their progress. Idempotent."""
+    # The server runs only while there are jobs, so that this finds it after a crash too.
+    if await _query_disk_mirror_jobs(guest):
+        await close_exports(guest)
     while jobs := await _query_disk_mirror_jobs(guest):
         for job in jobs:
             with contextlib.suppress(QmpError):
@@ -327,7 +419,8 @@ async def _remove_early_bitmaps(guest: Guest, mirrors: Iterable[Mirror]) -> None
 
 async def _release_mirror_resources(guest: Guest) -> None:
     """Remove from QEMU the mirrors' bitmaps, and the block nodes that they wrote to."""
-    await _remove_early_bitmaps(guest, _tracked.pop(guest, ()))
+    if started := _started.pop(guest, None):
+        await _remove_early_bitmaps(guest, started.tracked)
     for node in await block_nodes.query_block_node_names(guest):
         if node.startswith(JOB_PREFIX):
             await guest.execute("blockdev-del", {"node-name": node}, within=IO_TIMEOUT_SECONDS)

@@ -16,6 +16,7 @@ BACKUP_PREFIX: Final = "backup-"
 REPLICA_PREFIX: Final = "since-"
 SITE_PREFIX: Final = "site-"
 PREFIXES: Final = (BACKUP_PREFIX, REPLICA_PREFIX, SITE_PREFIX)
+_INTERIM: Final = "interim"
 
 Action = dict[str, Any]  # of a QMP transaction
 
@@ -46,6 +47,11 @@ async def _candidates(guest: RunningVm, node: str) -> dict[str, bool]:
     return nodes.setdefault(node, {})
 
 
+async def count(guest: RunningVm, node: str) -> int:
+    """Return how many bitmaps the node has at most. Unlike :func:`usable`, this removes none."""
+    return len(await _candidates(guest, node))
+
+
 async def usable(guest: RunningVm, node: str) -> set[str]:
     """Return the node's usable bitmaps, and remove the others, which would block a resize."""
     found = set()
@@ -72,6 +78,40 @@ async def add(guest: RunningVm, node: str, name: str) -> None:
 async def remove(guest: RunningVm, node: str, name: str) -> None:
     await execute_if_possible(guest, "block-dirty-bitmap-remove", {"node": node, "name": name})
     (await _candidates(guest, node)).pop(name, None)
+
+
+async def keep_in_memory(guest: RunningVm, node: str) -> None:
+    """Take the node's bitmaps out of its file. They go on recording, but would end with QEMU."""
+    for name in await usable(guest, node):
+        await _recreate(guest, node, name, persistent=False)
+
+
+async def store_again(guest: RunningVm) -> None:
+    """Undo :func:`keep_in_memory` on all nodes. Idempotent."""
+    for node in await guest.execute("query-named-block-nodes", {"flat": True}):
+        for bitmap in node.get("dirty-bitmaps", ()) if node["drv"] == "qcow2" else ():
+            name = bitmap.get("name", "")
+            if name.startswith(PREFIXES) and bitmap["recording"] and not bitmap["persistent"]:
+                await _recreate(guest, node["node-name"], name, persistent=True)
+
+
+async def _recreate(guest: RunningVm, node: str, name: str, *, persistent: bool) -> None:
+    """QEMU cannot change whether a bitmap is stored, nor reuse a name within one transaction."""
+
+    async def rename(old: str, new: str, *, persistent: bool) -> bool:
+        added = {"node": node, "name": new, "persistent": persistent}
+        actions = [
+            {"type": "block-dirty-bitmap-add", "data": added},
+            merge_action(node, old, node, new),
+            {"type": "block-dirty-bitmap-remove", "data": {"node": node, "name": old}},
+        ]
+        return await execute_if_possible(guest, "transaction", {"actions": actions})
+
+    await remove(guest, node, _INTERIM)  # A node that was killed leaves it behind.
+    if not await rename(name, _INTERIM, persistent=False):
+        return
+    if not await rename(_INTERIM, name, persistent=persistent):
+        await rename(_INTERIM, name, persistent=False)  # The file is full, or its format too old.
 
 
 def copy_actions(guest: RunningVm, source: str, target: str, names: Iterable[str]) -> list[Action]:

@@ -27,9 +27,9 @@ from novacron.vm.storage.disk_ranges import WINDOW_BYTES, Range, pieces, union
 
 SECTOR_BYTES = 512
 """A guest writes whole sectors."""
-PIECE_BYTES = MIB
-WORKERS = 16
-"""As many requests as QEMU's mirror job has in flight."""
+PIECE_BYTES = 2 * MIB
+WORKERS = 4
+"""Each takes one of the few byte streams that all migrations to a node share."""
 FIRST_WAIT_SECONDS, MAX_WAIT_SECONDS = 0.01, 2.0
 MAX_ATTEMPTS = 64
 
@@ -70,6 +70,7 @@ async def copy(
     """
     send, receive = trio.open_memory_channel[_Piece](0)
     failures: list[Exception] = []
+    workers = 0
 
     @contextlib.asynccontextmanager
     async def ending_all_on_failure() -> AsyncIterator[None]:
@@ -99,7 +100,6 @@ async def copy(
         else:
             await send.send(piece)
 
-    workers = 0
     async with trio.open_nursery() as nursery:
         with send:
             async with ending_all_on_failure(), open_source() as source:

@@ -26,6 +26,8 @@ _OFFSET_MASK = 0x00FF_FFFF_FFFF_FE00
 _COMPRESSED, _ZERO = 1 << 62, 1
 _MAX_NAME_BYTES = 1023
 _MAX_L1_BYTES = 32 * MIB
+_SAMPLED_TABLE_BYTES = 2 * MIB
+_SAMPLED_PIECES, _PIECE_BYTES = 64, 16 * 1024
 _LOCK = struct.Struct("hhqqi4x")
 _QEMU_LOCK_BYTES = (100, 200)  # start and length of the range that QEMU locks in its open files
 
@@ -152,6 +154,53 @@ def growth_bytes(source: Path, target: Path, *, overwrite: bool) -> int:
                 for one, there in zip(new, old, strict=True)
             )
         return clusters * cluster
+
+
+class Qcow2Sample(Record):
+    data_bytes: int
+    zero_bytes: int
+    """In clusters that are marked as zero."""
+    mapped_bytes: int
+    """How much of the disk has L2 tables."""
+    pieces: list[bytes]
+    """Taken evenly from the data."""
+
+
+def sample(path: Path) -> Qcow2Sample:
+    """Estimate a qcow2 file's content from some of its tables. QEMU may be writing to it."""
+    with open(path, "rb") as file:
+        header = parse_header(file, path)
+        cluster = header.cluster_bytes
+        used_bytes = os.fstat(file.fileno()).st_blocks * 512
+        if header.features & (_EXTENDED_L2 | _DATA_FILE):
+            return Qcow2Sample(used_bytes, 0, 0, [])
+        entries = _read_qcow2_table(file, header.l1_offset, header.l1_entries)
+        tables = [entry for entry in entries if entry & _OFFSET_MASK]
+        chosen = _evenly(tables, _SAMPLED_TABLE_BYTES // cluster)
+        stored: list[int] = []
+        zeroes = compressed = 0
+        for table in chosen:
+            for entry in filter(None, _read_qcow2_table(file, table, cluster // 8)):
+                if entry & _COMPRESSED:
+                    compressed += 1
+                elif entry & _ZERO:
+                    zeroes += 1
+                else:
+                    stored.append(entry & _OFFSET_MASK)
+        pieces = [
+            os.pread(file.fileno(), min(cluster, _PIECE_BYTES), offset)
+            for offset in _evenly(stored, _SAMPLED_PIECES)
+        ]
+    scale = cluster * len(tables) / max(1, len(chosen))
+    # The file's size also has data that the sample missed, or whose tables QEMU has yet to write.
+    data_bytes = max(used_bytes - len(tables) * cluster, round(compressed * scale))
+    mapped_bytes = min(header.size_bytes, len(tables) * cluster * cluster // 8)
+    return Qcow2Sample(data_bytes, round(zeroes * scale), mapped_bytes, pieces)
+
+
+def _evenly(items: list[int], most: int) -> list[int]:
+    count = min(most, len(items))
+    return [items[number * len(items) // count] for number in range(count)]
 
 
 def _read_qcow2_table(file: BinaryIO, offset: int, entries: int) -> tuple[int, ...]:

@@ -6,7 +6,7 @@ import contextlib
 import errno
 import os
 import shutil
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 import trio
@@ -81,6 +81,28 @@ async def snapshot_files(
 async def is_backed_by(pools: Pools, disk: Disk, image: Image) -> bool:
     """Return whether *image* is the direct backing file of *disk*."""
     return (await driver_for(pools, disk.pool).info(disk.file)).backing == image_file(image)
+
+
+async def disk_usage(
+    pools: Pools, vm: Vm, images: Mapping[str, Image], above: Collection[str]
+) -> tuple[dict[str, int], dict[str, str]]:
+    """Return by disk id the space that it takes, and the image that backs it directly.
+
+    The space leaves out images, and the backing files of the disks in *above*.
+    """
+    used_bytes, stands_on = {}, {}
+    for disk in (disk for disk in vm.disks if disk.kind == "disk"):
+        driver, image = driver_for(pools, disk.pool), images.get(disk.image or "")
+        names = [disk.file]
+        if image is not None and await is_backed_by(pools, disk, image):
+            stands_on[disk.id] = image.id
+        elif disk.id not in above and driver.capabilities.qcow2_files:
+            # Overlays that are not merged yet travel as part of the disk.
+            tree = await driver.list_vm_volumes(vm.id)
+            while (below := tree.get(names[-1])) and below not in names:
+                names.append(below)
+        used_bytes[disk.id] = await driver.used_bytes(names)
+    return used_bytes, stands_on
 
 
 async def page_index(pools: Pools, image: Image) -> Path | None:

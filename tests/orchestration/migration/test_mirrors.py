@@ -1,11 +1,28 @@
-"""Writes that QEMU's mirror job misses at its start still reach the destination."""
+"""A disk arrives complete, at a cost that follows its data, and nothing is copied in the pause."""
+
+import json
 
 import pytest
+import trio
 
 from novacron.orchestration.migration.requests import MigrateVm
+from novacron.units import GIB, KIB, TIB
+from novacron.vm.errors import VmError
 from novacron.vm.live import mirroring
-from novacron.vm.storage import block_nodes
-from tests.orchestration.qemu_host import boot_with_disk, ended, shell
+from novacron.vm.storage import bitmaps, block_nodes, extent_copy, nbd, qcow2
+from tests.orchestration.migration.test_migrations import move
+from tests.orchestration.qemu_host import (
+    MIB,
+    boot,
+    bring,
+    create,
+    disk_path,
+    failure,
+    shell,
+    until,
+)
+
+PIECES = [f"write -P {number + 1} {number * TIB + number * GIB} 64k" for number in range(8)]
 
 
 def test_which_releases_of_qemu_miss_early_writes():
@@ -13,29 +30,194 @@ def test_which_releases_of_qemu_miss_early_writes():
     assert not any(map(block_nodes.misses_early_writes, [(7, 2, 22), (11, 0, 0)]))
 
 
+def path_of(parts):
+    return disk_path(parts, parts.inventory.find_vm("web").disks[0])
+
+
+def used_bytes(parts):
+    return path_of(parts).stat().st_blocks * 512
+
+
+async def qemu_io(path, *commands):
+    options = [word for command in commands for word in ("-c", command)]
+    await trio.run_process(["qemu-io", "-d", "unmap", *options, path], capture_stdout=True)
+
+
+async def write(guest, command):
+    """As the guest would."""
+    line = f'qemu-io -d device-root/virtio-backend "{command}"'
+    assert not await guest.execute("human-monitor-command", {"command-line": line})
+
+
+async def data_of(path):
+    """The content of each cluster that is not zero, by its offset."""
+    command = ["qemu-img", "map", "-U", "--output=json", path]
+    extents = json.loads((await trio.run_process(command, capture_stdout=True)).stdout)
+    chain = ["qemu-img", "info", "-U", "--backing-chain", "--output=json", path]
+    files = json.loads((await trio.run_process(chain, capture_stdout=True)).stdout)
+    found = {}
+    for extent in filter(lambda extent: extent["data"], extents):
+        async with await trio.open_file(files[extent["depth"]]["filename"], "rb") as file:
+            await file.seek(extent["offset"])
+            for at in range(0, extent["length"], 64 * KIB):
+                if (cluster := await file.read(64 * KIB)).strip(b"\0"):
+                    found[extent["start"] + at] = hash(cluster)
+    return found
+
+
+@pytest.fixture
+def pauses(monkeypatch):
+    """Gets a function that has both disks compared once the mirrors have ended.
+
+    It returns a list that then gets the QMP commands which ended them, and the disk's data.
+    """
+    complete_mirrors = mirroring.complete_mirrors
+
+    def watch(a, b):
+        seen = []
+
+        async def complete_and_compare(guest, mirrors):
+            commands, execute = set(), guest.execute
+
+            async def note(command, *arguments, **options):
+                commands.add(command)
+                return await execute(command, *arguments, **options)
+
+            with monkeypatch.context() as patched:
+                patched.setattr(guest, "execute", note)
+                await complete_mirrors(guest, mirrors)
+            data = await data_of(path_of(a))
+            assert await data_of(path_of(b)) == data
+            seen.extend([commands - {"query-jobs", "job-dismiss"}, data])
+
+        monkeypatch.setattr(mirroring, "complete_mirrors", complete_and_compare)
+        return seen
+
+    return watch
+
+
 @pytest.mark.slow
-async def test_early_writes_are_copied_again(hosts, monkeypatch):
-    monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
-    wait_ready = mirroring.wait_ready
-
-    async def lose_an_early_write(guest, mirrors, progress):
-        await shell(a, "echo early-write >/mnt/file; sync")
-        await wait_ready(guest, mirrors, progress)
-        # The destination now is as if the mirror had skipped that cluster.
-        (waiting,) = b.power.guests.values()
-        async with await mirroring.connect(waiting.directory / mirroring.SOCKET) as stream:
-            disk = await mirroring.nbd.Export.open(stream, "root")
-            size_bytes = b.inventory.find_vm("web").disks[0].size_bytes
-            (offset,) = [
-                start + at
-                for start in range(0, size_bytes, 1 << 20)
-                if (at := bytes(await disk.read(start, 1 << 20)).find(b"early-write")) >= 0
-            ]
-            await disk.write(offset, b"lost")
-
+@pytest.mark.parametrize("shape", ["plain", "marked as zero", "chain", "dense chain"])
+async def test_a_disk_takes_the_space_of_its_data(hosts, pauses, shape):
+    size_bytes = 16 * MIB if shape == "dense chain" else 8 * TIB
     async with hosts[0].running() as a, hosts[1].running() as b:
-        await boot_with_disk(a)
-        monkeypatch.setattr(mirroring, "wait_ready", lose_an_early_write)
-        await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
-        said = await shell(b, "echo 3 >/proc/sys/vm/drop_caches; cat /mnt/file")
-        assert said.split() == ["early-write"]
+        await create(a, "web", disk_bytes=size_bytes, start=False)
+        path = path_of(a)
+        if shape == "marked as zero":
+            # As an earlier release's migration leaves a disk.
+            await qemu_io(path, *(f"write -z {number}G 1G" for number in range(64)))
+        await qemu_io(path, *(["write -P 1 0 512k"] if shape == "dense chain" else PIECES))
+        if "chain" in shape:
+            # An overlay that no snapshot names, as before its merge.
+            below = path.rename(path.with_name("root.below.qcow2"))
+            options = ["-q", "-f", "qcow2", "-F", "qcow2", "-b", below.name]
+            await trio.run_process(["qemu-img", "create", *options, path])
+            await qemu_io(path, "write -P 9 1M 64k", "write -z 0 64k")
+        planned = await a.migration.dry_run(MigrateVm(vm="web", to="b"))
+        assert planned["disk_bytes"] >= 512 * KIB
+        seen = pauses(a, b)
+        await move(a, "b")
+        assert len(seen[1]) == 8
+        assert used_bytes(b) < 2 * MIB
+
+
+@pytest.mark.slow
+async def test_a_guest_that_writes_during_the_scan_loses_nothing(hosts, pauses):
+    """QEMU 8 to 10 miss a first write to a cluster that the scan has passed."""
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await boot(a, disk_bytes=TIB)
+        # A table for each 512 MiB makes the scan long, and a discard creates one without data.
+        await shell(a, "dd if=/dev/urandom of=/tmp/noise bs=4k count=1")
+        [guest] = a.power.guests.values()
+        for number in range(1, 257):
+            await write(guest, f"discard {number}G 64k")
+        dd = "dd if=/tmp/noise of=/dev/vda bs=4k seek=$((i * 16)) oflag=direct"
+        loop = f"i=0; until [ -e /tmp/end ]; do {dd} || break; i=$((i + 1)); done"
+        await shell(a, f"({loop}; echo $i >/tmp/count) </dev/null >/dev/null 2>&1 &")
+        seen = pauses(a, b)
+        await move(a, "b", max_downtime=5.0)
+        assert seen[0] == {"block-job-cancel"}
+        count = await shell(b, "touch /tmp/end; until cat /tmp/count; do sleep 0.1; done; sync")
+        assert int(count) >= len(seen[1]) > 0
+        assert sorted(seen[1]) == [number * 64 * KIB for number in range(len(seen[1]))]
+        assert qcow2.sample(path_of(b)).mapped_bytes <= GIB
+
+
+def lose_early_writes(monkeypatch, b):
+    """Have the jobs miss a write and a zeroing, whatever the release of QEMU."""
+    monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
+    wait_for_jobs = mirroring._wait_for_jobs
+
+    async def write_and_lose(guest, *arguments):
+        for command in ("write -P 7 7T 64k", "write -z 0 64k"):
+            await write(guest, command)
+        done_bytes = await wait_for_jobs(guest, *arguments)
+        [waiting] = b.power.guests.values()
+        async with await mirroring.connect(waiting.directory / mirroring.SOCKET) as stream:
+            disk = await nbd.Export.open(stream, "root")
+            await disk.zero(7 * TIB, 64 * KIB)
+            await disk.write(0, b"\5" * 64 * KIB)
+        return done_bytes
+
+    monkeypatch.setattr(mirroring, "_wait_for_jobs", write_and_lose)
+
+
+@pytest.mark.slow
+async def test_early_writes_are_copied_before_the_pause(hosts, pauses, monkeypatch, tmp_path):
+    async def fail(*arguments, **options):
+        raise trio.BrokenResourceError("the link is cut")
+
+    image = tmp_path / "image.raw"
+    image.write_bytes(b"\5" * MIB)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        for parts in (a, b):
+            await bring(parts, "base", image, "disk")
+        await create(a, "web", image="base", disk_bytes=8 * TIB)
+        [guest] = a.power.guests.values()
+        lose_early_writes(monkeypatch, b)
+
+        with monkeypatch.context() as patched:
+            patched.setattr(extent_copy, "copy", fail)
+            task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
+            assert (await failure(a, task))["why"] == "the link is cut"
+        await until(lambda: not (a.tasks.list("active") or b.power.guests), "the rollback")
+        assert await guest.execute("query-block-exports") == []
+        nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+        assert not any(node.get("dirty-bitmaps") for node in nodes)
+
+        seen = pauses(a, b)
+        await move(a, "b")
+        assert seen[0] == {"block-job-cancel"}
+        assert sorted(seen[1]) == [*range(64 * KIB, MIB, 64 * KIB), 7 * TIB]
+
+
+@pytest.mark.slow
+async def test_the_source_stores_no_bitmap_in_the_pause(hosts, monkeypatch):
+    async def bitmaps_of(parts):
+        [guest] = parts.power.guests.values()
+        return [
+            (bitmap["name"], bitmap["count"], bitmap["persistent"])
+            for node in await guest.execute("query-named-block-nodes", {"flat": True})
+            for bitmap in node.get("dirty-bitmaps", ())
+            if "name" in bitmap
+        ]
+
+    async def look_and_fail(guest, mirrors):
+        in_the_pause.extend(await bitmaps_of(a))
+        await write(guest, "write 5T 64k")
+        raise VmError("injected fault")
+
+    in_the_pause = []
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", disk_bytes=8 * TIB)
+        [guest] = a.power.guests.values()
+        await bitmaps.add(guest, "disk-root", "backup-1")
+        await write(guest, "write 7T 64k")
+        with monkeypatch.context() as patched:
+            patched.setattr(mirroring, "complete_mirrors", look_and_fail)
+            await failure(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
+        await until(lambda: not (a.tasks.list("active") or b.power.guests), "the rollback")
+        assert in_the_pause == [("backup-1", 64 * KIB, False)]
+        assert await bitmaps_of(a) == [("backup-1", 128 * KIB, True)]
+        await move(a, "b")
+        assert await bitmaps_of(b) == [("backup-1", 128 * KIB, True)]

@@ -9,9 +9,12 @@ from novacron.orchestration.migration.forecast import (
     MigrationLoad,
     estimate_duration,
     forecast,
+    switchover_seconds,
 )
 from novacron.orchestration.migration.requests import MigrateVm
+from novacron.units import GIB, TIB
 from novacron.vm.errors import VmConflictError
+from novacron.vm.storage.disk_survey import DiskSurvey
 from tests.orchestration.qemu_host import MIB, boot_with_disk, create, ended, shell, state
 
 
@@ -92,7 +95,7 @@ async def test_one_that_is_not_to_run_there_needs_no_memory_there(hosts):
         (0, 0, 1, 0),
         (1000, 0, 11, SWITCHOVER_SECONDS),
         (1000, 50, 21, 0.1 + SWITCHOVER_SECONDS),
-        (1000, 100, None, 0.4 + SWITCHOVER_SECONDS),
+        (1000, 100, None, 0.4),
     ],
 )
 def test_what_is_written_meanwhile_is_sent_again(memory, written, seconds, downtime):
@@ -107,3 +110,23 @@ def test_a_range_follows_the_link_the_packed_memory_and_the_limit():
     assert low < 10 < 20 < likely < 22 < 40 < high
     assert estimate_duration(load, link, limit=10)[1] == pytest.approx(likely + 90)
     assert estimate_duration(load, link, written=300)[2] is None
+
+
+def test_an_estimate_follows_the_data_its_compression_and_its_tables():
+    def likely(disk, link=100 * MIB):
+        load = MigrationLoad(disk.packed_bytes, 0, 0, (disk,))
+        return estimate_duration(load, Band(link, link, link))[1]
+
+    dense = DiskSurvey(100 * GIB, 100 * GIB, 0, 100 * GIB)
+    assert likely(dense) == pytest.approx(1024, rel=0.01)
+    assert likely(dense._replace(packed_bytes=50 * GIB)) == pytest.approx(512, rel=0.01)
+    # A link is of no use beyond what the hosts can copy.
+    assert likely(dense, 100 * GIB) == pytest.approx(likely(dense, 10 * GIB))
+    scattered = DiskSurvey(GIB, GIB, 0, 8 * TIB)
+    assert likely(scattered) > 5 * likely(scattered._replace(mapped_bytes=GIB))
+
+
+def test_the_switchover_counts_the_distance_and_stored_bitmaps():
+    assert switchover_seconds(0.0, 0) == SWITCHOVER_SECONDS
+    assert switchover_seconds(0.04, 0) == pytest.approx(SWITCHOVER_SECONDS + 0.1)
+    assert switchover_seconds(0.0, 8 * TIB) > 2 * SWITCHOVER_SECONDS

@@ -84,7 +84,7 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
         await until(lambda: not b.tasks.list("active"), "the end of the arrival")
         assert "QEMU exited" in b.tasks.list()[0]["error"]["what"]
 
-        # Nothing is left in QEMU, and without early writes the pause has no second job.
+        # Nothing is left in QEMU, and without early writes nothing is copied again.
         [guest] = a.power.guests.values()
         commands, execute = [], guest.execute
 
@@ -96,7 +96,7 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
         monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
         await move(a, "b")
         assert "block-dirty-bitmap-add" in commands
-        assert "blockdev-backup" not in commands
+        assert "block-export-add" not in commands
         assert await runs(b)
 
 

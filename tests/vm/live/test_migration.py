@@ -143,3 +143,10 @@ def test_features_that_are_missing_are_named():
     check_features("web", set())
     with pytest.raises(VmUnavailableError, match="CPUID 0x1 ECX bit 25"):
         check_features("web", {("ECX", 1, 25)})
+
+
+@pytest.mark.parametrize(("switchover", "for_pages"), [(0.1, 0.3), (0.5, 0.1)])
+def test_the_last_pages_leave_time_for_the_switchover(switchover, for_pages):
+    policy = ConvergencePolicy(0.4, switchover)
+    assert "slow" in changes(policy, [1000] * 9)
+    assert policy.downtime == pytest.approx(for_pages)

@@ -1,0 +1,69 @@
+"""Estimates what a copy of a disk involves, from samples, so that a large disk takes no longer."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from novacron.record import Record
+from novacron.vm.spec import Disk
+from novacron.vm.storage import files, qcow2
+from novacron.vm.storage.driver import BackingFile
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
+
+SPARSE_FACTOR = 256
+"""QEMU copies data faster than the node does, which makes up for this many zeroes a byte."""
+
+
+class DiskSurvey(Record):
+    data_bytes: int = 0
+    packed_bytes: int = 0
+    """The size of that data once it is compressed."""
+    zero_bytes: int = 0
+    """What QEMU's mirror job would overwrite with zeroes."""
+    mapped_bytes: int = 0
+    """How much of the disk has qcow2 tables, which a copy must read."""
+
+    @property
+    def is_mostly_zeroes(self) -> bool:
+        """Whether QEMU would spend more time on the zeroes than it gains on the data."""
+        return self.zero_bytes > SPARSE_FACTOR * self.data_bytes
+
+
+async def survey(pools: Pools, disk: Disk, *, whole: bool) -> DiskSurvey:
+    """Survey the disk's active volume; if *whole*, also its backing files. Raises VmError."""
+    driver = driver_for(pools, disk.pool)
+    if not driver.capabilities.qcow2_files:
+        # To QEMU, all of a raw volume is allocated.
+        used_bytes = await (
+            driver.chain_bytes(disk.file) if whole else driver.used_bytes([disk.file])
+        )
+        return DiskSurvey(used_bytes, used_bytes, max(0, disk.size_bytes - used_bytes))
+    top = BackingFile(str(driver.pool.path_of(disk.file)), "qcow2", False)
+    below = await driver.backing_files(disk.file) if whole else []
+    with files.translate_pool_os_errors(driver.pool):
+        found = await trio.to_thread.run_sync(_survey_files, [top, *below])
+    return found._replace(zero_bytes=disk.size_bytes) if below else found
+
+
+def _survey_files(chain: Sequence[BackingFile]) -> DiskSurvey:
+    columns = zip(*map(_survey_file, chain), strict=True)
+    return DiskSurvey(*(sum(column) for column in columns))
+
+
+def _survey_file(file: BackingFile) -> DiskSurvey:
+    from zstandard import ZstdCompressor
+
+    used_bytes = os.stat(file.path).st_blocks * 512
+    if file.format != "qcow2":
+        return DiskSurvey(used_bytes, used_bytes)
+    sample = qcow2.sample(Path(file.path))
+    compress = ZstdCompressor(level=1).compress
+    packed = sum(min(len(piece), len(compress(piece))) for piece in sample.pieces)
+    ratio = packed / size if (size := sum(map(len, sample.pieces))) else 1.0
+    packed_bytes = min(used_bytes, round(ratio * sample.data_bytes))  # The file may be compressed.
+    return DiskSurvey(sample.data_bytes, packed_bytes, sample.zero_bytes, sample.mapped_bytes)
