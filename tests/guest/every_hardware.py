@@ -1,6 +1,7 @@
 """Each CPU level, chipset and firmware, and the largest guests. `make test-guest` runs this.
 
-QEMU emulates no AVX-512, so x86-64-v4 is booted only where KVM offers it.
+QEMU emulates no AVX-512, so x86-64-v4 is booted only where KVM offers it. Under Secure Boot the
+small guest loads no modules and so has no agent: ``secure_boot.py`` asks its console instead.
 """
 
 import pytest
@@ -21,7 +22,6 @@ BOARDS = {
     "i440fx-uefi": {"firmware": "uefi"},
     "q35-bios": {"chipset": "q35"},
     "q35-uefi": {"chipset": "q35", "firmware": "uefi"},
-    "q35-secure": {"chipset": "q35", "firmware": "uefi", "secure_boot": True},
 }
 
 
