@@ -2,6 +2,7 @@
 
 import pytest
 
+from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.host.hooks import PeerRelease
 from novacron.orchestration.imports.requests import SendVm
 from novacron.orchestration.peer_calls import Empty
@@ -152,6 +153,20 @@ async def test_restores_and_copies_get_new_ids_and_only_a_clone_a_new_uuid(host,
         await is_new("web")
         await restore(parts, "before")
         await is_new("web")
+
+
+async def test_a_recovery_renews_the_id_only_if_its_record_has_missed_a_restore(host):
+    async with host.running() as parts:
+        await create(parts, "web", start=False, vmgenid=True)
+        await take(parts, "before")
+        record = parts.inventory.find_vm("web")
+        recovered, _ = await sync_with_volumes(parts.pools, record)
+        assert recovered.generation_id == record.generation_id
+        await restore(parts, "before")
+        await idle(parts)
+        recovered, _ = await sync_with_volumes(parts.pools, record)
+        assert recovered.disks == parts.inventory.find_vm("web").disks
+        assert recovered.generation_id not in ("", record.generation_id)
 
 
 async def test_a_foreign_vm_keeps_its_uuid_and_its_device_with_a_new_id(
