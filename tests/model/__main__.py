@@ -20,10 +20,13 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
+from guest import qemu10
+from novacron.cli.sizes import parse_size
 from tests.model.machine import run_episode
 from tests.model.mounts import mount_firmware, mount_tmpfs
 from tests.model.nodes import Cluster
 from tests.model.plants import PLANTS
+from tests.model.sizes import LARGEST_BYTES
 from tests.model.steps import Steps
 from tests.model.stories import backup_tour
 
@@ -50,7 +53,7 @@ def run(cluster: Cluster, args: argparse.Namespace) -> tuple[Steps, bool]:
     cluster.form()
     if args.ceph:
         cluster.add_ceph()
-    steps = Steps(cluster, args.verbose)
+    steps = Steps(cluster, args.verbose, args.largest)
     for seed in count(args.seed):
         try:
             if args.backups:
@@ -77,6 +80,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.model", description=__doc__)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="default: new")
     parser.add_argument("--steps", type=int, default=1000)
+    parser.add_argument(
+        "--largest", type=parse_size, default=LARGEST_BYTES, help="size of a disk; default: 8T"
+    )
+    parser.add_argument("--qemu10", action="store_true", help="use Debian 13's QEMU")
     parser.add_argument("--plant", choices=PLANTS, help="put this fault into the nodes")
     parser.add_argument("--ceph", action="store_true", help="add a pool in Ceph")
     parser.add_argument("--backups", action="store_true", help="only back up, restore and delete")
@@ -84,6 +91,8 @@ def main() -> int:
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     os.umask(0o022)
+    if args.qemu10:
+        os.environ.update(qemu10.environment())
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="model-") as directory:
         try:
@@ -92,7 +101,7 @@ def main() -> int:
             except (OSError, subprocess.CalledProcessError) as exc:
                 print(f"cannot have a mount and a network namespace with overlayfs: {exc}")
                 return UNAVAILABLE
-            print(f"seed {args.seed}", flush=True)
+            print(f"seed {args.seed} on QEMU {qemu10.major_version()}", flush=True)
             cluster = Cluster(Path(directory), args.plant)
             try:
                 steps, passed = run(cluster, args)
@@ -105,7 +114,7 @@ def main() -> int:
             pass
     for kind in sorted({kind for kind, _ in steps.tally}):
         counts = sorted((one, n) for (of, one), n in steps.tally.items() if of == kind)
-        print(f"{kind:26}", ", ".join(f"{n} {outcome}" for outcome, n in counts))
+        print(f"{kind:32}", ", ".join(f"{n} {outcome}" for outcome, n in counts))
     seconds, cpu_seconds = time.monotonic() - began, sum(os.times()[:4])
     print(f"{steps.done} steps in {seconds:.0f} s and {cpu_seconds:.0f} s of CPU")
     return 0 if passed else 1

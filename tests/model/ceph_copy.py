@@ -10,6 +10,24 @@ from pathlib import Path
 import rados
 import rbd
 
+PIECE_BYTES = 64 * 1024
+
+
+def copy_sparsely(image, path: Path) -> None:
+    extents = []
+    image.diff_iterate(
+        0, image.size(), None, lambda *extent: extents.append(extent), whole_object=True
+    )
+    with path.open("wb") as file:
+        file.truncate(image.size())
+        for extent_start, length, _ in extents:
+            data = image.read(extent_start, length)
+            for start in range(0, length, PIECE_BYTES):
+                piece = data[start : start + PIECE_BYTES]
+                if piece != bytes(len(piece)):
+                    file.seek(extent_start + start)
+                    file.write(piece)
+
 
 def copy_volumes(pool, directory: Path) -> None:
     with rados.ReadOpCtx() as read:
@@ -24,7 +42,7 @@ def copy_volumes(pool, directory: Path) -> None:
             file = directory / name
             file.parent.mkdir(parents=True, exist_ok=True)
             with rbd.Image(pool, entry["image"], entry["snapshot"] or None, True) as image:
-                file.write_bytes(image.read(0, image.size()))
+                copy_sparsely(image, file)
             stale.discard(file)
     for file in stale:
         file.unlink()

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import struct
 import subprocess
 import tempfile
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import compress, count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +17,9 @@ import zstandard
 
 BLOCK_BYTES = 32 * 1024
 """Half a qcow2 cluster, so that a write has to copy the other half from the backing file."""
+MOST_FILE_BYTES = 128 * 1024 * 1024
+"""Several times what a run writes to a disk, and an eighth of all the tables of 8 TiB."""
+_HEADER = struct.Struct(">QIIQIIQ")
 _OFFSET_MASK = 0x00FF_FFFF_FFFF_FE00
 _ZSTD = 1 << 3
 _COMPRESSED, _ZERO = 1 << 62, 1
@@ -72,10 +77,13 @@ class Reader:
         return self._read[path]
 
     def _parse(self, path: Path) -> tuple[Content, tuple[Path, ...]]:
+        taken = path.stat().st_blocks * 512
+        assert taken <= MOST_FILE_BYTES, f"{path} takes {taken} bytes, far more than was written"
+        with path.open("rb") as file:
+            if file.read(4) != b"QFI\xfb":
+                return _raw_content(path), (path,)
         data = path.read_bytes()
-        if not data.startswith(b"QFI\xfb"):
-            return content_of(data), (path,)
-        name_at, name_length, bits, size, _, _, l1_at = struct.unpack_from(">QIIQIIQ", data, 8)
+        name_at, name_length, bits, size, _, l1_length, l1_at = _HEADER.unpack_from(data, 8)
         (incompatible,) = struct.unpack_from(">Q", data, 72)
         assert not incompatible & ~_ZSTD, (
             f"{path} is corrupt, or uses qcow2 features {incompatible:#x}"
@@ -89,34 +97,58 @@ class Reader:
             backing, below = self._cached(path.parent / name)
             values = dict(backing.blocks)
         cluster = 1 << bits
-        # The disks are so small that one L2 table maps all of each.
-        l2_at = struct.unpack_from(">Q", data, l1_at)[0] & _OFFSET_MASK
-        entries = struct.unpack_from(f">{-(-size // cluster)}Q", data, l2_at) if l2_at else ()
-        for number, entry in enumerate(entries):
-            if entry & _COMPRESSED:
-                start = entry & ((1 << (70 - bits)) - 1)
-                if incompatible & _ZSTD:
-                    stored = zstandard.ZstdDecompressor().stream_reader(data[start:]).read(cluster)
-                else:
-                    stored = zlib.decompressobj(-15).decompress(data[start:], cluster)
-            elif entry & _ZERO:
-                stored = b""
-            elif start := entry & _OFFSET_MASK:
-                stored = data[start : start + cluster]
-            else:
-                continue
-            values |= _values(stored.ljust(cluster, b"\0"), number * cluster // BLOCK_BYTES)
+        per_table, per_cluster = cluster // 8, cluster // BLOCK_BYTES
+        for table, l1_entry in _entries(data, l1_at, l1_length):
+            for place, entry in _entries(data, l1_entry & _OFFSET_MASK, per_table):
+                stored = _cluster(data, entry, bits, zstd=bool(incompatible & _ZSTD))
+                if stored is not None:
+                    first_index = (table * per_table + place) * per_cluster
+                    values |= _values(stored.ljust(cluster, b"\0"), first_index)
         return _content(size, values), (path, *below)
 
 
-def write_command(index: int, value: int, flushed: bool = False) -> str:
+def _entries(data: bytes, start: int, length: int) -> Iterator[tuple[int, int]]:
+    """The place and value of each entry of a table that is not empty."""
+    entries = struct.unpack_from(f">{length}Q", data, start) if start else ()
+    return ((place, entries[place]) for place in compress(count(), entries))
+
+
+def _cluster(data: bytes, entry: int, bits: int, *, zstd: bool) -> bytes | None:
+    """Without trailing zeros, perhaps. None: the backing file has it."""
+    if entry & _COMPRESSED:
+        start = entry & ((1 << (70 - bits)) - 1)
+        if zstd:
+            return zstandard.ZstdDecompressor().stream_reader(data[start:]).read(1 << bits)
+        return zlib.decompressobj(-15).decompress(data[start:], 1 << bits)
+    if entry & _ZERO:
+        return b""
+    start = entry & _OFFSET_MASK
+    return data[start : start + (1 << bits)] if start else None
+
+
+def _raw_content(path: Path) -> Content:
+    """Skips the holes."""
+    values, position = {}, 0
+    with path.open("rb", buffering=0) as file:
+        while True:
+            try:
+                index = file.seek(position, os.SEEK_DATA) // BLOCK_BYTES
+            except OSError as exc:
+                if exc.errno != errno.ENXIO:
+                    raise
+                return _content(path.stat().st_size, values)
+            values |= _values(os.pread(file.fileno(), BLOCK_BYTES, index * BLOCK_BYTES), index)
+            position = (index + 1) * BLOCK_BYTES
+
+
+def write_command(index: int, value: int, blocks: int = 1, flushed: bool = False) -> str:
     options = ("-f " if flushed else "") + (f"-P {value}" if value else "-z")
-    return f"write -q {options} {index * BLOCK_BYTES} {BLOCK_BYTES}"
+    return f"write -q {options} {index * BLOCK_BYTES} {blocks * BLOCK_BYTES}"
 
 
-def write_file(path: Path, image_format: str, index: int, value: int) -> None:
-    """Fill a block of a stopped VM's disk."""
-    command = ["qemu-io", "-f", image_format, "-c", write_command(index, value), str(path)]
+def write_file(path: Path, image_format: str, index: int, value: int, blocks: int = 1) -> None:
+    """Fill blocks of a stopped VM's disk with one write."""
+    command = ["qemu-io", "-f", image_format, "-c", write_command(index, value, blocks), str(path)]
     done = subprocess.run(command, capture_output=True, text=True)
     assert not done.returncode, f"cannot write to {path}: {done.stdout}{done.stderr}"
 

@@ -15,8 +15,9 @@ from itertools import cycle
 from random import Random
 
 from tests.integration.node_process import DEADLINE
-from tests.model.disk_bytes import BLOCK_BYTES, write_command
+from tests.model.disk_bytes import write_command
 from tests.model.model import Disk, Limits
+from tests.model.sizes import racing_blocks
 
 _PROMPT, _END_OF_ECHO = b"(qemu) ", b"\x1b[K"
 FROZEN_SECONDS = 0.2
@@ -52,8 +53,10 @@ class Monitor:
         return self.read_until(_PROMPT, seconds).partition(b"\r\n")[2]
 
 
-def _write_line(disk: str, index: int, value: int, *, blocking: bool = True) -> str:
-    command = ("" if blocking else "aio_") + write_command(index, value, flushed=True)
+def _write_line(
+    disk: str, index: int, value: int, blocks: int = 1, *, blocking: bool = True
+) -> str:
+    command = ("" if blocking else "aio_") + write_command(index, value, blocks, flushed=True)
     device = f"/machine/peripheral/device-{disk}/virtio-backend"
     return f'qemu-io -d {device} "{command}"'
 
@@ -68,10 +71,10 @@ def _completed_writes(monitor: Monitor) -> int:
     return sum(map(int, re.findall(rb" wr_operations=(\d+)", monitor.answer())))
 
 
-def write_device(monitor_path: str, disk: str, index: int, value: int) -> None:
-    """Fill a block, and flush it."""
+def write_device(monitor_path: str, disk: str, index: int, value: int, blocks: int = 1) -> None:
+    """Fill blocks with one write, and flush it."""
     with closing(Monitor(monitor_path)) as monitor:
-        monitor.type(_write_line(disk, index, value) + "\n")
+        monitor.type(_write_line(disk, index, value, blocks) + "\n")
         _acknowledge(monitor, disk)
 
 
@@ -123,7 +126,7 @@ class RacingWriter:
         blocks = [
             (name, index)
             for name, disk in sorted(self._disks.items())
-            for index in range(disk.content.size_bytes // BLOCK_BYTES)
+            for index in racing_blocks(self._random, disk.content.size_bytes)
         ]
         self._random.shuffle(blocks)
         for name, index in cycle(blocks):

@@ -6,7 +6,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from novacron.vm.qemu.installation import UEFI_FILES
+from novacron.vm.qemu.installation import PROGRAM, UEFI_FILES
 
 NODES = ("a", "b")
 POOLS = ("local", "small", "shared", "undeclared")
@@ -49,7 +49,10 @@ def mount_firmware(root: Path) -> None:
         _run("objcopy", "-O", "binary", "-j", ".text", code, file)
     variables.write_bytes(bytes(VARIABLES_BYTES))
     _run("chmod", "-R", "a+rX", layer)
-    _run("mount", "-t", "overlay", "-o", f"ro,lowerdir={layer}:{share}", "overlay", share)
+    searched = subprocess.check_output([PROGRAM, "-L", "help"], text=True).splitlines()[0]
+    # An unpacked QEMU 10 has firmware of its own.
+    for lower in {share, Path(searched).resolve().parent}:
+        _run("mount", "-t", "overlay", "-o", f"ro,lowerdir={layer}:{lower}", "overlay", lower)
 
 
 class PoolMounts:

@@ -16,7 +16,7 @@ from random import Random
 
 from novacron.units import KIB
 from tests.listing import matching
-from tests.model import disk_bytes, ram
+from tests.model import disk_bytes, ram, sizes
 from tests.model.checks import Checks, check_error
 from tests.model.guest_writes import RacingWriter, write_device
 from tests.model.model import Model, Vm
@@ -35,9 +35,10 @@ STEPS_BETWEEN_NODE_KILLS = 8
 
 
 class Steps:
-    def __init__(self, cluster: Cluster, verbose: bool) -> None:
+    def __init__(self, cluster: Cluster, verbose: bool, largest_bytes: int) -> None:
         self._cluster = cluster
         self._verbose = verbose
+        self._largest_bytes = largest_bytes
         self._checks = Checks(cluster)
         self._numbers = count(1)
         self._archives: list[tuple[bytes, Vm]] = []
@@ -94,7 +95,8 @@ class Steps:
 
     def _choice(self, random: Random, name: str, ahead: Sequence[Operation] = ()) -> Choice:
         number, vault, pools = next(self._numbers), self._cluster.vault, self._cluster.pools
-        return Choice(self.model, random, name, number, self._archives, vault, pools, ahead)
+        archives, largest = self._archives, self._largest_bytes
+        return Choice(self.model, random, name, number, archives, vault, pools, largest, ahead)
 
     def story(
         self,
@@ -196,7 +198,10 @@ class Steps:
             check_error(outcome.code, str(outcome))
         self._note(f"     {outcome}")
         kind = type(outcome.operation).__name__
-        for aspect in "", *outcome.operation.aspects(self.model):
+        vm = self.model.vms.get(outcome.operation.name)
+        disks = vm.state.disks.values() if vm else ()
+        large = ["of terabytes"] * any(one.content.size_bytes >= sizes.TIB for one in disks)
+        for aspect in "", *large, *outcome.operation.aspects(self.model):
             self.tally[f"{kind} {aspect}".rstrip(), outcome.state] += 1
         return outcome
 
@@ -231,19 +236,20 @@ class Steps:
         value = random.choice([0, *(random.randint(1, 255) for _ in range(7))])
         # A running QEMU has the variables in its own memory.
         if vm.state.variables and not vm.running and random.random() < 0.3:
-            disk, index = "variables", random.randrange(4)
+            disk, index, blocks = "variables", random.randrange(4), 1
             vm.state.variables = vm.state.variables.written(index, value)
             disk_bytes.write_file(self._seen.files[name][disk], "raw", index, value)
         else:
             disk = random.choice(sorted(vm.state.disks))
-            content = vm.state.disks[disk].content
-            index = random.choice([*range(8), content.size_bytes // disk_bytes.BLOCK_BYTES - 1])
-            vm.state.disks[disk] = vm.state.disks[disk].written(index, value)
+            written = sizes.blocks_to_write(random, vm.state.disks[disk].content)
+            for one in written:
+                vm.state.disks[disk] = vm.state.disks[disk].written(one, value)
+            index, blocks = written.start, len(written)
             if vm.running:
-                write_device(view["sockets"]["monitor"], disk, index, value)
+                write_device(view["sockets"]["monitor"], disk, index, value, blocks)
             else:
-                disk_bytes.write_file(self._seen.files[name][disk], "qcow2", index, value)
-        self._note(f"   write {value} to block {index} of {disk} of {name}")
+                disk_bytes.write_file(self._seen.files[name][disk], "qcow2", index, value, blocks)
+        self._note(f"   write {value} to {blocks} from block {index} of {disk} of {name}")
 
     def _may_race(self, operations: Sequence[Operation], interruption: str) -> bool:
         """Not where a write could fail, which the monitor does not report."""

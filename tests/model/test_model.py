@@ -49,9 +49,10 @@ def test_every_kind_of_restore_brings_back_the_bytes_of_its_backup() -> None:
 
 @soak_only
 @pytest.mark.timeout(4 * 3600)
-@pytest.mark.parametrize("part", range(4))
-def test_a_long_run_on_a_fresh_seed_keeps_every_disk(part: int) -> None:
-    done = run("--steps", "2500")
+@pytest.mark.parametrize("part", range(2))
+@pytest.mark.parametrize("qemu", [(), ("--qemu10",)], ids=["installed", "qemu10"])
+def test_a_long_run_on_a_fresh_seed_keeps_every_disk(qemu: tuple[str, ...], part: int) -> None:
+    done = run("--steps", "2500", *qemu)
     assert done.returncode == 0, done.stdout
 
 

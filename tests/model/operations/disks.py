@@ -20,25 +20,25 @@ DATA_DISKS = ["data", "logs"]
 class AddDisk(Operation):
     disk: str
     pool: str
+    size_bytes: int
 
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
         disk = choice.random.choice(DATA_DISKS)
         if disk in choice.vm.state.disks and not choice.rarely():
             return None
-        return cls(
-            *choice.subject, disk, choice.random.choice([*choice.pools, *[choice.vm.pool] * 6])
-        )
+        pool = choice.random.choice([*choice.pools, *[choice.vm.pool] * 6])
+        return cls(*choice.subject, disk, pool, choice.disk_size())
 
     def submit(self, node: Node) -> Any:
-        request = {"name": self.disk, "size_bytes": MIB, "pool": self.pool}
+        request = {"name": self.disk, "size_bytes": self.size_bytes, "pool": self.pool}
         return node.call("POST", f"vms/{self.name}/disks", request)
 
     def apply(self, model: Model) -> None:
         vm = self.vm(model)
         require(self.disk not in vm.state.disks, "name taken")
         require(not model.is_unmounted(vm.node, {self.pool}), "unmounted")
-        vm.state.disks[self.disk] = Disk(self.pool, Content(MIB))
+        vm.state.disks[self.disk] = Disk(self.pool, Content(self.size_bytes))
 
     def may_replace(self, target: Target) -> bool:
         return target == ("disk", self.disk)
@@ -65,6 +65,7 @@ class Resize(Operation):
         if random.random() < 0.25:
             return cls(*choice.subject, disk, 1, True)
         mib = disks[disk].content.size_bytes // MIB + random.choice([1, 2, 2, 3, 3, 4])
+        mib = max(mib, choice.disk_size() // MIB)
         return cls(*choice.subject, disk, 1 if choice.rarely() else mib, False)
 
     def submit(self, node: Node) -> Any:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, ClassVar, NamedTuple, Self
 
+from tests.model import sizes
 from tests.model.model import Model, Vm
 from tests.model.nodes import Node
 from tests.model.vault import Vault
@@ -49,6 +50,8 @@ class Choice:
     archives: list[tuple[bytes, Vm]]
     vault: Vault
     pools: Sequence[str]
+    largest_bytes: int
+    """Of a disk."""
     ahead: Sequence[Operation] = ()
     """In the same queue. The model does not know their effects yet."""
 
@@ -59,6 +62,9 @@ class Choice:
     @property
     def subject(self) -> tuple[str, str]:
         return self.vm.node, self.name
+
+    def disk_size(self) -> int:
+        return sizes.disk_size(self.random, self.largest_bytes)
 
     def rarely(self) -> bool:
         """For what has to be refused, which tests little."""

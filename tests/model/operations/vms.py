@@ -21,6 +21,7 @@ class Create(Operation):
     uefi: bool
     restart: str
     start: bool
+    disk_bytes: int
 
     NEEDS_VM = False
     QUEUES = False
@@ -47,11 +48,12 @@ class Create(Operation):
             uefi=random.random() < 0.3,
             restart=random.choice(["no", "on-failure"]),
             start=random.random() < 0.6,
+            disk_bytes=choice.disk_size(),
         )
 
     def submit(self, node: Node) -> Any:
         request = {key: getattr(self, key) for key in ("name", "pool", "image", "iso", "restart")}
-        request |= {"memory_bytes": 32 * MIB, "disk_bytes": MIB, "display": "none"}
+        request |= {"memory_bytes": 32 * MIB, "disk_bytes": self.disk_bytes, "display": "none"}
         request |= {"firmware": "uefi" if self.uefi else "bios", "start": self.start}
         return node.call("POST", f"nodes/{node.name}/vms", request)
 
@@ -59,7 +61,7 @@ class Create(Operation):
         require(not model.is_unmounted(self.node, {self.pool}), "unmounted")
         blocks = model.images[self.node, self.image].content.blocks if self.image else ()
         state = State(
-            {"root": Disk(self.pool, Content(MIB, blocks))},
+            {"root": Disk(self.pool, Content(self.disk_bytes, blocks))},
             variables=Content(VARIABLES_BYTES) if self.uefi else None,
             iso=model.images[self.node, self.iso].content if self.iso else None,
             ram=0 if self.start else None,
