@@ -26,7 +26,7 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Hardware, Snapshot, Vm
 from novacron.vm.storage import trash, volumes
 from novacron.vm.storage.drivers import trash_of
-from novacron.vm.versions import IDENTITY_SPEC_VERSION
+from novacron.vm.versions import IDENTITY_SPEC_VERSION, required_version
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -59,7 +59,9 @@ class FolderRecovery:
         # After a fail-over the original runs elsewhere, under its name and with its addresses.
         default = with_suffix(entry.vm.name, f"restored-{entry.id[:8]}")
         vm = _as_new_vm(renamed(entry.vm, name or default), vm_id)
-        if not await self._admission.releases.any_is_older(IDENTITY_SPEC_VERSION):
+        # A kept UUID bars the VM from older releases, which costs nothing if it is barred anyway.
+        is_barred = required_version(vm) >= IDENTITY_SPEC_VERSION
+        if is_barred or not await self._admission.releases.any_is_older(IDENTITY_SPEC_VERSION):
             vm = _with_uuid_kept(vm, entry.vm.id)
         snapshot = next(one for one in vm.snapshots if one.id == entry.id)
         vm = without_snapshot(vm_at_snapshot(vm, snapshot), entry.id).with_new_generation_id()

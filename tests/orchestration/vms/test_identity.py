@@ -1,5 +1,7 @@
 """The generation ID changes exactly when a guest's time goes back or forks; its UUID is a setting."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
@@ -8,6 +10,7 @@ from novacron.orchestration.imports.requests import SendVm
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, RestartVm
 from novacron.orchestration.scheduler.service import _for_release
+from novacron.orchestration.sites.pairing.component import SitePairing
 from novacron.orchestration.sites.pairing.partner_releases import PartnerReleases
 from novacron.orchestration.spec_versions import SPEC_VERSION_CALL, SpecVersion
 from novacron.orchestration.storage.requests import (
@@ -214,6 +217,26 @@ async def test_no_vm_is_kept_from_an_older_release_unasked(host, monkeypatch):
         assert f"--uuid {web.id}" in result["warning"]
         for vm in (web, parts.inventory.find_vm("copy")):
             assert required_version(vm) < IDENTITY_SPEC_VERSION
+
+
+async def test_beside_an_older_node_a_vm_from_the_trash_keeps_its_uuid_if_that_costs_nothing(
+    host, monkeypatch
+):
+    async with host.running() as parts:
+        assume_peers(monkeypatch, parts, OLD)
+        for name, vmgenid in (("new", True), ("plain", False)):
+            vm = await create(parts, name, start=False, vmgenid=vmgenid)
+            deleted = await do(parts, parts.vms.delete, DeleteVm(vm=name, trash=True))
+            request = RestoreTrashEntry(entry=deleted["trash"][-1]["id"], name=name)
+            await do(parts, parts.trash.restore, request)
+            assert parts.inventory.find_vm(name).uuid == (vm.id if vmgenid else "")
+
+
+@pytest.mark.parametrize(("is_starting", "answer"), [(True, None), (False, True)])
+async def test_sites_are_unknown_until_a_cluster_s_records_are_loaded(is_starting, answer):
+    cluster = Mock(load=AsyncMock(return_value=None), is_starting=is_starting)
+    pairing = Mock(context=Mock(cluster=cluster))
+    assert await SitePairing._all_support(pairing, IDENTITY_SPEC_VERSION) is answer
 
 
 @pytest.mark.parametrize("vmgenid", [None, False])

@@ -55,7 +55,7 @@ class SitePairing(Feature["PairingServices"]):
         """Loads the feature only if the cluster is paired."""
         cluster = self.context.cluster
         if await cluster.load(LOAD_SECONDS) is None:
-            return True
+            return None if cluster.is_starting else True
         from novacron.orchestration.sites.pairing.records import PAIRINGS
 
         if all(one.state != "paired" for one in cluster.view(PAIRINGS).values()):
