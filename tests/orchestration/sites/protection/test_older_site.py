@@ -1,5 +1,6 @@
 """A paired site that runs the previous release."""
 
+import math
 from unittest.mock import patch
 
 import pytest
@@ -19,7 +20,11 @@ from tests.orchestration.sites.recovery.test_two_sites import (
 pytestmark = pytest.mark.slow
 
 
-async def test_a_site_of_an_older_release_gets_no_round_that_it_could_not_promote(tmp_path):
+async def test_a_site_of_an_older_release_gets_no_round_that_it_could_not_promote(
+    tmp_path, monkeypatch
+):
+    # A late answer would count as none, and the last VM would get no generation ID.
+    monkeypatch.setattr(partner_releases, "ANSWER_SECONDS", math.inf)
     async with sites(tmp_path) as ([main], _):
         with patch.object(partner_releases, "SPEC_VERSION", SITES_SPEC_VERSION):
             await done(main, "vms", name="web", tags=["prod"], start=False, **TINY)
