@@ -31,6 +31,8 @@ START_STALL_SECONDS = 300.0  # without progress; it may read the repository's in
 EXIT_SECONDS: Final = 5.0
 MAX_PROBLEM_BYTES: Final = 2000
 INHERITED_VARIABLES: Final = ("PATH", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
+_ONE_NUMPY_THREAD: Final = {"OPENBLAS_NUM_THREADS": "1"}
+"""Its import would start a thread for each core, and these count towards the node's TasksMax."""
 _MAIN: Final = (
     "import sys; sys.path.insert(0, sys.argv.pop(1)); "
     "from novacron.vm.backups.serving.main import main; main()"
@@ -71,6 +73,7 @@ class DiskServer:
         await self.stop()
         what = f"cannot read backup target {target}"
         location.check(what)
+        inherited = {k: v for k, v in os.environ.items() if k.upper() in INHERITED_VARIABLES}
         try:
             self._problem_file = memfd_create("backup-server")
             await trio.to_thread.run_sync(make_directory, self._socket.parent, 0o770)
@@ -80,7 +83,7 @@ class DiskServer:
                 stdout=subprocess.PIPE,
                 stderr=self._problem_file,
                 cwd=self._socket.parent,
-                env={k: v for k, v in os.environ.items() if k.upper() in INHERITED_VARIABLES},
+                env=inherited | _ONE_NUMPY_THREAD,
                 start_new_session=True,
             )
         except OSError as exc:

@@ -158,3 +158,10 @@ async def test_the_start_fails_only_when_the_server_makes_no_progress(
     monkeypatch.setattr(disk_server, "START_STALL_SECONDS", 0.1)
     with pytest.raises(VmError, match="no progress"):
         await server.start(directory, [chain])
+
+
+async def test_a_server_has_no_thread_for_each_core(directory, server, disk, tmp_path):
+    await server.start(directory, [await store(directory, tmp_path, disk)])
+    # One waits for its input, one listens, and one has fetched the header.
+    threads = f"/proc/{server._process.pid}/task"
+    await until(lambda: len(os.listdir(threads)) <= 3, "the end of the index's readers")
