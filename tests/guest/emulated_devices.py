@@ -17,12 +17,21 @@ from novacron.orchestration.storage.requests import (
     MoveDisk,
     RemoveDisk,
 )
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.conftest import hosts as hosts
 from tests.orchestration.disk_contents import assert_clean, limits
 from tests.orchestration.imports.test_archives import take_in
 from tests.orchestration.migration.test_migrations import move
-from tests.orchestration.qemu_host import MIB, answering, boot, bring, ended, restore, shell, take
+from tests.orchestration.qemu_host import (
+    MIB,
+    answering,
+    boot,
+    bring,
+    do,
+    ended,
+    restore,
+    shell,
+    take,
+)
 from tests.orchestration.vms.test_hardware import LABEL_OFFSET, bring_isos, change_iso
 
 pytestmark = pytest.mark.timeout(600)

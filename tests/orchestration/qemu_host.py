@@ -200,6 +200,10 @@ async def ended(parts, task):
     return done.result
 
 
+async def do(parts, action, request):
+    return await ended(parts, await action(request, "test"))
+
+
 async def failure(parts, task):
     """Why *task* failed, which it must."""
     done = await parts.tasks.wait_ended(task.id)

@@ -15,10 +15,10 @@ from novacron.vm.cloud_init.seed import seed_files
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.versions import check_receiver
 from tests.orchestration.backups.conftest import members as members
-from tests.orchestration.backups.nodes import back_up, do, listed
+from tests.orchestration.backups.nodes import back_up, listed
 from tests.orchestration.images.conftest import imported
 from tests.orchestration.networks.reserving import add_network, add_vm
-from tests.orchestration.qemu_host import MIB, create, ended, until
+from tests.orchestration.qemu_host import MIB, create, do, ended, until
 
 pytestmark = pytest.mark.slow
 

@@ -4,12 +4,8 @@ from novacron.orchestration.backups.requests import CreateBackup, ListBackups, R
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm
 from novacron.vm.devices.registry import writable_disks
-from tests.orchestration.qemu_host import disk_path, ended, until
+from tests.orchestration.qemu_host import disk_path, do, until
 from tests.orchestration.replicas import content
-
-
-async def do(parts, action, request):
-    return await ended(parts, await action(request, "test"))
 
 
 async def migrate(parts, to):

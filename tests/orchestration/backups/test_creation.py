@@ -27,12 +27,11 @@ from tests.orchestration.backups.nodes import (
     assert_no_leftovers,
     back_up,
     disks,
-    do,
     listed,
     migrate,
     restored,
 )
-from tests.orchestration.qemu_host import MIB, create, ended, until
+from tests.orchestration.qemu_host import MIB, create, do, ended, until
 from tests.orchestration.replicas import next_round, write
 from tests.orchestration.replication.test_replication import replica
 from tests.vm.backups.repositories import shell

@@ -29,13 +29,12 @@ from tests.orchestration.backups.nodes import (
     assert_no_leftovers,
     back_up,
     disks,
-    do,
     listed,
     migrate,
     restored,
 )
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm
-from tests.orchestration.qemu_host import MIB, boot_with_disk, create, failure, layers, shell
+from tests.orchestration.qemu_host import MIB, boot_with_disk, create, do, failure, layers, shell
 from tests.orchestration.replicas import write
 from tests.vm.backups import repositories
 

@@ -22,10 +22,10 @@ from novacron.vm.devices import firmware
 from novacron.vm.errors import VmCapacityError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish
-from tests.orchestration.backups.nodes import assert_no_leftovers, back_up, disks, do, listed
+from tests.orchestration.backups.nodes import assert_no_leftovers, back_up, disks, listed
 from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm, until_reserved
-from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, until
+from tests.orchestration.qemu_host import MIB, bring, create, do, ended, failure, until
 
 pytestmark = pytest.mark.slow
 

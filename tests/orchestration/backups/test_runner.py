@@ -13,8 +13,8 @@ from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.drains.requests import DrainNode
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
-from tests.orchestration.backups.nodes import back_up, disks, do, listed, migrate, restored
-from tests.orchestration.qemu_host import create, until
+from tests.orchestration.backups.nodes import back_up, disks, listed, migrate, restored
+from tests.orchestration.qemu_host import create, do, until
 from tests.orchestration.replicas import write
 from tests.vm.backups.repositories import PASSWORD
 

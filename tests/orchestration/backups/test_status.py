@@ -17,10 +17,10 @@ from novacron.orchestration.controller import WHOLE
 from novacron.orchestration.requests import DeleteVm
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmNotFoundError
-from tests.orchestration.backups.nodes import back_up, do, listed
+from tests.orchestration.backups.nodes import back_up, listed
 from tests.orchestration.backups.test_runner import calendar as calendar
 from tests.orchestration.backups.test_runner import count, run_once, set_schedule
-from tests.orchestration.qemu_host import create, disk_path, until
+from tests.orchestration.qemu_host import create, disk_path, do, until
 from tests.vm.backups.repositories import damage_largest_pack, shell
 
 pytestmark = pytest.mark.slow

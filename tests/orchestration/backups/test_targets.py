@@ -12,8 +12,8 @@ from novacron.orchestration.backups.requests import UnlockBackupTarget, VerifyBa
 from novacron.orchestration.doctor.backup_targets import judge_target, target_checks
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
-from tests.orchestration.backups.nodes import back_up, disks, do, restored
-from tests.orchestration.qemu_host import create, failure, until
+from tests.orchestration.backups.nodes import back_up, disks, restored
+from tests.orchestration.qemu_host import create, do, failure, until
 from tests.vm.backups.repositories import leave_lock, lock_files, locked, zero_trees
 from tests.vm.backups.vaults import opened
 

@@ -5,8 +5,8 @@ import pytest
 from novacron.orchestration.backups.requests import ReplaceFromBackup
 from novacron.orchestration.requests import OfVm, StopVm
 from tests.orchestration import tpm_guest
-from tests.orchestration.backups.nodes import assert_no_leftovers, back_up, do, migrate
-from tests.orchestration.qemu_host import answering, boot, shell
+from tests.orchestration.backups.nodes import assert_no_leftovers, back_up, migrate
+from tests.orchestration.qemu_host import answering, boot, do, shell
 
 pytestmark = pytest.mark.slow
 

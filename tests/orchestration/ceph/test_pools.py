@@ -37,13 +37,14 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.rbd import server
 from novacron.vm.storage.rbd.blocklist import Blocklist
-from tests.orchestration.backups.nodes import back_up, do, migrate
+from tests.orchestration.backups.nodes import back_up, migrate
 from tests.orchestration.disk_contents import assert_clean, limits, mebibytes, move
 from tests.orchestration.networks.reserving import nodes
 from tests.orchestration.qemu_host import (
     MIB,
     bring,
     create,
+    do,
     empty_trash,
     failure,
     state,

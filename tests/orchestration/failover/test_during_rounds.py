@@ -18,10 +18,9 @@ from novacron.vm.live import overlays
 from novacron.vm.storage.directory.merging import OverlayMerger
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.rbd.snapshots import RbdSnapshots
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, mebibytes
 from tests.orchestration.networks.reserving import nodes
-from tests.orchestration.qemu_host import MIB, create, until
+from tests.orchestration.qemu_host import MIB, create, do, until
 from tests.orchestration.replicas import write
 from tests.sampling import soak_only
 

@@ -33,7 +33,7 @@ from novacron.orchestration.storage.requests import (
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.images.file_streams import Upload
-from tests.orchestration.backups.nodes import back_up, do
+from tests.orchestration.backups.nodes import back_up
 from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network, delete_vm
 from tests.orchestration.projects.shop import (
@@ -45,7 +45,7 @@ from tests.orchestration.projects.shop import (
     settled,
     used,
 )
-from tests.orchestration.qemu_host import MIB, bring, create, ended, until
+from tests.orchestration.qemu_host import MIB, bring, create, do, ended, until
 from tests.orchestration.storage.test_trash import write
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 

@@ -33,11 +33,10 @@ from novacron.orchestration.vms.trash.entries import displaced_state
 from novacron.vm.errors import ProjectRuleError
 from novacron.vm.spec import Disk, Displaced, Nic, Publish, Vm
 from novacron.vm.versions import PROJECTS_SPEC_VERSION
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network
 from tests.orchestration.projects.shop import add_project, edit_project, new_vm, refused
-from tests.orchestration.qemu_host import MIB, create, until
+from tests.orchestration.qemu_host import MIB, create, do, until
 
 NOT_ALLOWED = "project.not_allowed"
 OWN = {"kind": "private", "network": "shop_net"}

@@ -26,9 +26,8 @@ from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.errors import VmError
 from novacron.vm.live import hot_plug
 from novacron.vm.storage import block_jobs
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, limits, mebibytes, move
-from tests.orchestration.qemu_host import MIB, bring, create, disk_path, failure, state, until
+from tests.orchestration.qemu_host import MIB, bring, create, disk_path, do, failure, state, until
 from tests.orchestration.replicas import write
 
 

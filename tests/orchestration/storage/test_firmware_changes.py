@@ -17,10 +17,10 @@ from novacron.vm.devices import state_files
 from novacron.vm.devices.firmware import VARIABLES_NAME
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.uefi.variable_store import read_variables
-from tests.orchestration.backups.nodes import do, migrate
+from tests.orchestration.backups.nodes import migrate
 from tests.orchestration.disk_contents import assert_clean
 from tests.orchestration.imports.test_archives import idle, parts_of
-from tests.orchestration.qemu_host import MIB, create, empty_trash, ended, failure, vm_directory
+from tests.orchestration.qemu_host import MIB, create, do, empty_trash, ended, failure, vm_directory
 from tests.orchestration.replicas import next_round
 from tests.vm.uefi.stores import BOOT_ENTRY, OF_2011, OF_2023, changed, install_old_package
 

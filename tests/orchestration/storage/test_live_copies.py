@@ -8,9 +8,8 @@ from novacron.units import GIB, MIB
 from novacron.vm.errors import VmError
 from novacron.vm.live import disk_move
 from novacron.vm.storage import block_jobs, block_nodes, extent_copy, qemu_img
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, move
-from tests.orchestration.qemu_host import create, failure, until
+from tests.orchestration.qemu_host import create, do, failure, until
 from tests.orchestration.writing_guest import WritingGuest
 from tests.vm.storage.sparse_disks import TIB
 from tests.waiting import DEADLINE

@@ -23,10 +23,9 @@ from novacron.vm.storage.rbd import server
 from novacron.vm.storage.rbd.saved_pools import initialize_pool
 from novacron.vm.storage.rbd.settings import parse_settings
 from tests.listing import matching
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.images.conftest import ANN
-from tests.orchestration.qemu_host import MIB, bring, create, empty_trash, failure, state, until
+from tests.orchestration.qemu_host import MIB, bring, create, do, empty_trash, failure, state, until
 from tests.orchestration.sharing import cluster_of
 from tests.vm.disk_files import raw_disk
 from tests.waiting import DEADLINE

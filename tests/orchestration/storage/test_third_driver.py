@@ -7,9 +7,9 @@ from novacron.orchestration.doctor.pools import check_pool
 from novacron.orchestration.requests import DeleteVm
 from novacron.orchestration.storage.requests import RestoreSnapshot, TakeSnapshot
 from novacron.vm.errors import VmConflictError
-from tests.orchestration.backups.nodes import back_up, do, migrate
+from tests.orchestration.backups.nodes import back_up, migrate
 from tests.orchestration.disk_contents import assert_clean, mebibytes, move
-from tests.orchestration.qemu_host import MIB, create, empty_trash, state
+from tests.orchestration.qemu_host import MIB, create, do, empty_trash, state
 from tests.orchestration.replicas import write
 from tests.orchestration.sharing import cluster_of
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository

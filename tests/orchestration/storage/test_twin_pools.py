@@ -19,9 +19,8 @@ from novacron.orchestration.storage.requests import (
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage import replica_files
 from tests.listing import matching
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, move
-from tests.orchestration.qemu_host import MIB, create, failure, until
+from tests.orchestration.qemu_host import MIB, create, do, failure, until
 
 
 @pytest.fixture

@@ -7,8 +7,7 @@ from novacron.placement.processors import BASE, LEVELS, MITIGATIONS, repair_mode
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.installation import Qemu
 from novacron.vm.spec import Snapshot, Vm
-from tests.orchestration.backups.nodes import do
-from tests.orchestration.qemu_host import create, ended, restore, take
+from tests.orchestration.qemu_host import create, do, ended, restore, take
 from tests.vm.qemu.test_command_line import ask_qemu
 
 RELEASED_V3 = ",+".join((BASE, *LEVELS[1]))

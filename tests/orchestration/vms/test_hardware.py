@@ -13,13 +13,13 @@ from novacron.units import GIB
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Vm
 from novacron.vm.versions import required_version
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.migration.test_migrations import move
 from tests.orchestration.qemu_host import (
     MIB,
     bring,
     create,
     disk_path,
+    do,
     failure,
     restore,
     take,

@@ -21,7 +21,6 @@ from novacron.orchestration.storage.requests import (
 from novacron.vm.errors import VmError, VmInvalidError
 from novacron.vm.storage.images.file_streams import Upload
 from novacron.vm.versions import IDENTITY_SPEC_VERSION, required_version
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.imports.test_archives import idle, parts_of, take_in
 from tests.orchestration.migration.test_migrations import move
 from tests.orchestration.qemu_host import (
@@ -29,6 +28,7 @@ from tests.orchestration.qemu_host import (
     answering,
     boot,
     create,
+    do,
     ended,
     failure,
     restore,

@@ -21,10 +21,18 @@ from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.qemu import installation
 from novacron.vm.qemu.processes import wait_for_exit
 from novacron.vm.spec import Vm
-from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.imports.test_archives import idle, parts_of
-from tests.orchestration.qemu_host import answering, boot, create, ended, shell, until, vm_directory
+from tests.orchestration.qemu_host import (
+    answering,
+    boot,
+    create,
+    do,
+    ended,
+    shell,
+    until,
+    vm_directory,
+)
 from tests.orchestration.replicas import next_round
 from tests.orchestration.tpm_guest import READ, in_pool, store, store_and_wait
 from tests.waiting import DEADLINE

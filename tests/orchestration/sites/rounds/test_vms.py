@@ -29,10 +29,10 @@ from novacron.vm.qemu.freeze import MARKER
 from novacron.vm.site_copies.restoring import restore_round
 from novacron.vm.site_copies.store import CopyStore
 from novacron.vm.storage.drivers import driver_for
-from tests.orchestration.backups.nodes import do, migrate
+from tests.orchestration.backups.nodes import migrate
 from tests.orchestration.disk_contents import move
 from tests.orchestration.networks.reserving import nodes
-from tests.orchestration.qemu_host import MIB, bring, create, disk_path, until
+from tests.orchestration.qemu_host import MIB, bring, create, disk_path, do, until
 from tests.orchestration.replicas import next_round, write
 from tests.orchestration.sites.rounds.streams import KIB, link_to, noise
 
