@@ -178,9 +178,13 @@ class DiskMoves:
             return None
         recorded = Volume(new.pool, new.file) in volumes_of(vm)
         if (guest := await self._same_guest(vm.id, step.qemu)) is not None:
-            if not await disk_move.settle(guest, new) and recorded:
+            if not recorded:
+                # QEMU has not switched either, and its job may be waiting for a full pool.
+                await overlays.recover_guest(guest)
+            if not (moved := await disk_move.settle(guest, new)) and recorded:
                 await self._inventory.modify(vm.id, partial(with_disk, old))
             await overlays.recover_guest(guest)
+            await disk_move.close_spare_volume(self._pools, guest, old, new, moved=moved)
         elif recorded and step.qemu is not None and await self._is_left_behind(vm, old):
             # Someone may have resumed the guest before QEMU had switched.
             entry = displaced_disk(vm, old, new_id(), self._trash.new_marker("rollback"))

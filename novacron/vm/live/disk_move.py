@@ -122,7 +122,8 @@ async def mirror(
 ) -> None:
     """Mirror a disk to the volume of *new*, and switch. *record* runs while both are equal.
 
-    *check* is polled during the copy. Whatever happens, call :func:`settle` afterwards.
+    *check* is polled until then. Whatever happens, call :func:`settle` and
+    :func:`close_spare_volume` afterwards.
     """
     source, target = (await disk_setup.block_backend(guest, new))["node-name"], _node_of(new)
     await disk_setup.open_disk(hypervisor, guest, vm, new, target)
@@ -134,14 +135,17 @@ async def mirror(
                 await _start_mirror(guest, source, {"target": target, **DIRECT_MIRROR}, progress)
             else:
                 await _copy_beside_mirror(guest, source, target, progress, in_order=is_qcow2)
+        await check()  # To pause, all of QEMU waits for the requests that a full pool holds.
         with trio.CancelScope(shield=True):
-            async with overlays.paused(guest):
-                if is_direct:
-                    await block_jobs.complete(guest)
-                else:
-                    await _complete_by_second_mirror(guest, new, source, target)
+            async with contextlib.AsyncExitStack() as pause:
+                async with _checking(check):
+                    await pause.enter_async_context(overlays.paused(guest))
+                    if is_direct:
+                        await block_jobs.complete(guest)
+                    else:
+                        await _complete_by_second_mirror(guest, new, source, target)
                 await record()
-                await block_jobs.finalize(guest, source)
+                await block_jobs.finalize(guest)
     except VmError as exc:
         what = f"cannot move disk {new.name} of {vm.name}"
         kind = VmError if isinstance(exc, QmpError) else type(exc)
@@ -232,7 +236,7 @@ async def _count_writes(guest: Guest, disk: Disk) -> tuple[int, int]:
 
 
 async def settle(guest: Guest, new: Disk) -> bool:
-    """End the mirror, close the volume that the guest does not use, and return whether it moved."""
+    """End the mirror, and return whether the guest has switched to *new*."""
     with trio.move_on_after(CANCEL_TIMEOUT_SECONDS) as waiting:
         await job_exports.stop(guest)
         await block_jobs.cancel(guest)
@@ -243,16 +247,24 @@ async def settle(guest: Guest, new: Disk) -> bool:
             why="QEMU is waiting for a pool that is full or unreachable",
             remedy="see `novacron pool`",
         )
-    for node in (MIRROR_NODE, SHARING_NODE):
-        await hot_plug.delete_block_node(guest, node)
     written = (await disk_setup.block_backend(guest, new))["node-name"]
     await missed_writes.forget(guest, written)
-    if moved := bool(written == _node_of(new)):
+    await guest.refresh_disks()
+    return bool(written == _node_of(new))
+
+
+async def close_spare_volume(
+    pools: Pools, guest: Guest, old: Disk, new: Disk, *, moved: bool
+) -> None:
+    """Close the volume that the guest does not use. Raises VmError while its Ceph pool is full."""
+    # To close an image there, all of QEMU would wait for space, and the guest with it.
+    await driver_for(pools, old.pool if moved else new.pool).require_not_full()
+    for node in (MIRROR_NODE, SHARING_NODE):
+        await hot_plug.delete_block_node(guest, node)
+    if moved:
         await hot_plug.delete_blockdevs(guest, new, but=_node_of(new))
     else:
         await hot_plug.delete_block_node(guest, _node_of(new))
-    await guest.refresh_disks()
-    return moved
 
 
 async def copy_idle_files(pools: Pools, vm: Vm, pool: str) -> None:

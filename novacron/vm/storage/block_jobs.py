@@ -94,11 +94,12 @@ async def flush(guest: RunningVm, node: str) -> None:
         raise VmError(f"cannot flush a disk of {guest.name}", why=refusal.strip())
 
 
-async def finalize(guest: RunningVm, dropped_node: str) -> None:
-    """Finalize the merge job, which drops the merged node from the chain, and close its file."""
+async def finalize(guest: RunningVm, dropped_node: str = "") -> None:
+    """Finalize the job, which drops a node from the chain, and close that if it is named."""
     await guest.execute("job-finalize", {"id": JOB_ID}, within=DISK_TIMEOUT_SECONDS)
     await _dismiss_when_concluded(guest)
-    await close_node(guest, dropped_node)
+    if dropped_node:
+        await close_node(guest, dropped_node)
 
 
 async def _dismiss_when_concluded(guest: RunningVm) -> None:

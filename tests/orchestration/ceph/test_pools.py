@@ -32,7 +32,7 @@ from novacron.orchestration.storage.requests import (
 )
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import disk_move
-from novacron.vm.storage import block_jobs
+from novacron.vm.storage import job_exports
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.rbd import server
@@ -380,7 +380,7 @@ async def test_a_large_disk_moves_in_and_out_without_its_holes(pair, tmp_path, m
 
 async def test_a_full_pool_fails_what_would_wait_for_it(pair, ceph, monkeypatch):
     a, _ = pair
-    start = block_jobs.start
+    start = job_exports.start
 
     async def fill_and_start(*arguments):
         await trio.to_thread.run_sync(ceph.set_full, True)
@@ -393,7 +393,7 @@ async def test_a_full_pool_fails_what_would_wait_for_it(pair, ceph, monkeypatch)
     idle = await create(a, "idle", pool="fast", start=False)
     images = ceph.images()
     with monkeypatch.context() as patch:
-        patch.setattr(block_jobs, "start", fill_and_start)
+        patch.setattr(job_exports, "start", fill_and_start)
         patch.setattr(disk_move, "CHECK_INTERVAL_SECONDS", 0.1)
         patch.setattr(disk_move, "CANCEL_TIMEOUT_SECONDS", 0.5)
         await assert_fails(a.disk_moves.move(MoveDisk(vm="db", disk="root", pool="fast"), "test"))
@@ -405,6 +405,35 @@ async def test_a_full_pool_fails_what_would_wait_for_it(pair, ceph, monkeypatch)
     await trio.to_thread.run_sync(ceph.set_full, False)
     await move(a, "team")
     assert (await mebibytes(a), state(a, "db")["state"]) == ([1, 0, 0], "running")
+    assert ceph.images() == images
+
+
+@pytest.mark.parametrize("moment", ["blockdev-mirror", "block-job-cancel"])
+async def test_a_pool_that_fills_late_in_a_move_leaves_the_guest_running(
+    pair, ceph, monkeypatch, moment
+):
+    a, _ = pair
+    vm, images = await filled(a, pool="local"), ceph.images()
+    guest = a.power.guest_of(vm)
+    execute = guest.execute
+
+    async def fill_and_execute(command, *arguments, **options):
+        if command == moment:
+            await trio.to_thread.run_sync(ceph.set_full, True)
+            if not (await execute("query-status"))["running"]:
+                await trio.sleep_forever()  # as a job does that has something left to write
+        return await execute(command, *arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(guest, "execute", fill_and_execute)
+        task = await a.disk_moves.move(MoveDisk(vm="db", disk="root", pool="fast"), "test")
+        with trio.fail_after(2 * DEADLINE):
+            assert "Ceph pool is full" in str(await failure(a, task))
+    assert (await execute("query-status"))["running"]
+    await write(a, "write -P 2 1M 1M")
+    await trio.to_thread.run_sync(ceph.set_full, False)
+    await until(lambda: not a.tasks.pending_rollback(vm.id), "the rollback")
+    assert (a.inventory.find_vm("db").disks, await mebibytes(a)) == (vm.disks, [1, 2, 0])
     assert ceph.images() == images
 
 
