@@ -183,6 +183,11 @@ class Copier:
 
     async def stop(self) -> None:
         """End the process, if there is one. With SIGTERM it saves what it has copied."""
+        await self._end_process()
+        # One that was starting while its VM was deleted has left this in the run directory.
+        await trio.Path(self._directory / COPIER_MONITOR).unlink(missing_ok=True)
+
+    async def _end_process(self) -> None:
         for number, seconds in ((signal.SIGTERM, QUIT_SECONDS), (signal.SIGKILL, KILL_SECONDS)):
             try:
                 await self._hypervisor.launcher.kill(self._launcher_id, number)
