@@ -560,12 +560,15 @@ class Hypervisor:
         if not self._launcher.is_service:
             return None  # It shares the node's cgroup, and so makes none for VMs.
         disks = registry.writable_disks(vm)
-        return MemoryLimit(
-            vm.name,
-            allowances.memory_limit_bytes(vm.memory_bytes, vm.cpus),
-            {registry.drive_of(disk).device_id: disk.size_bytes for disk in disks},
-            partial(self._launcher.raise_memory_limit, vm.id, swap=self._lets_vms_swap),
+        sizes = {registry.drive_of(disk).device_id: disk.size_bytes for disk in disks}
+        return MemoryLimit(vm.name, sizes, partial(self._raise_memory_limit, vm))
+
+    async def _raise_memory_limit(self, vm: Vm, disks_bytes: int) -> None:
+        running = await self.hardware(vm)  # The record may have less memory, for the next start.
+        limit_bytes = (
+            allowances.memory_limit_bytes(running.memory_bytes, running.cpus) + disks_bytes
         )
+        await self._launcher.raise_memory_limit(vm.id, limit_bytes, swap=self._lets_vms_swap)
 
 
 def _prepare_run_directory(directory: Path) -> None:

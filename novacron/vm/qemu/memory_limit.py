@@ -34,21 +34,19 @@ OPENING_COMMANDS = frozenset(
 
 
 class MemoryLimit:
-    """The limit of one QEMU.
+    """The part of one QEMU's limit that is for its disks.
 
-    *ram_limit_bytes* is what it needs without disks, and *disk_sizes* has the size of each disk by
-    its device's id. *raise_to* applies a limit, unless a higher one is in force.
+    *disk_sizes* has the size of each disk by its device's id. *raise_to* adds the rest to such a
+    part and applies the sum, unless a higher limit is in force.
     """
 
     def __init__(
         self,
         vm_name: str,
-        ram_limit_bytes: int,
         disk_sizes: Mapping[str, int],
         raise_to: Callable[[int], Awaitable[None]],
     ) -> None:
         self._vm_name = vm_name
-        self._ram_limit_bytes = ram_limit_bytes
         self._disk_sizes = dict(disk_sizes)
         self._raise_to = raise_to
         self._lock = trio.Lock()
@@ -108,8 +106,7 @@ class MemoryLimit:
             for device_id, size_bytes in self._disk_sizes.items():
                 if resize and resize["node-name"] in chains.get(device_id, ()):
                     self._disk_sizes[device_id] = max(size_bytes, resize["size"])
-            open_bytes = allowances.disks_bytes(self._open_disks(chains))
-            needed_bytes = self._ram_limit_bytes + open_bytes + added_bytes
+            needed_bytes = allowances.disks_bytes(self._open_disks(chains)) + added_bytes
             limit_bytes = needed_bytes + sum(map(allowances.file_bytes, self._disk_sizes.values()))
             if limit_bytes > self._limit_bytes:
                 with trio.fail_after(RAISE_TIMEOUT_SECONDS):

@@ -11,6 +11,7 @@ import pytest
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.orchestration.requests import EditVm
 from novacron.orchestration.storage.requests import AddDisk, ResizeDisk
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu import launcher as launcher_module
@@ -158,3 +159,18 @@ async def test_an_older_launcher_holds_up_no_snapshot_and_is_asked_again(
         assert "cannot raise the VM's memory limit" in caplog.text
         monkeypatch.setattr(launcher_module, "FIRST_RAISING_VERSION", current)
         await until(lambda: limits.bytes >= limits.at["start"] + 128 * MIB, "the raise")
+
+
+async def test_the_limit_of_an_adopted_vm_is_for_the_memory_that_it_runs_with(
+    tmp_path, service, limits
+):
+    host = Host(tmp_path)
+    host.vm["launcher"] = service
+    async with host.running() as parts:
+        await create(parts, "web", memory_bytes=512 * MIB)
+        await until(lambda: limits.swap, "the first limit")
+        await parts.vms.edit(EditVm(vm="web", memory_bytes=64 * MIB))
+    before, limits.bytes = limits.bytes, 0
+    async with host.running():
+        await until(lambda: limits.bytes, "the adopted VM's limit")
+    assert limits.bytes == before
