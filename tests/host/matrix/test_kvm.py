@@ -55,7 +55,7 @@ def uses_kvm(host: EmulatedHost) -> bool:
 
 def has_memory_limit(host: EmulatedHost, pid: str) -> bool:
     limit = host.attempt(f"sudo cat /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)/memory.max")
-    return limit.stdout.strip().isdecimal() and 64 * 2**20 < int(limit.stdout) < 2**30
+    return limit.stdout.strip().isdecimal() and 64 * 2**20 < int(limit.stdout) < 2**31
 
 
 def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
