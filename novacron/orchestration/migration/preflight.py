@@ -18,7 +18,7 @@ from novacron.parsing.address import join_address
 from novacron.parsing.text import format_count, format_size
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
-from novacron.vm.qemu import command_line, ram_padding
+from novacron.vm.qemu import address_space, command_line, ram_padding
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import bootable_machine_type
@@ -97,8 +97,10 @@ class MigrationPreflight:
         text = f"{model} on {accelerator}, QEMU {qemu.text}"
         if machine_type != vm.machine_type:
             text += f"; the machine type changes from {vm.machine_type} to {machine_type}"
+        # The source counts the 1 GiB pages of a large guest among its features.
+        probed = model + address_space.cpu_properties(vm)
         try:
-            cpu = await self._hypervisor.cpu.probe(qemu, accelerator, machine_type, model)
+            cpu = await self._hypervisor.cpu.probe(qemu, accelerator, machine_type, probed)
         except CpuProbeError as exc:
             # The QEMU that receives the guest is checked as well, before any memory is sent.
             log.warning("%s", exc, extra={"vm": vm.name})

@@ -5,6 +5,7 @@ import pytest
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import CreateVm, OfVm, StopVm
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.qemu import address_space
 from tests.orchestration.migration.test_migrations import move, runs
 from tests.orchestration.qemu_host import MIB, create, ended, failure, until
 from tests.orchestration.scheduler.test_scheduler import ANN
@@ -87,3 +88,15 @@ async def test_the_offer_of_an_earlier_release_is_checked_by_its_filtered_featur
         changes.clear()
         await move(a, "b")
         assert await runs(b)
+
+
+async def test_a_large_uefi_guest_migrates_with_its_address_bits_and_pages(hosts, monkeypatch):
+    async with hosts[0].running(accelerator="tcg") as a, hosts[1].running(accelerator="tcg") as b:
+        with monkeypatch.context() as as_if_large:
+            as_if_large.setattr(address_space, "_LARGEST_UEFI_WITH_40_BITS", 0)
+            vm = await create(a, "web", firmware="uefi")
+        await move(a, "b")
+        guest = b.power.guest_of(vm)
+        path = (await guest.execute("query-cpus-fast"))[0]["qom-path"]
+        for name, value in {"phys-bits": 41, "pdpe1gb": True}.items():
+            assert await guest.execute("qom-get", {"path": path, "property": name}) == value
