@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 
 import pytest
@@ -81,7 +82,9 @@ def test_a_guest_finds_the_hardware_that_is_shown(host: EmulatedHost, options: s
     try:
         guests.wait_for_agent(host, "asked")
         shown = host.json("vm show asked")
-        assert (shown["accelerator"], shown["cpu_warning"]) == ("kvm", "")
+        assert shown["accelerator"] == "kvm"
+        # The emulated host lacks Westmere's vme, so its KVM cannot pass that on.
+        assert re.fullmatch(r"(the guest runs without vme: [^;]*)?", shown["cpu_warning"])
         assert_guest_matches(shown, guests.in_guest(host, "asked", SCRIPT))
     finally:
         host.novacron("vm delete asked --force")
