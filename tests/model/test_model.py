@@ -58,8 +58,10 @@ def test_a_long_run_on_a_fresh_seed_keeps_every_disk(qemu: tuple[str, ...], part
 
 @soak_only
 @pytest.mark.timeout(4 * 3600)
-def test_a_long_run_with_a_pool_in_ceph_keeps_every_disk() -> None:
-    done = run("--ceph", "--steps", "1000")
+@pytest.mark.parametrize(("largest", "steps"), [("64G", "1000"), ("8T", "100")])
+def test_a_long_run_with_a_pool_in_ceph_keeps_every_disk(largest: str, steps: str) -> None:
+    """Each check lists the objects of every volume, which takes librbd seconds for 8 TiB."""
+    done = run("--ceph", "--largest", largest, "--steps", steps)
     assert done.returncode == 0, done.stdout
 
 
