@@ -10,6 +10,8 @@ from collections.abc import Iterable
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+import trio
+
 from novacron.vm.storage.block_nodes import RunningVm, execute_if_possible
 
 BACKUP_PREFIX: Final = "backup-"
@@ -108,10 +110,13 @@ async def _recreate(guest: RunningVm, node: str, name: str, *, persistent: bool)
         return await execute_if_possible(guest, "transaction", {"actions": actions})
 
     await remove(guest, node, _INTERIM)  # A node that was killed leaves it behind.
-    if not await rename(name, _INTERIM, persistent=False):
-        return
-    if not await rename(_INTERIM, name, persistent=persistent):
-        await rename(_INTERIM, name, persistent=False)  # The file is full, or its format too old.
+    # Under its interim name the bitmap is lost, and the next backup reads the whole disk.
+    with trio.CancelScope(shield=True):
+        if not await rename(name, _INTERIM, persistent=False):
+            return
+        if not await rename(_INTERIM, name, persistent=persistent):
+            # The file is full, or its format too old.
+            await rename(_INTERIM, name, persistent=False)
 
 
 def copy_actions(guest: RunningVm, source: str, target: str, names: Iterable[str]) -> list[Action]:

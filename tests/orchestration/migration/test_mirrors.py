@@ -192,6 +192,28 @@ async def test_early_writes_are_copied_before_the_pause(hosts, pauses, monkeypat
 
 
 @pytest.mark.slow
+async def test_a_cancellation_loses_no_bitmap(hosts, monkeypatch):
+    async with hosts[0].running() as a:
+        await create(a, "web")
+        [guest] = a.power.guests.values()
+        await bitmaps.add(guest, "disk-root", "backup-1")
+        execute = guest.execute
+
+        async def cancel_after_transaction(command, *arguments, **options):
+            result = await execute(command, *arguments, **options)
+            if command == "transaction":
+                migration.cancel()
+            return result
+
+        monkeypatch.setattr(guest, "execute", cancel_after_transaction)
+        with trio.CancelScope() as migration:
+            await bitmaps.keep_in_memory(guest, "disk-root")
+        assert migration.cancel_called
+        await bitmaps.store_again(guest)
+        assert await bitmaps.usable(guest, "disk-root") == {"backup-1"}
+
+
+@pytest.mark.slow
 async def test_the_source_stores_no_bitmap_in_the_pause(hosts, monkeypatch):
     async def bitmaps_of(parts):
         [guest] = parts.power.guests.values()
