@@ -41,7 +41,8 @@ JOB_PREFIX = "mirror-"
 PROGRESS_SECONDS = 0.5
 """Between polls of the jobs' progress. A change of their state comes as an event."""
 EARLY_BITMAP = "mirror-early"
-TARGET_IS_ZERO_VERSION = (10, 1)
+TARGET_IS_ZERO_VERSION = (10, 1, 0)
+"""From this QEMU on, a job that scans the disk skips zeroing what it takes for zero already."""
 
 
 class Mirror(Record):
@@ -55,14 +56,11 @@ class Mirror(Record):
     """What the destination has: only zeroes, an overlay of the same backing file, or anything."""
     content: DiskSurvey = DiskSurvey()
 
-    @property
-    def is_copied_by_node(self) -> bool:
-        """Whether the node copies the data, and the job only the guest's writes."""
-        return self.target == "empty" and self.content.is_mostly_zeroes
-
 
 class _Started(Record):
     socket_name: str
+    by_node: Sequence[Mirror]
+    """The mirrors whose data the node copies, and whose job only the guest's writes."""
     tracked: Sequence[Mirror]
     """The mirrors whose job may miss early writes, which a dirty bitmap therefore records."""
 
@@ -191,12 +189,22 @@ async def proxy_socket(
 async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: str) -> None:
     """Start block jobs that copy the disks and then mirror every guest write."""
     is_lossy = await block_nodes.has_lossy_mirror_start(guest)
-    tracked = [mirror for mirror in mirrors if is_lossy and not mirror.is_copied_by_node]
-    _started[guest] = _Started(socket_name, tracked)
+    knows_zeroes = await block_nodes.query_version(guest) >= TARGET_IS_ZERO_VERSION
+    # Such a job takes an early write that we copy for zero still, and would not zero it for the
+    # guest. It assumes no zeroes if it does not scan, or if its target detects them.
+    misjudges_zeroes = is_lossy and knows_zeroes
+    by_node = [
+        mirror
+        for mirror in mirrors
+        if mirror.target == "empty" and (misjudges_zeroes or mirror.content.is_mostly_zeroes)
+    ]
+    tracked = [mirror for mirror in mirrors if is_lossy and mirror not in by_node]
+    _started[guest] = _Started(socket_name, by_node, tracked)
     await _remove_early_bitmaps(guest, tracked)  # A node that was killed leaves them behind.
     for mirror in tracked:
         await guest.execute("block-dirty-bitmap-add", _early_bitmap(mirror))
     for mirror in mirrors:
+        sync = {"sync": "none"} if mirror in by_node else await _sync_options(guest, mirror)
         await guest.execute(
             "blockdev-add",
             {
@@ -205,6 +213,7 @@ async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: st
                 "server": {"type": "unix", "path": socket_name},
                 "export": mirror.name,
                 "discard": "unmap",
+                "detect-zeroes": "unmap" if misjudges_zeroes and mirror in tracked else "off",
             },
             within=IO_TIMEOUT_SECONDS,
         )
@@ -216,7 +225,7 @@ async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: st
                 "target": f"{JOB_PREFIX}{mirror.name}",
                 "copy-mode": "write-blocking",
                 "auto-dismiss": False,
-                **await _sync_options(guest, mirror),
+                **sync,
             },
             within=IO_TIMEOUT_SECONDS,
         )
@@ -224,12 +233,9 @@ async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: st
 
 async def _sync_options(guest: Guest, mirror: Mirror) -> dict[str, object]:
     """Return what the job is to copy. With ``full`` alone, it first zeroes the whole target."""
-    if mirror.is_copied_by_node:
-        return {"sync": "none"}
     if mirror.target != "empty":
         return {"sync": "top" if mirror.target == "backed" else "full"}
-    version = (await guest.execute("query-version"))["qemu"]
-    if (version["major"], version["minor"]) >= TARGET_IS_ZERO_VERSION:
+    if await block_nodes.query_version(guest) >= TARGET_IS_ZERO_VERSION:
         return {"sync": "full", "target-is-zero": True}
     # Without a backing file, `top` copies the same as `full`, and does not zero the target.
     has_backing = "backing_file" in (await _query_nodes(guest))[mirror.node]
@@ -245,8 +251,7 @@ async def wait_ready(
     guest: Guest, mirrors: Sequence[Mirror], progress: Callable[[int, int], None]
 ) -> None:
     """Wait until all disks are complete at the destination. Raises VmError if a mirror fails."""
-    socket_name, tracked = _started[guest]
-    by_node = [mirror for mirror in mirrors if mirror.is_copied_by_node]
+    _, by_node, tracked = started = _started[guest]
     rest_bytes = sum(mirror.content.data_bytes for mirror in by_node)
     done_bytes = await _wait_for_jobs(
         guest, tracked, lambda done, total: progress(done, total + rest_bytes)
@@ -271,7 +276,7 @@ async def wait_ready(
         await export(guest, {})
         for mirror in rest:
             size_bytes = nodes[mirror.node]["image"]["virtual-size"]
-            await _copy_rest(guest, mirror, size_bytes, socket_name, count_piece)
+            await _copy_rest(guest, mirror, size_bytes, started, count_piece)
         await close_exports(guest)
         _raise_if_failed(guest, await _query_disk_mirror_jobs(guest))
     await _remove_early_bitmaps(guest, tracked)
@@ -310,20 +315,24 @@ def _raise_if_failed(guest: Guest, jobs: Iterable[Mapping[str, object]]) -> None
 
 
 async def _copy_rest(
-    guest: Guest, mirror: Mirror, size_bytes: int, socket_name: str, progress: Callable[[int], None]
+    guest: Guest,
+    mirror: Mirror,
+    size_bytes: int,
+    started: _Started,
+    progress: Callable[[int], None],
 ) -> None:
     """Copy what the ready job of *mirror* has left out: all data, or the early writes."""
     name = JOB_PREFIX + mirror.name
     options = {"type": "nbd", "id": name, "name": name, "node-name": mirror.node}
-    bitmaps = [] if mirror.is_copied_by_node else [EARLY_BITMAP]
+    bitmaps = [EARLY_BITMAP] if mirror in started.tracked else []
     await guest.execute(
         "block-export-add", options | {"bitmaps": bitmaps}, within=IO_TIMEOUT_SECONDS
     )
     open_source = partial(_open_export, guest.directory / SOCKET, name)
-    open_target = partial(_open_export, guest.directory / socket_name, mirror.name)
+    open_target = partial(_open_export, guest.directory / started.socket_name, mirror.name)
     try:
         ranges = [(0, size_bytes)]
-        if not mirror.is_copied_by_node:
+        if bitmaps:
             async with open_source(nbd.BITMAP + EARLY_BITMAP) as bitmap:
                 ranges = await extent_copy.dirty_ranges(bitmap, size_bytes)
         await extent_copy.copy(

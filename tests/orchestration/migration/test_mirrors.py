@@ -192,6 +192,48 @@ async def test_early_writes_are_copied_before_the_pause(hosts, pauses, monkeypat
 
 
 @pytest.mark.slow
+async def test_the_node_writes_nowhere_that_a_job_takes_for_zero(
+    hosts, pauses, monkeypatch, tmp_path
+):
+    """QEMU 10.1 and 10.2 would skip the guest's zeroing of an early write that the node copied."""
+    monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
+    monkeypatch.setattr(mirroring, "TARGET_IS_ZERO_VERSION", (0, 0, 0))
+    image = tmp_path / "image.raw"
+    image.write_bytes(b"\5" * MIB)
+    sent = {}
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await bring(a, "base", image, "disk")
+        await create(a, "web", image="base", disk_bytes=16 * MIB)
+        [guest] = a.power.guests.values()
+        execute = guest.execute
+
+        async def note(command, *arguments, **options):
+            sent[command] = arguments
+            return await execute(command, *arguments, **options)
+
+        monkeypatch.setattr(guest, "execute", note)
+        start_mirrors = mirroring.start_mirrors
+
+        async def start_and_fail(*arguments):
+            await start_mirrors(*arguments)
+            raise VmError("injected fault")
+
+        with monkeypatch.context() as patched:
+            patched.setattr(mirroring, "start_mirrors", start_and_fail)
+            await failure(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
+        await until(lambda: not (a.tasks.list("active") or b.power.guests), "the rollback")
+        assert sent["blockdev-mirror"][0]["sync"] == "none"
+
+        await bring(b, "base", image, "disk")
+        await write(guest, "write -P 0 0 64k")
+        seen = pauses(a, b)
+        await move(a, "b")
+        assert sent["blockdev-mirror"][0]["sync"] == "top"
+        assert sent["blockdev-add"][0]["detect-zeroes"] == "unmap"
+        assert sorted(seen[1]) == [*range(64 * KIB, MIB, 64 * KIB)]
+
+
+@pytest.mark.slow
 async def test_a_cancellation_loses_no_bitmap(hosts, monkeypatch):
     async with hosts[0].running() as a:
         await create(a, "web")
