@@ -41,8 +41,6 @@ JOB_PREFIX = "mirror-"
 PROGRESS_SECONDS = 0.5
 """Between polls of the jobs' progress. A change of their state comes as an event."""
 EARLY_BITMAP = "mirror-early"
-TARGET_IS_ZERO_VERSION = (10, 1, 0)
-"""From this QEMU on, a job that scans the disk skips zeroing what it takes for zero already."""
 
 
 class Mirror(Record):
@@ -189,7 +187,7 @@ async def proxy_socket(
 async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: str) -> None:
     """Start block jobs that copy the disks and then mirror every guest write."""
     is_lossy = await block_nodes.has_lossy_mirror_start(guest)
-    knows_zeroes = await block_nodes.query_version(guest) >= TARGET_IS_ZERO_VERSION
+    knows_zeroes = await block_nodes.query_version(guest) >= block_nodes.TARGET_IS_ZERO_VERSION
     # Such a job takes an early write that we copy for zero still, and would not zero it for the
     # guest. It assumes no zeroes if it does not scan, or if its target detects them.
     misjudges_zeroes = is_lossy and knows_zeroes
@@ -235,7 +233,7 @@ async def _sync_options(guest: Guest, mirror: Mirror) -> dict[str, object]:
     """Return what the job is to copy. With ``full`` alone, it first zeroes the whole target."""
     if mirror.target != "empty":
         return {"sync": "top" if mirror.target == "backed" else "full"}
-    if await block_nodes.query_version(guest) >= TARGET_IS_ZERO_VERSION:
+    if await block_nodes.query_version(guest) >= block_nodes.TARGET_IS_ZERO_VERSION:
         return {"sync": "full", "target-is-zero": True}
     # Without a backing file, `top` copies the same as `full`, and does not zero the target.
     has_backing = "backing_file" in (await _query_nodes(guest))[mirror.node]
@@ -295,7 +293,9 @@ async def _wait_for_jobs(
             # A job reports its total once it has scanned the disk.
             if job["id"] in scanning and (job["total-progress"] or job["status"] == "ready"):
                 bitmap = _early_bitmap(scanning.pop(str(job["id"])))
-                await guest.execute("block-dirty-bitmap-disable", bitmap)
+                # A transaction first waits for the writes in flight, which the job may not have seen.
+                actions = [{"type": "block-dirty-bitmap-disable", "data": bitmap}]
+                await guest.execute("transaction", {"actions": actions}, within=IO_TIMEOUT_SECONDS)
         done_bytes = sum(int(str(job["current-progress"])) for job in jobs)
         if jobs:
             progress(done_bytes, sum(int(str(job["total-progress"])) for job in jobs))

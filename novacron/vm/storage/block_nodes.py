@@ -16,6 +16,8 @@ from weakref import WeakKeyDictionary
 from novacron.vm.errors import VmError, VmUnresponsiveError
 
 DISK_TIMEOUT_SECONDS = 60.0  # without progress, during a QEMU command that waits for a disk
+TARGET_IS_ZERO_VERSION = (10, 1, 0)
+"""From this QEMU on, a mirror job that scans skips zeroing what it takes for zero already."""
 FDSET_PREFIX = "/dev/fdset/"
 LOCKED_FILE_PREFIX = "locked-"  # of file nodes added to give a running QEMU its image lock
 

@@ -17,7 +17,8 @@ async def test_it_is_slowed_down_until_it_has_moved(hosts):
         await boot(a, memory_bytes=128 * MIB)
         # Whole pages, so that no difference is smaller than the page.
         await shell(a, "memory fill 16 random; memory dirty 20000 512")
-        wanted = MigrateVm(vm="web", to="b", limit_bps=15 * MIB, max_downtime=0.1)
+        # Half of the downtime is kept for the switch-over.
+        wanted = MigrateVm(vm="web", to="b", limit_bps=15 * MIB, max_downtime=0.2)
         task = await a.migration.migrate(wanted, "test")
         texts = set()
         view = a.tasks.view(task.id)

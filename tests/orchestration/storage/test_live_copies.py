@@ -67,6 +67,24 @@ async def test_a_merge_copies_the_writes_that_its_job_has_missed(
         await guest.assert_disk(32 * MIB)
 
 
+async def test_a_job_that_remembers_zeroes_scans_while_the_guest_is_paused(
+    host, tmp_path, monkeypatch, lossy
+):
+    start, states = block_jobs.start, []
+
+    async def start_and_ask(qemu, command, arguments):
+        await start(qemu, command, arguments)
+        states.append((await qemu.execute("query-status"))["status"])
+
+    monkeypatch.setattr(block_nodes, "TARGET_IS_ZERO_VERSION", (0, 0, 0))
+    monkeypatch.setattr(block_jobs, "start", start_and_ask)
+    async with host.running() as parts:
+        guest = await with_snapshot(parts, tmp_path, 8 * GIB)
+        await merge(parts)
+        assert states == ["paused"]
+        await guest.assert_disk(32 * MIB)
+
+
 async def test_a_merge_resumes_after_its_node_died_while_it_copied_missed_writes(
     host, tmp_path, monkeypatch, lossy
 ):

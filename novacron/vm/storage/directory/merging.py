@@ -287,7 +287,15 @@ class OverlayMerger:
         """Commit the active overlay, pausing the guest while the record switches files."""
         lower, upper = (self._nodes[name] for name in merge)
         arguments = {"device": upper, "base-node": lower}
-        if await block_nodes.has_lossy_mirror_start(guest):  # An active commit is a mirror job.
+        if not await block_nodes.has_lossy_mirror_start(guest):  # An active commit is a mirror job.
+            await block_jobs.start(guest, "block-commit", arguments)
+        elif await block_nodes.query_version(guest) >= block_nodes.TARGET_IS_ZERO_VERSION:
+            # The job would take a block that the node has copied for zero still, and so would not
+            # zero it for the guest.
+            async with self._owner.paused():
+                await block_jobs.start(guest, "block-commit", arguments)
+                await block_jobs.wait_scanned(guest)
+        else:
             await missed_writes.start_recording(guest, upper)
             # The job must not end by itself while the node writes to the backing file.
             await block_jobs.start(guest, "block-commit", arguments | {"on-error": "stop"})
@@ -295,8 +303,6 @@ class OverlayMerger:
             await missed_writes.stop_recording(guest, upper)
             await block_jobs.wait_copied(guest, self._progress)
             await missed_writes.copy(guest, upper, lower)
-        else:
-            await block_jobs.start(guest, "block-commit", arguments)
         await block_jobs.wait_copied(guest, self._progress)
         await bitmaps.replace(guest, upper, lower)
         await self._write_back(*merge)
