@@ -57,6 +57,7 @@ async def test_a_guest_finds_the_flags_added_to_a_named_model(host, model):
         ("i440fx-uefi", 990),
         ("i440fx-uefi", 1000),
         ("q35-bios", 1000),
+        ("q35-uefi", 985),
         ("q35-uefi", 1200),
     ],
 )

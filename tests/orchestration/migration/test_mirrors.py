@@ -197,7 +197,7 @@ async def test_the_node_writes_nowhere_that_a_job_takes_for_zero(
 ):
     """QEMU 10.1 and 10.2 would skip the guest's zeroing of an early write that the node copied."""
     monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
-    monkeypatch.setattr(mirroring, "TARGET_IS_ZERO_VERSION", (0, 0, 0))
+    monkeypatch.setattr(block_nodes, "TARGET_IS_ZERO_VERSION", (0, 0, 0))
     image = tmp_path / "image.raw"
     image.write_bytes(b"\5" * MIB)
     sent = {}
