@@ -62,6 +62,7 @@ async def wait_scanned(guest: RunningVm) -> None:
     while job := await _query_merge_job(guest):
         if job["total-progress"] or job["status"] not in ("created", "running", "paused"):
             return
+        await _raise_if_failed(guest, job)  # With nothing to copy, its flush can still fail.
         await trio.sleep(POLL_INTERVAL_SECONDS / 25)
 
 
@@ -149,7 +150,17 @@ async def _error_that_stopped(guest: RunningVm, status: str) -> str:
         for job in await guest.execute("query-block-jobs"):
             if job["device"] == JOB_ID and job["io-status"] != "ok":
                 return os.strerror(errno.ENOSPC if job["io-status"] == "nospace" else errno.EIO)
+        # Resuming the guest clears the job's error, but leaves the job stopped. Let it try again.
+        await execute_if_possible(guest, "job-resume", {"id": JOB_ID})
     return ""
+
+
+async def _raise_if_failed(guest: RunningVm, job: Mapping[str, Any]) -> None:
+    if error := job.get("error") or await _error_that_stopped(guest, job["status"]):
+        full = "No space left" in error or "quota" in error
+        raise (VmCapacityError if full else VmError)(
+            f"cannot merge overlays of {guest.name}", why=error
+        )
 
 
 async def _wait_for_merge_job_status(
@@ -158,11 +169,7 @@ async def _wait_for_merge_job_status(
     delay_seconds = POLL_INTERVAL_SECONDS / 16
     while True:
         job = await _query_merge_job(guest) or {"error": "the block job was cancelled"}
-        if error := job.get("error") or await _error_that_stopped(guest, job["status"]):
-            full = "No space left" in error or "quota" in error
-            raise (VmCapacityError if full else VmError)(
-                f"cannot merge overlays of {guest.name}", why=error
-            )
+        await _raise_if_failed(guest, job)
         if job["status"] in states:
             return
         if progress is not None and job["total-progress"]:

@@ -172,11 +172,15 @@ async def test_a_newer_qemu_moves_a_disk_with_one_job(host, other, tmp_path, mon
 async def test_a_merge_that_fills_its_pool_is_postponed(host, other, monkeypatch, caplog, lossy):
     start, filler = block_jobs.start, other / "filler"
 
-    async def fill_and_start(*arguments):
+    async def fill_and_start(qemu, *arguments):
         monkeypatch.setattr(block_jobs, "start", start)
         with pytest.raises(OSError, match="No space"):
             filler.write_bytes(bytes(32 * MIB))
-        await start(*arguments)
+        await start(qemu, *arguments)
+        with trio.fail_after(DEADLINE):
+            while (await qemu.execute("query-block-jobs"))[0]["io-status"] == "ok":
+                await trio.sleep(0.01)
+        await qemu.execute("cont")  # As `vm resume` does; it clears the job's error.
 
     await trio.run_process(["mount", "-t", "tmpfs", "-o", "size=32m", "tmpfs", other])
     try:
