@@ -178,7 +178,7 @@ async def test_a_merge_that_fills_its_pool_is_postponed(host, other, monkeypatch
             filler.write_bytes(bytes(32 * MIB))
         await start(qemu, *arguments)
         with trio.fail_after(DEADLINE):
-            while (await qemu.execute("query-block-jobs"))[0]["io-status"] == "ok":
+            while (await qemu.execute("query-block-jobs"))[0]["status"] != "paused":
                 await trio.sleep(0.01)
         await qemu.execute("cont")  # As `vm resume` does; it clears the job's error.
 
