@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from typing import TYPE_CHECKING, TypeVar
 
@@ -23,6 +24,7 @@ from novacron.tasks.record import UndoStep
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.firmware import firmware_of, with_firmware
 from novacron.vm.errors import VmConflictError
+from novacron.vm.settings import UUID_PATTERN
 from novacron.vm.spec import Hardware, Snapshot, Vm
 from novacron.vm.storage import trash, volumes
 from novacron.vm.storage.drivers import trash_of
@@ -180,6 +182,8 @@ def _as_new_vm(old: Vm, vm_id: str) -> Vm:
 
 def _with_uuid_kept(vm: Vm, former_id: str) -> Vm:
     """Return *vm*, whose guest goes on seeing the UUID that it saw, also in its snapshots."""
+    if not re.fullmatch(UUID_PATTERN, former_id):  # Files without a record have any name.
+        return vm
 
     def kept(hardware: AnyHardware) -> AnyHardware:
         return hardware.model_copy(update={"uuid": hardware.uuid or former_id})

@@ -158,7 +158,9 @@ async def test_isos_change_from_any_pool_or_node_and_follow_the_vm(hosts, tmp_pa
         await bring_isos(a, tmp_path, "a")
         await bring_isos(a, tmp_path, "bx", "other")
         await bring_isos(b, tmp_path, "cd")
-        wanted = CreateVm(name="web", memory_bytes=64 * MIB, iso="a", extra_isos=("d",))
+        wanted = CreateVm(
+            name="web", memory_bytes=64 * MIB, iso="a", extra_isos=("d",), vmgenid=False
+        )
         task = (await a.scheduler.create(wanted, "test", None, here=True))["task"]
         await a.tasks.wait_ended(task["id"])
         vm = a.inventory.find_vm("web")
