@@ -8,6 +8,7 @@ from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.messages import TakeResponse
 from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import create, ended, failure, until
+from tests.orchestration.replicas import write
 
 
 async def test_every_move_is_counted_once_by_how_it_ended(hosts):
@@ -16,8 +17,9 @@ async def test_every_move_is_counted_once_by_how_it_ended(hosts):
     moved = sum(metrics.SECONDS.values.get((), ([0], 0))[0])
     board = hosts[0].peers.board
     async with hosts[0].running() as a, hosts[1].running() as b:
-        await create(a, "web")
-        wanted = MigrateVm(vm="web", to="b")
+        await create(a, "db")
+        await write(a, "write -P 1 0 1M")
+        wanted = MigrateVm(vm="db", to="b")
         task = await a.migration.migrate(wanted, "test")
         await until(lambda: b.inventory.vms, "its arrival")
         await a.tasks.cancel(task.id)
@@ -28,7 +30,7 @@ async def test_every_move_is_counted_once_by_how_it_ended(hosts):
         await failure(a, task)
         board.mend()
         await until(lambda: not a.tasks.list("active"), "the end of all tasks")
-        await ended(b, await b.migration.migrate(MigrateVm(vm="web", to="a"), "test"))
+        await ended(b, await b.migration.migrate(MigrateVm(vm="db", to="a"), "test"))
         # The task ends at its commit, a moment before the migration is counted.
         await until(lambda: sum(metrics.SECONDS.values.get((), ([0], 0))[0]) > moved, "the count")
         assert Counter(metrics.MIGRATIONS.values) - before == {("done",): 2, ("cancelled",): 1}
