@@ -78,11 +78,14 @@ def values(schema: dict[str, Any]) -> st.SearchStrategy[Any]:
     if kind == "number":
         return st.floats(
             schema.get("minimum", schema.get("exclusiveMinimum")),
-            schema.get("maximum"),
+            schema.get("maximum", schema.get("exclusiveMaximum")),
             exclude_min="exclusiveMinimum" in schema,
+            exclude_max="exclusiveMaximum" in schema,
         )
     if schema.get("format") == "vlans":
         return st.sampled_from(["", "none", "all", "1", "10,20-29", "4094"])
+    if schema.get("format") == "host-port":
+        return st.sampled_from(["dr.example:7402", "192.0.2.1:7402", "[2001:db8::1]:7402"])
     if kind == "string":
         least, most = schema.get("minLength", 0), schema.get("maxLength", 40)
         if "pattern" in schema:

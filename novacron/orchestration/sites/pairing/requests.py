@@ -22,7 +22,11 @@ def _normalize_address(text: str) -> str:
 
 
 SiteName = Annotated[str, Field(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")]
-Address = Annotated[str, Field(max_length=260), AfterValidator(_normalize_address)]
+Address = Annotated[
+    str,
+    Field(max_length=260, json_schema_extra={"format": "host-port"}),
+    AfterValidator(_normalize_address),
+]
 
 
 class OfSite(Request):
