@@ -74,7 +74,8 @@ async def test_a_machine_is_held_to_its_limits_also_over_an_upgrade(
 async def test_one_that_takes_more_memory_ends_alone(launcher: Launcher) -> None:
     child = await start(launcher, "head -c 200000000 /dev/zero | tail", memory_max=32 * MIB)
     await wait_for_exit(child.pid, child.started)
-    assert (await launcher.children())[0].status == "exit 137"
+    # The kernel kills tail, and the shell too if head asks for memory before tail's is free.
+    assert (await launcher.children())[0].status in ("exit 137", "signal 9")
 
 
 async def test_an_older_landlock_confines_as_well(launcher: Launcher) -> None:
