@@ -58,7 +58,8 @@ class Talk:
         assert machine.process.stop() == 0, machine.process.text()
         for event in machine.process.events():
             self.note(f"event {event['event']}", event)
-        log = machine.process.log()
+        # The tests' timeout factor is logged before the node knows its id.
+        log = [line for line in machine.process.log() if "factor" not in line]
         shared = set.intersection(*map(set, log))
         for line in log:
             self.note("every line of the log", {name: line[name] for name in shared})
