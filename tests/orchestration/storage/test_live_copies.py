@@ -39,6 +39,7 @@ async def merge(parts):
 @pytest.fixture
 def lossy(monkeypatch):
     monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
+    monkeypatch.setattr(block_nodes, "TARGET_IS_ZERO_VERSION", (99, 0, 0))
 
 
 async def test_a_merge_copies_the_writes_that_its_job_has_missed(
