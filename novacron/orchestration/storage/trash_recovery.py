@@ -181,7 +181,7 @@ def _as_new_vm(old: Vm, vm_id: str) -> Vm:
 
 
 def _with_uuid_kept(vm: Vm, former_id: str) -> Vm:
-    """Return *vm*, whose guest goes on seeing the UUID that it saw, also in its snapshots."""
+    """Return *vm*, whose guest keeps the UUID that it had, also in its snapshots."""
     if not re.fullmatch(UUID_PATTERN, former_id):  # Files without a record have any name.
         return vm
 

@@ -83,7 +83,7 @@ async def remove(guest: RunningVm, node: str, name: str) -> None:
 
 
 async def keep_in_memory(guest: RunningVm, node: str) -> None:
-    """Take the node's bitmaps out of its file. They go on recording, but would end with QEMU."""
+    """Take the node's bitmaps out of its file. They keep recording, but would end with QEMU."""
     for name in await usable(guest, node):
         await _recreate(guest, node, name, persistent=False)
 

@@ -1,4 +1,4 @@
-"""Copies parts of a disk to the target of its mirror job, while the guest goes on writing.
+"""Copies parts of a disk to the target of its mirror job, while the guest keeps writing.
 
 The job must be ready and ``write-blocking``: it then sends each guest write to the source first,
 and to the target next. Nothing orders our writes against those, so ours may overwrite a newer one.
