@@ -1,4 +1,4 @@
-"""Notes the result of each test file once its last test has ended, with `--outcomes FILE`.
+"""Notes the result and the CPU time of each test file at its end, with `--outcomes FILE`.
 
 A full run of the gate can then go on after an interruption or a fix.
 """
@@ -17,6 +17,7 @@ class Outcomes:
         self._target = target
         self._left: Counter[str] = Counter()
         self._failed: set[str] = set()
+        self._cpu: Counter[str] = Counter()
 
     def pytest_xdist_node_collection_finished(self, ids: list[str]) -> None:
         # Every worker collects the same tests, and none runs before all have collected.
@@ -29,6 +30,7 @@ class Outcomes:
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         file = report.nodeid.partition("::")[0]
+        self._cpu[file] += getattr(report, "cpu_seconds", 0.0)  # From `--costs`.
         if report.failed:
             self._failed.add(file)
             self._note(file, passed=False)
@@ -39,7 +41,7 @@ class Outcomes:
 
     def _note(self, file: str, *, passed: bool) -> None:
         with self._target.open("a") as target:
-            print(json.dumps([file, passed]), file=target)
+            print(json.dumps([file, passed, self._cpu[file]]), file=target)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -10,8 +10,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.gate import checks
-from tests.gate.base import BASE, Checkout, Progress
+from tests.gate import budget, checks
+from tests.gate.base import BASE, COSTS, Checkout, Progress
 from tests.gate.run import FailedError, Run
 from tests.gate.selection import Selection
 
@@ -38,7 +38,15 @@ def _for_change(checkout: Checkout, every: list[str]) -> dict[str, str]:
     changed = checkout.changed_since(base)
     gc.disable()  # It would double the time of parsing the checkout.
     print(f"Files changed since {base[:8]}: {len(changed)}.")
-    return checks.for_change(every, Selection(checkout.root, checkout.files(), changed))
+    costs = checkout.costs()
+    selection = Selection(checkout.root, checkout.files(), changed)
+    chosen, left_out = checks.for_change(every, selection, costs)
+    if left_out:
+        print(
+            f"Affected files of slow tests that are over the budget: {len(left_out)}, with "
+            f"{budget.cost(left_out, costs):.0f} s of CPU. `.ci/run --all` runs them."
+        )
+    return chosen
 
 
 def _run(chosen: dict[str, str], progress: Progress | None) -> bool:
@@ -58,7 +66,7 @@ def _run(chosen: dict[str, str], progress: Progress | None) -> bool:
     run.stages.report()
     failed = set(run.failed)
     if progress:
-        progress.record(run.passed, run.failed)
+        progress.record(run.passed, run.failed, run.costs)
         failed |= progress.failed_here() & chosen.keys()
     if failures := sorted(failed) or ([stopped_by] if stopped_by else []):
         print("\n== FAILED:", ", ".join(failures))
@@ -69,7 +77,7 @@ def _conclude(progress: Progress, every: list[str], *, passed: bool) -> None:
     if not progress.counts():
         print("The checkout differs from its commit, so this run does not move the base.")
     elif passed and (base := progress.move_base(every)):
-        print(f"Every check has passed. {BASE} now names {base[:8]}: commit it.")
+        print(f"Every check has passed. {BASE} now names {base[:8]}: commit it and {COSTS}.")
     else:
         left = len(set(every) - progress.passed.keys())
         print(f"{left} of {len(every)} checks have not passed yet: .ci/run --all rest")

@@ -5,16 +5,18 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 BASE = ".ci/base"
+COSTS = ".ci/costs"
 SUITES = "tests/suites.toml"
 PROGRESS = ".lab/gate.json"
 
 _HEADER = (
     "# Every check has passed at this commit or a later one. Only `.ci/run --all` writes this.\n"
 )
+_COSTS_HEADER = "# CPU seconds of the slow tests in each file. Only `.ci/run --all` writes this.\n"
 
 
 class Checkout:
@@ -52,7 +54,13 @@ class Checkout:
         """
         names = "--name-only", "--no-renames"
         committed = self._paths("log", "--format=", *names, f"{commit}..HEAD")
-        return (committed | self._paths("diff", *names, commit) | self._untracked()) - {BASE}
+        changed = committed | self._paths("diff", *names, commit) | self._untracked()
+        return changed - {BASE, COSTS}
+
+    def costs(self) -> dict[str, float]:
+        file = self.root / COSTS
+        lines = file.read_text().splitlines()[1:] if file.exists() else []
+        return {test: float(seconds) for seconds, test in (line.split(" ", 1) for line in lines)}
 
     def base(self) -> str | None:
         """None if there is none in this clone's history, as in a shallow one."""
@@ -75,6 +83,7 @@ class Progress:
         valid = set(filter(self._still_counts, set(passed.values())))
         self.passed = {check: commit for check, commit in passed.items() if commit in valid}
         self._failed: dict[str, str] = stored.get("failed", {})
+        self._costs: dict[str, float] = stored.get("costs", {})
 
     def _still_counts(self, commit: str) -> bool:
         """Not after a rebase, nor after tests have moved from one check to another."""
@@ -90,7 +99,9 @@ class Progress:
         """Whether the checks ran on the commit, and on nothing else."""
         return self._began_clean and not self._checkout.changed_since(self._commit)
 
-    def record(self, passed: Collection[str], failed: Collection[str]) -> None:
+    def record(
+        self, passed: Collection[str], failed: Collection[str], costs: Mapping[str, float]
+    ) -> None:
         """A check that has failed at this commit does not pass by being run again."""
         if not self.counts():
             return
@@ -100,6 +111,7 @@ class Progress:
         for check in passed:
             if self._failed.get(check) != self._commit:
                 self.passed[check] = self._commit
+        self._costs |= costs
         self._save()
 
     def move_base(self, checks: Collection[str]) -> str | None:
@@ -112,6 +124,8 @@ class Progress:
             return None
         base = self._checkout.oldest({self.passed[check] for check in checks})
         (self._checkout.root / BASE).write_text(f"{_HEADER}{base}\n")
+        lines = (f"{self._costs[one]:.1f} {one}\n" for one in checks if one in self._costs)
+        (self._checkout.root / COSTS).write_text(_COSTS_HEADER + "".join(lines))
         self.passed.clear()
         self._save()
         return base
@@ -119,5 +133,6 @@ class Progress:
     def _save(self) -> None:
         self._file.parent.mkdir(exist_ok=True)
         new = self._file.with_suffix(".new")
-        new.write_text(json.dumps({"passed": self.passed, "failed": self._failed}, indent=1))
+        stored = {"passed": self.passed, "failed": self._failed, "costs": self._costs}
+        new.write_text(json.dumps(stored, indent=1))
         new.replace(self._file)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatch
 
+from tests.gate import budget
 from tests.gate.selection import Selection
 
 LINT, QUICK, QEMU10, HOSTS, NATIVE = WHOLE = "lint", "quick", "qemu10", "hosts", "native"
@@ -23,17 +24,26 @@ def all_checks(files: Iterable[str]) -> list[str]:
     return [*WHOLE, *sorted(path for path in tests if not path.startswith("tests/host/"))]
 
 
-def for_change(checks: Iterable[str], selection: Selection) -> dict[str, str]:
-    """Return the checks that a change needs, each with its reason."""
-
-    def reason(check: str) -> str | None:
-        if check in ALWAYS:
-            return "always"
-        if check == NATIVE:
-            return selection.native_reason()
-        return selection.reason(check, *(_LAB_RUNNERS if check.startswith(LAB) else ()))
-
-    return {check: why for check in checks if (why := reason(check))}
+def for_change(
+    checks: Iterable[str], selection: Selection, costs: Mapping[str, float]
+) -> tuple[dict[str, str], set[str]]:
+    """Return the checks to run, each with its reason, and the affected ones over the budget."""
+    chosen = dict.fromkeys(ALWAYS, "always")
+    if native := selection.native_reason():
+        chosen[NATIVE] = native
+    distances = {
+        test: changes
+        for test in checks
+        if test not in WHOLE
+        and (
+            changes := selection.changes_for(test, *(_LAB_RUNNERS if test.startswith(LAB) else ()))
+        )
+    }
+    left_out = budget.over_budget(distances, costs)
+    for test, changes in distances.items():
+        if test not in left_out:
+            chosen[test] = min(sorted(changes), key=changes.__getitem__)
+    return chosen, left_out
 
 
 def of_parts(checks: list[str], parts: Iterable[str], passed: Mapping[str, str]) -> dict[str, str]:

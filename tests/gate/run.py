@@ -46,6 +46,7 @@ class Run:
         self.stages = Stages()
         self.passed: set[str] = set()
         self.failed: set[str] = set()
+        self.costs: dict[str, float] = {}
         self._chosen = chosen
         self._keep_going = keep_going
         self._in_lab = [check for check in chosen if check.startswith(LAB)]
@@ -79,6 +80,8 @@ class Run:
             stages.run("Wheel of the hosts", PYTHON, "-m", "tests.host.builds", "wheel")
         if lab:
             self._judge(stages.finish(lab), *self._in_lab)
+            # Only the guest kernel as a whole can be measured from here.
+            self.costs |= dict.fromkeys(self._in_lab, lab.cpu_seconds / len(self._in_lab))
         self._run_hosts_and_quick_tests()
         if QEMU10 in self._chosen:
             passed = stages.run(_QEMU10_STAGE, *MAKE, "test-qemu10", f"OPTIONS={COSTS}")
@@ -122,6 +125,8 @@ class Run:
 
     def _run_slow_tests(self) -> None:
         options = f"OPTIONS={COSTS} --files-from={self._slow_list} --outcomes={self._outcomes}"
+        # The outcomes omit the files that have no slow test.
+        self.costs |= dict.fromkeys(self._slow, 0.0)
         if not self.stages.run("Slow tests", *MAKE, "test-slow", options):
             self.read_outcomes()
             if self.failed.isdisjoint(self._slow):  # No file is to blame, so none counts.
@@ -138,6 +143,7 @@ class Run:
         """Learn which files of slow tests came to their end, also in a run that did not."""
         if self._outcomes.exists():
             for line in self._outcomes.read_text().splitlines():
-                file, passed = json.loads(line)
+                file, passed, seconds = json.loads(line)
+                self.costs[file] = seconds
                 (self.passed if passed else self.failed).add(file)
         self.passed -= self.failed

@@ -17,6 +17,8 @@ from pathlib import Path, PurePosixPath
 from tests.gate.sources import PRODUCT, Sources
 
 TABLE = "tests/gate/selection.toml"
+_UNTRACED = 1000
+"""The distance of a file that is not reached step by step."""
 _TEST_FILE = re.compile(r"tests/(.*/)?test_[^/]*\.py")
 
 
@@ -57,35 +59,38 @@ class Selection:
         """Return a changed file that the sanitizers or the fuzzers depend on."""
         return min((path for path in self._changed if path.startswith(self._native)), default=None)
 
-    def reason(self, test: str, *runners: str) -> str | None:
-        """Return a changed file that *test* depends on, or that the *runners* of it do."""
-        if everything := self.affects_everything():
-            return everything[0]
-        if not self._changed:
-            return None
-        return min(self._changed & self.reach(test, *runners), default=None)
+    def changes_for(self, test: str, *runners: str) -> dict[str, int]:
+        """The changed files that *test* or its *runners* depend on, each with its distance."""
+        reached = self.reach(test, *runners) if self._changed else {}
+        untraced = dict.fromkeys(self.affects_everything(), _UNTRACED)
+        return untraced | {path: reached[path] for path in self._changed & reached.keys()}
 
-    def reach(self, test: str, *runners: str) -> set[str]:
+    def reach(self, test: str, *runners: str) -> dict[str, int]:
+        """Every file that *test* depends on, with the number of steps that lead there."""
         beside = (
             str(folder / name)
             for folder in PurePosixPath(test).parents
             for name in ("conftest.py", "__init__.py")
         )
-        reached = {test, *runners, *self._plugins, *self._sources.paths.intersection(beside)}
+        around = *runners, *self._plugins, *self._sources.paths.intersection(beside)
+        reached = {**dict.fromkeys(around, 1), test: 0}
         named: set[str | None] = {None, *self._features_in(test)}
         if self._every_feature.search(self._sources[test].text):
             named.update(self._features)
-        pending, barred = list(reached), {}
-        while pending:
-            path = pending.pop()
-            named |= self._features_named_in(path)
-            for feature, used in self._steps(path).items():
-                barred.setdefault(feature, set()).update(used)
-            for feature in named & barred.keys():
-                new = barred.pop(feature) - reached
-                reached |= new
-                pending += new
-        return reached.union(*map(self._read_by, reached))
+        latest, barred, steps = {test}, {}, 0
+        while latest:
+            steps += 1
+            for path in latest:
+                named |= self._features_named_in(path)
+                for feature, used in self._steps(path).items():
+                    barred.setdefault(feature, set()).update(used)
+            opened = (barred.pop(feature) for feature in named & barred.keys())
+            latest = set().union(*opened) - reached.keys()
+            if steps == 1:
+                latest.update(around)
+            reached |= dict.fromkeys(latest - reached.keys(), steps)
+        read = (path for reader in reached for path in self._read_by(reader))
+        return dict.fromkeys(read, _UNTRACED) | reached
 
     def _read_by(self, reader: str) -> list[str]:
         read = tuple(

@@ -35,7 +35,7 @@ def checkout(tmp_path):
 
 def run_part(checkout, passed=(), failed=()):
     progress = Progress(checkout)
-    progress.record(passed, failed)
+    progress.record(passed, failed, dict.fromkeys(passed, len(passed)))
     return progress.move_base(CHECKS)
 
 
@@ -44,6 +44,7 @@ def test_the_base_moves_when_the_last_part_has_passed(checkout):
     assert checkout.base() is None
     assert list(checks.of_parts(CHECKS, ["rest"], Progress(checkout).passed)) == [B]
     assert run_part(checkout, [B]) == checkout.head() == checkout.base()
+    assert checkout.costs() == {LINT: 2, A: 2, B: 1}
     commit(checkout)
     assert checkout.changed_since(checkout.base()) == set()
     assert run_part(checkout, [B]) is None, "the next full run begins anew"
@@ -71,7 +72,7 @@ def test_a_later_failure_withdraws_a_pass(checkout):
 def test_a_checkout_that_is_edited_during_the_run_does_not_move_the_base(checkout):
     progress = Progress(checkout)
     (checkout.root / "one").write_text("edited")
-    progress.record(CHECKS, ())
+    progress.record(CHECKS, (), {})
     assert progress.move_base(CHECKS) is None
     assert not Progress(checkout).counts()
 

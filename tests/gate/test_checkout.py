@@ -21,7 +21,7 @@ def reach():
     files = Checkout(ROOT).files()
     selection = Selection(ROOT, files, ())
     tests = (path for path in files if path.startswith("tests/") and "/test_" in path)
-    return {test.removeprefix("tests/"): selection.reach(test) for test in tests}
+    return {test.removeprefix("tests/"): set(selection.reach(test)) for test in tests}
 
 
 @pytest.mark.parametrize(

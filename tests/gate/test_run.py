@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.gate.base import Checkout
+from tests.gate import budget
+from tests.gate.base import BASE, COSTS, Checkout
 from tests.gate.test_base import commit, git
 
 pytestmark = pytest.mark.slow
@@ -86,6 +87,18 @@ def test_a_full_run_goes_on_after_a_fix_and_then_spares_unchanged_tests(checkout
     assert "  tests/test_b.py\n" in output
     assert "test_a.py" not in output
     assert targets == {"develop", "lab", "lint", "test", "test-qemu10", "test-host"}
+    assert checkout.costs().keys() == {f"tests/test_{name}.py" for name in ("a", "b", "quick")}
+
+
+def test_an_affected_test_over_the_budget_is_left_to_the_full_run(checkout):
+    base = commit(checkout, **{"tests/test_b.py": "def test_b(): pass\n"})
+    costs = f"#\n{budget.SECONDS + 1} tests/test_a.py\n"
+    commit(checkout, **{BASE: base, COSTS: costs, "requirements.lock": ""})
+    output = gate(checkout, "--list")[1]
+    assert "over the budget: 1, " in output
+    assert "tests/test_b.py: requirements.lock" in output
+    assert "test_a.py" not in output
+    assert "tests/test_a.py: --all" in gate(checkout, "--all", "--list")[1]
 
 
 @pytest.mark.parametrize(

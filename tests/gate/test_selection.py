@@ -83,7 +83,8 @@ def test_a_change_chooses_the_checks_that_reach_it(tmp_path, changed, expected):
     for name, text in SAMPLE.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    chosen = checks.for_change(checks.all_checks(SAMPLE), Selection(tmp_path, SAMPLE, [changed]))
+    selection = Selection(tmp_path, SAMPLE, [changed])
+    chosen, _ = checks.for_change(checks.all_checks(SAMPLE), selection, {})
     names = {Path(check).stem.removeprefix("test_") for check in chosen}
     assert names == {"lint", "quick", "qemu10", "hosts", *expected}
 
