@@ -111,7 +111,7 @@ class Progress:
         for check in passed:
             if self._failed.get(check) != self._commit:
                 self.passed[check] = self._commit
-        self._costs |= costs
+        self._costs |= {check: costs[check] for check in passed if check in costs}
         self._save()
 
     def move_base(self, checks: Collection[str]) -> str | None:

@@ -49,6 +49,8 @@ def _nearest_first(
     """Each changed file gets its nearest test before any gets a second one."""
     queues = defaultdict(list)
     for test, reached in distances.items():
+        if not cost([test], costs):  # It has no slow test, and must not take the place of one.
+            continue
         for path, steps in reached.items():
             queues[path].append((-_likeness(test, path), steps, cost([test], costs), test))
     places: dict[str, int] = {}

@@ -35,7 +35,7 @@ def checkout(tmp_path):
 
 def run_part(checkout, passed=(), failed=()):
     progress = Progress(checkout)
-    progress.record(passed, failed, dict.fromkeys(passed, len(passed)))
+    progress.record(passed, failed, dict.fromkeys(CHECKS, len(passed)))
     return progress.move_base(CHECKS)
 
 

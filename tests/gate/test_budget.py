@@ -27,8 +27,8 @@ def test_a_test_that_does_not_fit_leaves_room_for_a_cheaper_one():
 
 
 def test_each_changed_file_gets_a_test_before_any_gets_a_second():
-    distances = {"a": {DISK: 1}, "b": {DISK: 2}, "c": {WIRE: 9}}
-    assert kept(distances, 20) == {"a", "c"}
+    distances = {"a": {DISK: 1}, "b": {DISK: 2}, "c": {WIRE: 9}, "quick": {WIRE: 1}}
+    assert kept(distances, 20, quick=0) == {"a", "c", "quick"}
 
 
 def test_a_changed_test_always_runs_and_leaves_half_of_the_budget():
