@@ -529,6 +529,7 @@ class MigrationDestination:
             await self._follow_up_resume(guest)
             if not (await guest.execute("query-status"))["running"]:
                 await guest.pause()
+                await guest.activate_disks(overlays.IO_TIMEOUT_SECONDS)
         else:
             await guest.terminate()
             await guest.settled.wait()

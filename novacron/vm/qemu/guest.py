@@ -473,6 +473,18 @@ class Guest:
         finally:
             self._reactivating = False
 
+    async def activate_disks(self, timeout_seconds: float) -> None:
+        """Make QEMU take the disks of a guest that has arrived paused.
+
+        QEMU 10 would leave them inactive until the guest runs: unlocked, and closed to every change.
+        Earlier ones take them on arrival, and lack the command.
+        """
+        try:
+            await self.execute("blockdev-set-active", {"active": True}, within=timeout_seconds)
+        except QmpError as exc:
+            if exc.kind != "CommandNotFound":
+                raise
+
     async def _query_qemu_run_state(self) -> str:
         return str((await self.execute("query-status"))["status"])
 

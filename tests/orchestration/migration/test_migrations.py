@@ -13,7 +13,7 @@ from novacron.orchestration.drains.requests import DrainNode
 from novacron.orchestration.migration import destination, source
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import CreateVm, EditVm, OfVm
-from novacron.orchestration.storage.requests import DeleteSnapshot, TakeSnapshot
+from novacron.orchestration.storage.requests import DeleteSnapshot, ResizeDisk, TakeSnapshot
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from tests.orchestration.qemu_host import (
     MIB,
@@ -132,6 +132,23 @@ async def test_a_paused_machine_stays_paused(hosts):
         assert state(b, "web")["state"] == "paused"
         await b.vms.resume(OfVm(vm="web"))
         assert await runs(b)
+
+
+async def test_a_paused_machine_can_change_its_shared_disk_where_it_arrives(hosts, tmp_path):
+    """QEMU 10 leaves such a disk inactive until the guest runs, unless the node activates it."""
+    for host in hosts:
+        host.vm |= {"pools": {"team": str(tmp_path)}, "shared_pools": ("team",)}
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", pool="team")
+        await a.vms.pause(OfVm(vm="web"))
+        await move(a, "b")
+        [guest] = b.power.guests.values()
+        resize = ResizeDisk(vm="web", disk="root", size_bytes=2 * MIB)
+        await ended(b, await b.disks.resize(resize, "test"))
+        assert (await guest.execute("query-status"))["status"] == "paused"
+        await move(b, "a")
+        await a.vms.resume(OfVm(vm="web"))
+        assert await runs(a)
 
 
 async def test_one_that_is_cancelled_stays_and_can_move_afterwards(hosts, monkeypatch):
