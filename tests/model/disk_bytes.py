@@ -9,10 +9,10 @@ import subprocess
 import tempfile
 import zlib
 from collections.abc import Callable, Iterator
-from itertools import compress, count
 from pathlib import Path
 from typing import NamedTuple
 
+import numpy
 import zstandard
 
 BLOCK_BYTES = 32 * 1024
@@ -34,6 +34,10 @@ class Content(NamedTuple):
 
     def written(self, index: int, value: int) -> Content:
         return _content(self.size_bytes, dict(self.blocks) | {index: value})
+
+    def __deepcopy__(self, memo: object) -> Content:
+        """It never changes, and a step copies the model many times."""
+        return self
 
     def __repr__(self) -> str:
         return f"{self.size_bytes // 1024}K{dict(self.blocks)}"
@@ -109,8 +113,9 @@ class Reader:
 
 def _entries(data: bytes, start: int, length: int) -> Iterator[tuple[int, int]]:
     """The place and value of each entry of a table that is not empty."""
-    entries = struct.unpack_from(f">{length}Q", data, start) if start else ()
-    return ((place, entries[place]) for place in compress(count(), entries))
+    entries = numpy.frombuffer(data, ">u8", length if start else 0, start)
+    places = numpy.flatnonzero(entries != 0)
+    return zip(places.tolist(), entries[places].tolist(), strict=True)
 
 
 def _cluster(data: bytes, entry: int, bits: int, *, zstd: bool) -> bytes | None:
