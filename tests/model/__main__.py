@@ -29,6 +29,7 @@ from tests.model.plants import PLANTS
 from tests.model.sizes import LARGEST_BYTES
 from tests.model.steps import Steps
 from tests.model.stories import backup_tour
+from tests.model.tour import large_tour
 
 UNAVAILABLE = 77
 _CLONE_NEWNS, _CLONE_NEWNET, _PR_SET_CHILD_SUBREAPER = 0x20000, 0x40000000, 36
@@ -58,6 +59,8 @@ def run(cluster: Cluster, args: argparse.Namespace) -> tuple[Steps, bool]:
         try:
             if args.backups:
                 backup_tour(steps, Random(seed))
+            elif args.tour:
+                large_tour(steps, Random(seed), args.steps)
             else:
                 run_episode(steps, seed, args.steps)
         except (Exception, KeyboardInterrupt) as exc:
@@ -87,6 +90,7 @@ def main() -> int:
     parser.add_argument("--plant", choices=PLANTS, help="put this fault into the nodes")
     parser.add_argument("--ceph", action="store_true", help="add a pool in Ceph")
     parser.add_argument("--backups", action="store_true", help="only back up, restore and delete")
+    parser.add_argument("--tour", action="store_true", help="only the tour of large disks")
     parser.add_argument("--verbose", action="store_true", help="print each step")
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -115,6 +119,7 @@ def main() -> int:
     for kind in sorted({kind for kind, _ in steps.tally}):
         counts = sorted((one, n) for (of, one), n in steps.tally.items() if of == kind)
         print(f"{kind:32}", ", ".join(f"{n} {outcome}" for outcome, n in counts))
+    print(steps.counts)
     seconds, cpu_seconds = time.monotonic() - began, sum(os.times()[:4])
     print(f"{steps.done} steps in {seconds:.0f} s and {cpu_seconds:.0f} s of CPU")
     return 0 if passed else 1

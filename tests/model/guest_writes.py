@@ -16,7 +16,7 @@ from random import Random
 
 from tests.integration.node_process import DEADLINE
 from tests.model.disk_bytes import write_command
-from tests.model.model import Disk, Limits
+from tests.model.model import Disk, Limits, Moment
 from tests.model.sizes import racing_blocks
 
 _PROMPT, _END_OF_ECHO = b"(qemu) ", b"\x1b[K"
@@ -110,6 +110,8 @@ class RacingWriter:
         self._source_pid = source_pid
         self._ended = threading.Event()
         self.on_acked = 0
+        self.moments: list[Moment] = [dict(disks)]
+        """Before the first write, and after each."""
 
     @contextmanager
     def writing(self, task_seconds: float) -> Iterator[None]:
@@ -148,6 +150,7 @@ class RacingWriter:
                     time.sleep(0.005)
             self._disks[name] = self._disks[name].written(index, value)
             self.on_acked += 1
+            self.moments.append(dict(self._disks))
 
     def _begin(self, line: str) -> bool:
         monitor = self._monitor

@@ -19,8 +19,12 @@ from tests.model.operations.operation import Operation
 from tests.model.operations.vms import Create, Delete, Migrate
 from tests.model.steps import Steps
 from tests.model.stories import stories
+from tests.model.tour import large_tour
 
 RULES_PER_STORY = 4
+MOST_OUTAGES = 4
+"""In an episode. One takes a dozen steps, none of which migrates, exports or backs up, and Hypothesis
+may have switched off every other rule."""
 
 Kinds = list[type[Operation]]
 KIND = st.sampled_from([kind for kind, weight in WEIGHTS.items() for _ in range(weight)])
@@ -32,6 +36,7 @@ INTERRUPTION = st.sampled_from(["cancel", "cancel", "kill qemu", "force stop", "
 
 class VmMachine(StepMachine):
     _rules_done = 0
+    _outages = 0
 
     @initialize(random=RANDOM)
     def populate(self, random: Random) -> None:
@@ -82,10 +87,13 @@ class VmMachine(StepMachine):
         random=RANDOM,
     )
     def outage(self, change: Callable[..., None], phases: list[Kinds], random: Random) -> None:
-        self._take(Steps.outage, change, phases, random)
+        self._outages += 1
+        if self._outages <= MOST_OUTAGES:
+            self._take(Steps.outage, change, phases, random)
 
 
 def run_episode(steps: Steps, episode_seed: int, last_step: int) -> None:
-    """One example of the state machine, from an empty cluster to an empty cluster."""
+    """One example of the state machine and a tour of large disks, each ending in an empty cluster."""
     run_example(VmMachine, steps, episode_seed, last_step)
     steps.empty_cluster()
+    large_tour(steps, Random(episode_seed), last_step)

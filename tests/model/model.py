@@ -26,6 +26,10 @@ class Disk:
         return replace(self, content=self.content.written(index, value))
 
 
+Moment = dict[str, Disk]
+"""A VM's disks between two writes."""
+
+
 @dataclass
 class State:
     """What a VM has now, or what a snapshot, an archive or a trash entry keeps of it."""
@@ -87,6 +91,12 @@ class Vm:
     def pools(self) -> set[str]:
         all_disks = (self.state.disks, *self.kept_disks())
         return {self.pool} | {disk.pool for disks in all_disks for disk in disks.values()}
+
+
+class Archive(NamedTuple):
+    data: bytes
+    candidates: list[Vm]
+    """It holds one of these. There are several if the guest wrote during the export."""
 
 
 class Image(NamedTuple):

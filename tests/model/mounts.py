@@ -15,7 +15,8 @@ undeclared in vm.shared_pools."""
 CEPH = "ceph"
 """The pool that --ceph adds. Its storage here is only a copy."""
 VARIABLES_BYTES = 128 * 1024
-_ROOMY = "size=1g"
+_ROOMY = "size=4g"
+"""Only a limit. All pools but the small ones share it with the nodes, and a task may not find it short."""
 
 
 def _run(*command: str | Path) -> None:

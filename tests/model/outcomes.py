@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
 
-from tests.model.model import Displaced, Model
+from tests.model.model import Displaced, Model, Moment
 from tests.model.operations.operation import Operation, Refused
 from tests.model.operations.vms import Delete
 
@@ -46,6 +46,18 @@ def possible_states(before: Model, outcomes: Sequence[Outcome], interruption: st
             states = _with_qemu_ended(states, name)
         states = [state for at, state in enumerate(states) if state not in states[:at]]
         earlier += states
+    return states
+
+
+def possible_copies(written: Model, outcome: Outcome, moments: Sequence[Moment]) -> list[Model]:
+    """The operation has copied one of the *moments*, and the VM has all the writes, as in *written*."""
+    name, states = outcome.operation.name, []
+    for moment in moments:
+        before = deepcopy(written)
+        before.vms[name].state.disks = dict(moment)
+        states += possible_states(before, [outcome], "")
+    for state in states:
+        state.vms[name].state.disks = dict(written.vms[name].state.disks)
     return states
 
 

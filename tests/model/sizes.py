@@ -31,6 +31,17 @@ def disk_size(random: Random, largest_bytes: int) -> int:
     return min(random.choice([behind, behind, anywhere, largest_bytes]), largest_bytes)
 
 
+def least_large_bytes(largest_bytes: int) -> int:
+    """From this size on, a disk counts as large."""
+    return min(TIB, largest_bytes)
+
+
+def large_disk_size(random: Random, largest_bytes: int) -> int:
+    while (size_bytes := disk_size(random, largest_bytes)) < least_large_bytes(largest_bytes):
+        pass
+    return size_bytes
+
+
 def _blocks_before_boundaries(size_bytes: int) -> list[int]:
     last_table = (size_bytes - 1) // TABLE_BYTES * TABLE_BYTES
     inside = {one for one in (*BOUNDARIES, last_table) if 0 < one < size_bytes}

@@ -18,8 +18,9 @@ from novacron.units import KIB
 from tests.listing import matching
 from tests.model import disk_bytes, ram, sizes
 from tests.model.checks import Checks, check_error
+from tests.model.counts import Counts
 from tests.model.guest_writes import RacingWriter, write_device
-from tests.model.model import Model, Vm
+from tests.model.model import Archive, Model, Vm
 from tests.model.mounts import CEPH, NODES, POOLS, fill_tmpfs, free_tmpfs
 from tests.model.nodes import NO_ANSWER, RESERVED_BYTES, ApiError, Cluster, wait_for
 from tests.model.observation import Observation
@@ -28,7 +29,7 @@ from tests.model.operations.disks import MoveDisk
 from tests.model.operations.images import DeleteImage
 from tests.model.operations.operation import MOST_VMS, Choice, Operation
 from tests.model.operations.vms import Create, Delete, Migrate, Protect
-from tests.model.outcomes import Outcome, possible_states
+from tests.model.outcomes import Outcome, possible_copies, possible_states
 
 STEPS_BETWEEN_NODE_KILLS = 8
 """A boot costs as much as several other steps."""
@@ -41,17 +42,19 @@ class Steps:
         self._largest_bytes = largest_bytes
         self._checks = Checks(cluster)
         self._numbers = count(1)
-        self._archives: list[tuple[bytes, Vm]] = []
+        self._archives: list[Archive] = []
         self._seconds: dict[type[Operation], float] = {}
         """How long each kind took last, to aim interruptions at."""
         self._node_killed_at = 0
         self._killed_pid = -1
         self._focus = ""
         """The VM that all steps are about for now."""
+        self._is_touring = False
         self.done = 0
         self.history: list[str] = []
         """Of this episode."""
         self.tally: Counter[tuple[str, str]] = Counter()
+        self.counts = Counts(sizes.least_large_bytes(largest_bytes))
         self.model, self._seen = self._checks.after_step([Model()])
 
     def _note(self, text: str) -> None:
@@ -96,7 +99,8 @@ class Steps:
     def _choice(self, random: Random, name: str, ahead: Sequence[Operation] = ()) -> Choice:
         number, vault, pools = next(self._numbers), self._cluster.vault, self._cluster.pools
         archives, largest = self._archives, self._largest_bytes
-        return Choice(self.model, random, name, number, archives, vault, pools, largest, ahead)
+        choice = Choice(self.model, random, name, number, archives, vault, pools, largest, ahead)
+        return replace(choice, only_large=self._is_touring)
 
     def story(
         self,
@@ -109,6 +113,18 @@ class Steps:
         for queue in queues:
             queue(self) if callable(queue) else self.operate(queue, random)
         self._focus = ""
+
+    @contextmanager
+    def touring(self, random: Random) -> Iterator[str]:
+        """The name of a new VM that all steps are about. New disks are large, and the guest also
+        writes while they are copied."""
+        self._is_touring = True
+        self.make_room()
+        create = Create.choose(self._choice(random, ""))
+        self._perform([create])
+        self._focus = create.name
+        yield create.name
+        self._focus, self._is_touring = "", False
 
     def make_room(self) -> None:
         """Delete the newest VM that can go, if there are too many for another."""
@@ -154,8 +170,10 @@ class Steps:
             arguments = interruption, victim, operations[0].name, random.random()
             timer = threading.Timer(delay, self._interrupt, arguments)
             timer.start()
-        races = random is not None and self._may_race(operations, interruption)
-        with self._racing_writes(operations, random) if races else nullcontext():
+        before = self.model
+        copies = self._is_touring and not interruption and self._copies_one_moment(operations)
+        races = random is not None and self._may_race(operations, interruption, copies)
+        with self._racing_writes(operations, random) if races else nullcontext() as writer:
             submitted = [self._submit(operation) for operation in operations]
             if timer is not None:
                 timer.join()
@@ -173,11 +191,16 @@ class Steps:
         if interruption == "kill qemu":
             self._wait_until_ends_are_noticed()
         try:
-            possible = possible_states(self.model, outcomes, interruption)
+            if races and copies:
+                operations[0].note_moments(writer.moments)
+                possible = possible_copies(self.model, outcomes[0], writer.moments)
+            else:
+                possible = possible_states(self.model, outcomes, interruption)
         except AssertionError:
             Observation(self._cluster)  # Fails on a lost file, which is the graver symptom.
             raise
         self._check(possible)
+        self.counts.add(outcomes, before, self.model, wrote=races and writer.on_acked > 0)
 
     def _submit(self, operation: Operation) -> tuple[Outcome, dict | None]:
         try:
@@ -198,10 +221,7 @@ class Steps:
             check_error(outcome.code, str(outcome))
         self._note(f"     {outcome}")
         kind = type(outcome.operation).__name__
-        vm = self.model.vms.get(outcome.operation.name)
-        disks = vm.state.disks.values() if vm else ()
-        large = ["of terabytes"] * any(one.content.size_bytes >= sizes.TIB for one in disks)
-        for aspect in "", *large, *outcome.operation.aspects(self.model):
+        for aspect in "", *outcome.operation.aspects(self.model):
             self.tally[f"{kind} {aspect}".rstrip(), outcome.state] += 1
         return outcome
 
@@ -251,17 +271,26 @@ class Steps:
                 disk_bytes.write_file(self._seen.files[name][disk], "qcow2", index, value, blocks)
         self._note(f"   write {value} to {blocks} from block {index} of {disk} of {name}")
 
-    def _may_race(self, operations: Sequence[Operation], interruption: str) -> bool:
+    def _copies_one_moment(self, operations: Sequence[Operation]) -> bool:
+        """Ceph has no snapshot of several disks. A pause stands in, which the monitor would not keep."""
+        first, *others = operations
+        if others or not first.copies_one_moment():
+            return False
+        return CEPH not in self.model.vms[first.name].pools()
+
+    def _may_race(self, operations: Sequence[Operation], interruption: str, copies: bool) -> bool:
         """Not where a write could fail, which the monitor does not report."""
         if interruption not in ("", "cancel") or self.model.full or self.model.unmounted:
             return False
-        if not all(one.COMMUTES_WITH_WRITES for one in operations):
+        if not copies and not all(one.COMMUTES_WITH_WRITES for one in operations):
             return False
         vm = self.model.vms[operations[0].name]
         return vm.running and not vm.paused
 
     @contextmanager
-    def _racing_writes(self, operations: Sequence[Operation], random: Random) -> Iterator[None]:
+    def _racing_writes(
+        self, operations: Sequence[Operation], random: Random
+    ) -> Iterator[RacingWriter]:
         first = operations[0]
         # Unlike a guest, the monitor could write in the pause at a switch, and QEMU would abort.
         switches = any(isinstance(one, Migrate | MoveDisk) for one in operations)
@@ -273,7 +302,7 @@ class Steps:
             self._cluster.nodes[first.node].process.process.pid if switches else None,
         )
         with writer.writing(self._seconds.get(type(first), 0.1)):
-            yield
+            yield writer
             # Merges and rollbacks are tasks of their own.
             self._checks.settle(self.model)
         self._note(f"     the guest made {writer.on_acked} writes meanwhile")

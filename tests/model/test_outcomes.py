@@ -8,12 +8,14 @@ from dataclasses import replace
 import pytest
 
 from novacron.units import MIB
+from tests.model.counts import Counts
 from tests.model.disk_bytes import Content
 from tests.model.model import Disk, Model, State, Vm, differences
+from tests.model.operations.copies import Clone
 from tests.model.operations.disks import RemoveDisk, Resize
 from tests.model.operations.snapshots import Restore
 from tests.model.operations.vms import Delete, Migrate
-from tests.model.outcomes import Outcome, possible_states
+from tests.model.outcomes import Outcome, possible_copies, possible_states
 
 ROOT = Disk("local", Content(MIB, ((0, 1),)))
 DATA = Disk("small", Content(MIB, ((0, 2),)))
@@ -74,3 +76,24 @@ def test_a_task_may_miss_its_disk_only_behind_one_that_can_replace_it() -> None:
     for queue in ([missed("data")], [restored, missed("root")]):
         with pytest.raises(AssertionError, match="has to succeed"):
             possible_states(model, queue, "")
+
+
+def test_a_copy_of_a_writing_guest_has_to_hold_one_moment_of_all_disks() -> None:
+    root, data = ROOT.written(1, 3), DATA.written(1, 4)
+    moments = [{"root": a, "data": b} for a, b in ((ROOT, DATA), (root, DATA), (root, data))]
+    written = Model({"vm": Vm("a", "local", State(moments[-1]))})
+    cloned = Outcome(Clone("a", "vm", "copy", None, False), "done")
+    possible = possible_copies(written, cloned, moments)
+    assert [one.vms["copy"].state.disks for one in possible] == moments
+    assert all(one.vms["vm"] == written.vms["vm"] for one in possible)
+
+
+def test_an_operation_counts_as_large_only_if_it_succeeded_on_a_large_disk() -> None:
+    model, counts = with_data_disk(), Counts(large_bytes=2 * MIB)
+    model.vms["vm"].state.disks["data"] = Disk("local", Content(2 * MIB))
+    model.vms["vm"].boot()
+    for disk, state in ("root", "done"), ("data", "failed"), ("data", "done"):
+        counts.add([Outcome(Resize("a", "vm", disk, 1, True), state)], model, model, wrote=False)
+    rows = [row.split() for row in str(counts).splitlines()]
+    assert ["Resize", "2", "1", "1", "0"] in rows
+    assert ["Migrate", "0", "0", "0", "0"] in rows

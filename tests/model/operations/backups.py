@@ -36,6 +36,9 @@ class BackUp(Operation):
         contents = {name: disk.content for name, disk in vm.state.disks.items()}
         model.backups[NEW_BACKUP] = Backup(contents, then)
 
+    def copies_one_moment(self) -> bool:
+        return True
+
     def excuse(self, model: Model) -> str:
         return "the target is full" if model.target_is_full else super().excuse(model)
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 import trio
 import trio_websocket
 
-from tests.model.model import Model, State, Vm
+from tests.model.model import Archive, Model, Moment, State, Vm
 from tests.model.mounts import NODES
 from tests.model.nodes import ApiError, Node
 from tests.model.operations.operation import MOST_VMS, Choice, Operation, require
@@ -42,11 +44,14 @@ class Clone(Operation):
             clone.return_to(vm.snapshots[self.snapshot])
         clone.state.ram = 0 if self.start else None
 
+    def copies_one_moment(self) -> bool:
+        return True
+
 
 @dataclass
 class Export(Operation):
-    vm_then: Vm = field(repr=False)
-    archives: list[tuple[bytes, Vm]] = field(repr=False)
+    candidates: list[Vm] = field(repr=False)
+    archives: list[Archive] = field(repr=False)
 
     QUEUES = False
 
@@ -54,7 +59,7 @@ class Export(Operation):
     def choose(cls, choice: Choice) -> Self:
         vm = choice.vm
         then = Vm(vm.node, vm.pool, vm.state.cold(), vm.restart, vm.protect)
-        return cls(*choice.subject, then, choice.archives)
+        return cls(*choice.subject, [then], choice.archives)
 
     def submit(self, node: Node) -> Any:
         try:
@@ -63,7 +68,7 @@ class Export(Operation):
             raise ApiError(json.loads(exc.body)) from exc
         except (trio_websocket.HandshakeError, trio_websocket.ConnectionClosed) as exc:
             raise ConnectionError(repr(exc)) from exc
-        self.archives.append((archive, self.vm_then))
+        self.archives.append(Archive(archive, self.candidates))
         return {}
 
     async def _download(self, node: Node) -> bytes:
@@ -80,12 +85,21 @@ class Export(Operation):
     def apply(self, model: Model) -> None:
         self.vm(model)
 
+    def copies_one_moment(self) -> bool:
+        return True
+
+    def note_moments(self, moments: Sequence[Moment]) -> None:
+        [then] = self.candidates
+        self.candidates[:] = [
+            replace(then, state=replace(then.state, disks=one)) for one in moments
+        ]
+
 
 @dataclass
 class Import(Operation):
     pool: str
     archive: bytes = field(repr=False)
-    exported: Vm = field(repr=False)
+    candidates: list[Vm] = field(repr=False)
 
     NEEDS_VM = False
     QUEUES = False
@@ -102,8 +116,16 @@ class Import(Operation):
         return node.call("PUT", f"vms/import?name={self.name}&pool={self.pool}", self.archive)
 
     def apply(self, model: Model) -> None:
+        self._add(model, self.candidates[0])
+
+    def other_successes(self, model: Model) -> Iterator[Model]:
+        for then in self.candidates[1:]:
+            after = deepcopy(model)
+            self._add(after, then)
+            yield after
+
+    def _add(self, model: Model, then: Vm) -> None:
         require(not model.is_unmounted(self.node, {self.pool}), "unmounted")
-        then = self.exported
         disks = {name: replace(disk, pool=self.pool) for name, disk in then.state.disks.items()}
         state = State(disks, then.state.variables, then.state.iso)
         model.vms[self.name] = Vm(self.node, self.pool, state, then.restart, then.protect)

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any, ClassVar, NamedTuple, Self
 
 from tests.model import sizes
-from tests.model.model import Model, Vm
+from tests.model.model import Archive, Model, Moment, Vm
 from tests.model.nodes import Node
 from tests.model.vault import Vault
 
@@ -47,13 +47,14 @@ class Choice:
     """Of the VM to work on."""
     number: int
     """Unique in the run, for new names."""
-    archives: list[tuple[bytes, Vm]]
+    archives: list[Archive]
     vault: Vault
     pools: Sequence[str]
     largest_bytes: int
     """Of a disk."""
     ahead: Sequence[Operation] = ()
     """In the same queue. The model does not know their effects yet."""
+    only_large: bool = False
 
     @property
     def vm(self) -> Vm:
@@ -64,7 +65,8 @@ class Choice:
         return self.vm.node, self.name
 
     def disk_size(self) -> int:
-        return sizes.disk_size(self.random, self.largest_bytes)
+        draw = sizes.large_disk_size if self.only_large else sizes.disk_size
+        return draw(self.random, self.largest_bytes)
 
     def rarely(self) -> bool:
         """For what has to be refused, which tests little."""
@@ -132,6 +134,13 @@ class Operation(ABC):
     def aspects(self, model: Model) -> Iterator[str]:
         """What was special about it, so that the tally shows which cases a run has reached."""
         yield from ()
+
+    def copies_one_moment(self) -> bool:
+        """Whether it keeps all disks of a running VM as they were between two of the guest's writes."""
+        return False
+
+    def note_moments(self, moments: Sequence[Moment]) -> None:  # noqa: B027
+        """It has copied one of these. That matters here only if the next check cannot see the copy."""
 
     def target(self) -> Target | None:
         """The disk or snapshot whose id is looked up when it is submitted."""

@@ -37,6 +37,10 @@ class Snapshot(Operation):
             vm.snapshots[self.snapshot].ram = 0
             vm.saved_marks[self.snapshot] = vm.state.ram
 
+    def copies_one_moment(self) -> bool:
+        # Unlike a guest, the monitor could write while the memory is saved, and QEMU would abort.
+        return not self.memory
+
     def may_replace(self, target: Target) -> bool:
         return target == ("snapshot", self.snapshot)
 
