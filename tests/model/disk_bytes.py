@@ -122,9 +122,10 @@ def _cluster(data: bytes, entry: int, bits: int, *, zstd: bool) -> bytes | None:
     """Without trailing zeros, perhaps. None: the backing file has it."""
     if entry & _COMPRESSED:
         start = entry & ((1 << (70 - bits)) - 1)
+        packed = data[start : start + (2 << bits)]  # No entry can name more.
         if zstd:
-            return zstandard.ZstdDecompressor().stream_reader(data[start:]).read(1 << bits)
-        return zlib.decompressobj(-15).decompress(data[start:], 1 << bits)
+            return zstandard.ZstdDecompressor().stream_reader(packed).read(1 << bits)
+        return zlib.decompressobj(-15).decompress(packed, 1 << bits)
     if entry & _ZERO:
         return b""
     start = entry & _OFFSET_MASK
