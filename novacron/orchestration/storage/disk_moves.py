@@ -22,6 +22,7 @@ from novacron.orchestration.storage.disks import (
     with_disk,
 )
 from novacron.orchestration.storage.requests import MoveDisk
+from novacron.orchestration.storage.restores import VmRestores
 from novacron.orchestration.storage.temporary_snapshots import (
     TemporarySnapshots,
     check_not_being_read,
@@ -74,7 +75,12 @@ class SettleFiles(UndoStep):
 
 class DiskMoves:
     def __init__(
-        self, host: Host, layers: Overlays, trash: TrashStore, snapshots: TemporarySnapshots
+        self,
+        host: Host,
+        layers: Overlays,
+        trash: TrashStore,
+        snapshots: TemporarySnapshots,
+        restores: VmRestores,
     ) -> None:
         self._inventory = host.inventory
         self._pools = host.pools
@@ -85,6 +91,7 @@ class DiskMoves:
         self._overlays = layers
         self._trash = trash
         self._snapshots = snapshots
+        self._restores = restores
         host.tasks.register(MoveDiskTask, self._run)
         host.tasks.register_undo(SettleDisk, self._settle_disk)
         host.tasks.register_undo(SettleFiles, self._settle_files)
@@ -217,6 +224,7 @@ class DiskMoves:
     async def _move_files(self, task: TaskContext, vm: Vm, guest: Guest | None, pool: str) -> None:
         """Move what belongs to no disk, so that the VM no longer needs its former pool."""
         task.progress(f"moving the other files of {vm.name}")
+        await self._restores.delete_queued_files(vm)
         qemu = guest.process.started if guest else None
         step = SettleFiles(id=vm.id, old=vm.pool, new=pool, move=new_id(), qemu=qemu)
         await task.record_undo(step)

@@ -296,6 +296,14 @@ class VmRestores:
                         context, CleanUpTask.model_validate(task.arguments)
                     )
 
+    async def delete_queued_files(self, vm: Vm) -> None:
+        """Delete the *files* of the queued clean-ups, which would miss them once *vm* has another pool."""
+        for task in self._tasks.active(vm.id):
+            if task.kind == CleanUpTask.KIND and self._tasks.pending_rollback(vm.id) is None:
+                # Leftovers must not block the move; `pool check` reports them.
+                with contextlib.suppress(VmError):
+                    await self._delete_files(vm, CleanUpTask.model_validate(task.arguments).files)
+
     async def _run_clean_up_task(self, context: TaskContext, arguments: CleanUpTask) -> None:
         await self._delete_unused_files(context, arguments)
         await context.commit()
@@ -304,12 +312,15 @@ class VmRestores:
         vm = self._inventory.vms.get(arguments.id)
         # A pending rollback needs the copies of the state files.
         if vm is not None and self._tasks.pending_rollback(vm.id) is None:
-            await self._trash.require_pools([vm.pool])
-            needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
-            needed |= {file.file for file in registry.state_files(vm)}
-            for file in set(arguments.files) - needed:
-                await driver_for(self._pools, vm.pool).delete(file)
+            await self._delete_files(vm, arguments.files)
             await self._overlays.consolidate(vm.id, arguments.gone, context)
+
+    async def _delete_files(self, vm: Vm, files: Iterable[str]) -> None:
+        await self._trash.require_pools([vm.pool])
+        needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
+        needed |= {file.file for file in registry.state_files(vm)}
+        for file in set(files) - needed:
+            await driver_for(self._pools, vm.pool).delete(file)
 
 
 def check_room_in_trash(what: str, vm: Vm) -> None:

@@ -22,12 +22,23 @@ from novacron.orchestration.storage.requests import (
     RestoreTrashEntry,
     TakeSnapshot,
 )
+from novacron.orchestration.storage.restores import VmRestores
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.errors import VmError
 from novacron.vm.live import hot_plug
 from novacron.vm.storage import block_jobs
 from tests.orchestration.disk_contents import assert_clean, limits, mebibytes, move
-from tests.orchestration.qemu_host import MIB, bring, create, disk_path, do, failure, state, until
+from tests.orchestration.qemu_host import (
+    MIB,
+    bring,
+    create,
+    disk_path,
+    do,
+    ended,
+    failure,
+    state,
+    until,
+)
 from tests.orchestration.replicas import write
 
 
@@ -65,6 +76,28 @@ async def test_a_trashed_disk_with_backing_files_returns_to_a_vm_that_runs_witho
         await do(parts, parts.commands.stop, StopVm(vm="db", force=True))
         assert await mebibytes(parts, disk="data") == [1, 2, 3]
         assert len(list(other.glob("machines/*/*.qcow2"))) == 1
+
+
+async def test_a_move_that_is_queued_behind_a_restore_leaves_no_file_behind(
+    host, other, monkeypatch
+):
+    """The restore queues its clean-up behind the move, after which the VM has another pool."""
+    async with host.running() as parts:
+        await create(parts, "db", firmware="uefi", start=False)
+        await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name="s"))
+        queued, clean_up_later = trio.Event(), VmRestores.clean_up_later
+
+        async def once_the_move_is_queued(*arguments):
+            await queued.wait()
+            await clean_up_later(*arguments)
+
+        monkeypatch.setattr(VmRestores, "clean_up_later", once_the_move_is_queued)
+        await parts.snapshots.restore(RestoreSnapshot(vm="db", snapshot="s"), "test")
+        task = await parts.disk_moves.move(MoveDisk(vm="db", disk="root", pool="other"), "test")
+        queued.set()
+        await ended(parts, task)
+        assert parts.inventory.find_vm("db").pool == "other"
+        await assert_clean(parts)
 
 
 async def test_a_moved_disk_takes_snapshots_and_moves_back(host, other, monkeypatch):
