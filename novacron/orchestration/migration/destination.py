@@ -35,7 +35,7 @@ from novacron.orchestration.migration.messages import (
     TakeResponse,
     WithdrawResponse,
 )
-from novacron.orchestration.migration.mirrors import exports_of, serve_disks
+from novacron.orchestration.migration.mirrors import exports_of, mirrored_disks, serve_disks
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.origins import Origin
 from novacron.orchestration.migration.preflight import MigrationPreflight
@@ -59,6 +59,7 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import LOCAL
+from novacron.vm.storage.write_back import WriteBack
 
 log = logging.getLogger("novacron.vm")
 
@@ -70,8 +71,8 @@ RELEASE_RETRY_SECONDS = 0.1
 EXIT_SECONDS = 0.5
 """After a failure, for QEMU to exit: its last words name the cause better."""
 PAGE_POLL_INTERVAL_SECONDS = 0.015
-FLUSH_INTERVAL_SECONDS = 0.5
-"""While memory arrives, so that the flush in the downtime finds little to write."""
+FLUSH_INTERVAL_SECONDS = 0.1
+"""The guest's mirrored writes wait for each flush, and so does the downtime: keep them small."""
 
 
 class _IncomingMigration:
@@ -414,6 +415,8 @@ class MigrationDestination:
         # The watch ends after the takeover, since its cancellation would add to the downtime.
         async with trio.open_nursery() as watch:
             watch.start_soon(end_the_wait_on_failure)
+            if arrival.offer.running and vm.move is not None:
+                watch.start_soon(WriteBack(self._pools, mirrored_disks(vm, vm.move.shared)).keep_up)
             with waiting:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._wait_for_release, arrival)
@@ -448,11 +451,11 @@ class MigrationDestination:
         assert vm.move is not None
         live, shared = arrival.offer.running, vm.move.shared
         async with mirroring.flushing(guest, exports_of(vm, shared, live=live)) as flush:
-            while not arrival.take_requested.is_set():
-                if guest.migration_status:
-                    await flush()
+            while live and not arrival.take_requested.is_set():
+                await flush()
                 with trio.move_on_after(FLUSH_INTERVAL_SECONDS):
                     await arrival.take_requested.wait()
+            await arrival.take_requested.wait()
             # Once this node confirms, the source deletes its copy; its QEMU ignores a failed flush.
             await flush()
         if arrival.was_running:

@@ -14,12 +14,12 @@ from novacron.vm.live import mirroring
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage.disk_survey import DiskSurvey, survey
+from novacron.vm.storage.disk_survey import DiskSurvey, survey, tables_to_create
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 
-def _mirrored_disks(vm: Vm, shared: Collection[str]) -> list[Disk]:
+def mirrored_disks(vm: Vm, shared: Collection[str]) -> list[Disk]:
     return [disk for disk in writable_disks(vm) if disk.pool not in shared]
 
 
@@ -34,7 +34,7 @@ def _state_file_block_nodes(vm: Vm, shared: Collection[str], live: bool) -> list
 
 def exports_of(vm: Vm, shared: Collection[str], *, live: bool = True) -> dict[str, str]:
     """Return the QEMU block node of each NBD export that the destination serves, by name."""
-    disks = {disk.name: f"disk-{disk.name}" for disk in _mirrored_disks(vm, shared)}
+    disks = {disk.name: f"disk-{disk.name}" for disk in mirrored_disks(vm, shared)}
     return disks | {node: node for node in _state_file_block_nodes(vm, shared, live)}
 
 
@@ -67,7 +67,7 @@ async def mirrors_of(
     Raises VmConflictError if QEMU is not writing to a disk's recorded overlay.
     """
     found = []
-    for disk in _mirrored_disks(vm, shared):
+    for disk in mirrored_disks(vm, shared):
         node = await driver_for(pools, disk.pool).node_name(guest, disk.file)
         if node is None:
             raise VmConflictError(
@@ -75,11 +75,14 @@ async def mirrors_of(
                 why=f"QEMU does not have disk {disk.name} open",
                 remedy="restart the VM, or migrate it with --offline",
             )
-        if disk.name in changes_only:
-            found.append(Mirror(disk.name, node, "backed"))
+        whole = disk.name not in changes_only
+        tables = await tables_to_create(pools, disk, whole=whole) if live else ()
+        if not whole:
+            found.append(Mirror(disk.name, node, "backed", tables=tables))
         else:
             # Every release creates a new volume for such a disk, whatever else it has of the VM.
-            found.append(Mirror(disk.name, node, "empty", await survey(pools, disk, whole=True)))
+            content = await survey(pools, disk, whole=True)
+            found.append(Mirror(disk.name, node, "empty", content, tables))
     # A new state file is a copy of a template.
     return found + [
         Mirror(node, node, "unknown") for node in _state_file_block_nodes(vm, shared, live)
@@ -90,7 +93,7 @@ async def survey_offered_disks(
     pools: Pools, offer: Offer, response: OfferResponse
 ) -> tuple[DiskSurvey, ...]:
     """Survey the disks that a migration would mirror, without the zeroes that it would skip."""
-    disks = _mirrored_disks(offer.machine, offer.same_storage or ())
+    disks = mirrored_disks(offer.machine, offer.same_storage or ())
     # A destination that lacks a disk's image counts it as part of the disk.
     lacks_image = response.disk_bytes > sum(offer.used_bytes.get(disk.id, 0) for disk in disks)
     found = []

@@ -76,6 +76,7 @@ from novacron.vm.spec import Move, Vm, next_generation
 from novacron.vm.storage import bitmaps, transfer
 from novacron.vm.storage.backup_chains import check_restored
 from novacron.vm.storage.pools import pools_of
+from novacron.vm.storage.write_back import WriteBack
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -403,6 +404,7 @@ class MigrationSource:
         carry = partial(carry_disk, peers, node.id, f"vm.disk.{move.id}")
         async with (
             mirroring.proxy_socket(guest.directory, carry) as socket,
+            WriteBack(self._pools, () if stopped else writable_disks(vm)).running(),
             contextlib.AsyncExitStack() as sending,
         ):
             await mirroring.start_mirrors(guest, mirrors, socket)

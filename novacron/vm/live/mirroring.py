@@ -41,6 +41,8 @@ JOB_PREFIX = "mirror-"
 PROGRESS_SECONDS = 0.5
 """Between polls of the jobs' progress. A change of their state comes as an event."""
 EARLY_BITMAP = "mirror-early"
+TABLES_AT_ONCE = 16
+"""As many requests as QEMU's NBD server takes, so that a long link costs few round trips."""
 
 
 class Mirror(Record):
@@ -53,6 +55,8 @@ class Mirror(Record):
     target: Literal["empty", "backed", "unknown"]
     """What the destination has: only zeroes, an overlay of the same backing file, or anything."""
     content: DiskSurvey = DiskSurvey()
+    tables: tuple[int, ...] = ()
+    """The offsets for which the destination is to create qcow2 tables before the job starts."""
 
 
 class _Started(Record):
@@ -186,6 +190,12 @@ async def proxy_socket(
 
 async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: str) -> None:
     """Start block jobs that copy the disks and then mirror every guest write."""
+    for mirror in mirrors:
+        if mirror.tables:
+            # Each takes several syncs, behind which the guest's mirrored writes would queue.
+            with _mirror_errors(guest):
+                async with _open_export(guest.directory / socket_name, mirror.name) as target:
+                    await target.create_tables(mirror.tables, at_once=TABLES_AT_ONCE)
     is_lossy = await block_nodes.has_lossy_mirror_start(guest)
     knows_zeroes = await block_nodes.query_version(guest) >= block_nodes.TARGET_IS_ZERO_VERSION
     # Such a job takes an early write that we copy for zero still, and would not zero it for the
@@ -330,7 +340,7 @@ async def _copy_rest(
     )
     open_source = partial(_open_export, guest.directory / SOCKET, name)
     open_target = partial(_open_export, guest.directory / started.socket_name, mirror.name)
-    try:
+    with _mirror_errors(guest):
         ranges = [(0, size_bytes)]
         if bitmaps:
             async with open_source(nbd.BITMAP + EARLY_BITMAP) as bitmap:
@@ -338,6 +348,12 @@ async def _copy_rest(
         await extent_copy.copy(
             open_source, open_target, ranges, progress, skip_zeroes=mirror.target == "empty"
         )
+
+
+@contextlib.contextmanager
+def _mirror_errors(guest: Guest) -> Iterator[None]:
+    try:
+        yield
     except (VmError, OSError, trio.BrokenResourceError, trio.TooSlowError) as exc:
         why = exc.why if isinstance(exc, VmError) else str(exc)
         raise VmError(

@@ -24,6 +24,8 @@ JOB_ID = "merge"
 FILTER_NODE = "merge-filter"
 POLL_INTERVAL_SECONDS = 0.05
 CANCEL_TIMEOUT_SECONDS = 5.0
+HELD_SPEED = 1
+"""In bytes per second. Unlike a pause, this cannot be mistaken for a job that an error stopped."""
 
 
 async def start(guest: RunningVm, command: str, arguments: Mapping[str, Any]) -> None:
@@ -64,6 +66,26 @@ async def wait_scanned(guest: RunningVm) -> None:
             return
         await _raise_if_failed(guest, job)  # With nothing to copy, its flush can still fail.
         await trio.sleep(POLL_INTERVAL_SECONDS / 25)
+
+
+async def set_speed(guest: RunningVm, bytes_per_second: int) -> None:
+    """Limit the job's speed; 0 means unlimited."""
+    limit = {"device": JOB_ID, "speed": bytes_per_second}
+    await guest.execute("block-job-set-speed", limit, within=DISK_TIMEOUT_SECONDS)
+
+
+async def wait_advanced(
+    guest: RunningVm, done_bytes: int, progress: Progress | None
+) -> tuple[int, int]:
+    """Wait until the job is ready or has copied *done_bytes*; return its copied and total bytes."""
+    while True:
+        job = await _query_merge_job(guest) or {"error": "the block job was cancelled"}
+        await _raise_if_failed(guest, job)
+        if job["status"] == "ready" or job["current-progress"] >= done_bytes:
+            if progress is not None and job["total-progress"]:
+                progress(min(1.0, job["current-progress"] / job["total-progress"]))
+            return job["current-progress"], job["total-progress"]
+        await trio.sleep(POLL_INTERVAL_SECONDS / 10)
 
 
 async def wait_copied(guest: RunningVm, progress: Progress | None) -> None:

@@ -14,9 +14,12 @@ from novacron.vm.storage import files, qcow2
 from novacron.vm.storage.driver import BackingFile
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.table_cache import CLUSTER_BYTES, DISK_BYTES_PER_TABLE_BYTE
 
 SPARSE_FACTOR = 256
 """QEMU copies data faster than the node does, which makes up for this many zeroes a byte."""
+TABLE_RANGE_BYTES = CLUSTER_BYTES * DISK_BYTES_PER_TABLE_BYTE
+"""What a table maps in a file that a node has created."""
 
 
 class DiskSurvey(Record):
@@ -48,6 +51,22 @@ async def survey(pools: Pools, disk: Disk, *, whole: bool) -> DiskSurvey:
     with files.translate_pool_os_errors(driver.pool):
         found = await trio.to_thread.run_sync(_survey_files, [top, *below])
     return found._replace(zero_bytes=disk.size_bytes) if below else found
+
+
+async def tables_to_create(pools: Pools, disk: Disk, *, whole: bool) -> tuple[int, ...]:
+    """Return an offset for each qcow2 table that a copy needs, or none if they are few."""
+    driver = driver_for(pools, disk.pool)
+    if not driver.capabilities.qcow2_files:
+        return ()
+    below = await driver.backing_files(disk.file) if whole else []
+    paths = [driver.pool.path_of(disk.file)]
+    paths += [Path(file.path) for file in below if file.format == "qcow2"]
+    found: set[int] = set()
+    with files.translate_pool_os_errors(driver.pool):
+        for path in paths:
+            offsets = await trio.to_thread.run_sync(qcow2.tables_with_data, path)
+            found.update(offset - offset % TABLE_RANGE_BYTES for offset in offsets)
+    return tuple(sorted(found)) if len(found) > qcow2.FEW_TABLES else ()
 
 
 def _survey_files(chain: Sequence[BackingFile]) -> DiskSurvey:

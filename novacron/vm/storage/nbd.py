@@ -9,7 +9,7 @@ import socket
 import struct
 import subprocess
 import tempfile
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from typing import Final
 
 import trio
@@ -43,6 +43,7 @@ _GO, _STRUCTURED, _SET_CONTEXT = 7, 8, 10
 _INFO, _INFO_EXPORT = 3, bytes(2)
 _READ, _WRITE, _FLUSH, _CACHE, _WRITE_ZEROES, _BLOCK_STATUS = 0, 1, 3, 5, 6, 7
 _UNFRAGMENTED, _LAST_CHUNK, _ERROR_CHUNK = 4, 1, 1 << 15
+_SECTOR_BYTES: Final = 512
 
 
 class Extent(Record):
@@ -96,6 +97,20 @@ class Export:
         """Have QEMU copy a range of at most 32 MiB from the backing files into the top file."""
         await self._send_nbd_request(_CACHE, offset, length)
 
+    async def create_tables(self, offsets: Iterable[int], *, at_once: int = 1) -> None:
+        """Have a qcow2 file create the tables for *offsets*. The disk's content does not change."""
+        heads = [
+            _REQUEST.pack(_REQUEST_MAGIC, 0, _CACHE, number, offset, _SECTOR_BYTES)
+            for number, offset in enumerate(offsets)
+            if offset + _SECTOR_BYTES <= self.size_bytes
+        ]
+        for first in range(0, len(heads), at_once):
+            batch = heads[first : first + at_once]
+            with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
+                await self._stream.send_all(b"".join(batch))
+                for _ in batch:
+                    await self._receive_reply()
+
     async def flush(self) -> None:
         """Ask the NBD server to make earlier writes durable."""
         await self._send_nbd_request(_FLUSH, 0, 0)
@@ -126,26 +141,29 @@ class Export:
     async def _send_nbd_request(
         self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
     ) -> bytes:
-        stream, found = self._stream, b""
         with trio.fail_after(
             FLUSH_TIMEOUT_SECONDS if command == _FLUSH else REQUEST_TIMEOUT_SECONDS
         ):
             head = _REQUEST.pack(_REQUEST_MAGIC, flags, command, 0, offset, length)
-            await stream.send_all(head + data)
-            while True:
-                magic, marks, kind, _ = _REPLY.unpack(await receive_exactly(stream, _REPLY.size))
-                if magic == _SIMPLE_MAGIC:
-                    # A simple reply has its errno where a structured chunk has its type.
-                    if kind:
-                        raise server_error(os.strerror(kind))
-                    return found
-                size = int.from_bytes(await receive_exactly(stream, 4))
-                payload = await receive_exactly(stream, size)
-                if kind & _ERROR_CHUNK:
-                    raise server_error(os.strerror(int.from_bytes(payload[:4])))
-                found = payload or found
-                if marks & _LAST_CHUNK:
-                    return found
+            await self._stream.send_all(head + data)
+            return await self._receive_reply()
+
+    async def _receive_reply(self) -> bytes:
+        stream, found = self._stream, b""
+        while True:
+            magic, marks, kind, _ = _REPLY.unpack(await receive_exactly(stream, _REPLY.size))
+            if magic == _SIMPLE_MAGIC:
+                # A simple reply has its errno where a structured chunk has its type.
+                if kind:
+                    raise server_error(os.strerror(kind))
+                return found
+            size = int.from_bytes(await receive_exactly(stream, 4))
+            payload = await receive_exactly(stream, size)
+            if kind & _ERROR_CHUNK:
+                raise server_error(os.strerror(int.from_bytes(payload[:4])))
+            found = payload or found
+            if marks & _LAST_CHUNK:
+                return found
 
 
 def _encode_length_prefixed(text: str) -> bytes:

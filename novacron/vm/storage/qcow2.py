@@ -16,6 +16,9 @@ from novacron.vm.errors import VmInvalidError
 LINKED_SUFFIX = ".linked.qcow2"
 """Of a backing file that is a hard link into a site's copy: others read it, and nobody writes."""
 
+FEW_TABLES = 16
+"""A job that creates no more tables than these holds up the guest only briefly."""
+
 _HEADER = struct.Struct(">4sIQIIQIIQ24xQ")
 _BACKING_FIELDS = struct.Struct(">QI")
 _BACKING_FIELDS_OFFSET = 8
@@ -154,6 +157,36 @@ def growth_bytes(source: Path, target: Path, *, overwrite: bool) -> int:
                 for one, there in zip(new, old, strict=True)
             )
         return clusters * cluster
+
+
+def locate_tables(path: Path) -> dict[int, int]:
+    """Map the offset in the disk at which each table's range begins to the table's place."""
+    with open(path, "rb") as file:
+        header = parse_header(file, path)
+        entries = _read_qcow2_table(file, header.l1_offset, header.l1_entries)
+    mapped_bytes = header.cluster_bytes**2 // _entry_bytes(header)
+    return {
+        index * mapped_bytes: entry & _OFFSET_MASK
+        for index, entry in enumerate(entries)
+        if entry & _OFFSET_MASK
+    }
+
+
+def tables_with_data(path: Path) -> list[int]:
+    """Return those offsets of :func:`locate_tables` whose table refers to stored data."""
+    with open(path, "rb") as file:
+        header = parse_header(file, path)
+        step = _entry_bytes(header)
+        # The first byte of such an entry has the flag "copied" or "compressed".
+        return [
+            offset
+            for offset, place in locate_tables(path).items()
+            if os.pread(file.fileno(), header.cluster_bytes, place)[::step].strip(b"\0")
+        ]
+
+
+def _entry_bytes(header: Qcow2Header) -> int:
+    return 16 if header.features & _EXTENDED_L2 else 8
 
 
 class Qcow2Sample(Record):

@@ -9,7 +9,7 @@ from novacron.orchestration.migration.requests import MigrateVm
 from novacron.units import GIB, KIB, TIB
 from novacron.vm.errors import VmError
 from novacron.vm.live import mirroring
-from novacron.vm.storage import bitmaps, block_nodes, extent_copy, nbd, qcow2
+from novacron.vm.storage import bitmaps, block_nodes, extent_copy, nbd, qcow2, write_back
 from tests.orchestration.migration.test_migrations import move
 from tests.orchestration.qemu_host import (
     MIB,
@@ -141,6 +141,55 @@ async def test_a_guest_that_writes_during_the_scan_loses_nothing(hosts, pauses):
         assert int(count) >= len(seen[1]) > 0
         assert sorted(seen[1]) == [number * 64 * KIB for number in range(len(seen[1]))]
         assert qcow2.sample(path_of(b)).mapped_bytes <= GIB
+
+
+@pytest.mark.slow
+async def test_the_guest_waits_for_no_new_table_and_no_large_flush(hosts, pauses, monkeypatch):
+    start_mirrors, wait_ready, flush = (
+        mirroring.start_mirrors,
+        mirroring.wait_ready,
+        nbd.Export.flush,
+    )
+    tables, synced, flushes = [], [], []
+
+    async def start_and_count_tables(guest, *arguments):
+        execute = guest.execute
+
+        async def count(command, *arguments, **options):
+            if command == "blockdev-mirror":
+                tables.append(len(qcow2.locate_tables(path_of(b))))
+            return await execute(command, *arguments, **options)
+
+        with monkeypatch.context() as patched:
+            patched.setattr(guest, "execute", count)
+            await start_mirrors(guest, *arguments)
+
+    async def write_until_synced(guest, *arguments):
+        await wait_ready(guest, *arguments)
+        synced.clear()
+        flushes.clear()
+        await write(guest, "write -P 2 64k 64k")
+        await until(lambda: {path_of(a), path_of(b)} <= set(synced), "a sync of both files")
+        await until(lambda: flushes, "a flush before the memory is sent")
+
+    async def note_flush(export):
+        flushes.append(export)
+        await flush(export)
+
+    monkeypatch.setattr(mirroring, "start_mirrors", start_and_count_tables)
+    monkeypatch.setattr(mirroring, "wait_ready", write_until_synced)
+    monkeypatch.setattr(nbd.Export, "flush", note_flush)
+    monkeypatch.setattr(write_back, "sync", synced.append)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", disk_bytes=TIB)
+        [guest] = a.power.guests.values()
+        pieces = [f"write -P 1 {number * GIB + MIB} 64k" for number in range(20)]
+        for command in (*pieces, "write -z 100G 64k", "flush"):
+            await write(guest, command)
+        seen = pauses(a, b)
+        await move(a, "b")
+    assert tables == [20]
+    assert len(seen[1]) == 21
 
 
 def lose_early_writes(monkeypatch, b):

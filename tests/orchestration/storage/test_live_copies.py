@@ -4,10 +4,11 @@ import pytest
 import trio
 
 from novacron.orchestration.storage.requests import DeleteSnapshot, MoveDisk, TakeSnapshot
-from novacron.units import GIB, MIB
+from novacron.units import GIB, KIB, MIB
 from novacron.vm.errors import VmError
 from novacron.vm.live import disk_move
-from novacron.vm.storage import block_jobs, block_nodes, extent_copy, qemu_img
+from novacron.vm.storage import block_jobs, block_nodes, extent_copy, nbd, qcow2, qemu_img
+from novacron.vm.storage.directory import paced_commit
 from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.qemu_host import create, do, failure, until
 from tests.orchestration.writing_guest import WritingGuest
@@ -66,6 +67,38 @@ async def test_a_merge_copies_the_writes_that_its_job_has_missed(
             await merge(parts)
         guest.assert_paused_only_to_switch()
         await guest.assert_disk(32 * MIB)
+
+
+@pytest.mark.parametrize("outrun", [False, True])
+async def test_a_large_merge_gets_its_tables_first_and_is_flushed_in_steps(
+    host, tmp_path, monkeypatch, outrun
+):
+    """The guest would wait for each table that the job creates, and for its one large flush."""
+    set_speed, flush, tables, steps = block_jobs.set_speed, nbd.Export.flush, [], []
+
+    async def count_tables(qemu, bytes_per_second):
+        tables.append(len(qcow2.locate_tables(base)))
+        await set_speed(qemu, bytes_per_second)
+
+    async def note_step(export):
+        [job] = await qemu.execute("query-block-jobs")
+        steps.extend([job["offset"]] if job["speed"] else [])
+        await flush(export)
+
+    monkeypatch.setattr(paced_commit, "STEP_BYTES", 64 * KIB)
+    monkeypatch.setattr(paced_commit, "MAX_PASSES", 0 if outrun else 2)
+    monkeypatch.setattr(block_jobs, "set_speed", count_tables)
+    monkeypatch.setattr(nbd.Export, "flush", note_step)
+    async with host.running() as parts:
+        guest = await with_snapshot(parts, tmp_path, TIB)
+        [qemu] = parts.power.guests.values()
+        files = parts.pools.get("local").vms.glob("*/*.qcow2")
+        [base] = [path for path in files if not qcow2.read_header(path).backing]
+        await guest.write(*(f"write -P 4 {number * GIB + MIB} 4K" for number in range(1, 21)))
+        await merge(parts)
+        await guest.assert_disk(32 * MIB)
+    assert tables[0] == 22
+    assert bool(steps) != outrun
 
 
 async def test_a_job_that_remembers_zeroes_scans_while_the_guest_is_paused(

@@ -29,7 +29,7 @@ from novacron.vm.storage import (
     qemu_img,
 )
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
-from novacron.vm.storage.directory import chains, rebasing, stored_bitmaps
+from novacron.vm.storage.directory import chains, paced_commit, rebasing, stored_bitmaps
 from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
@@ -286,22 +286,32 @@ class OverlayMerger:
     async def _commit_active(self, guest: RunningVm, merge: Merge) -> None:
         """Commit the active overlay, pausing the guest while the record switches files."""
         lower, upper = (self._nodes[name] for name in merge)
+        target, overlay = (self._pool.path_of(name) for name in merge)
+        plan = await trio.to_thread.run_sync(paced_commit.plan, overlay, target)
         arguments = {"device": upper, "base-node": lower}
+        options = arguments | (paced_commit.JOB_OPTIONS if plan else {})
+        may_miss_writes = False
         if not await block_nodes.has_lossy_mirror_start(guest):  # An active commit is a mirror job.
-            await block_jobs.start(guest, "block-commit", arguments)
+            await block_jobs.start(guest, "block-commit", options)
         elif await block_nodes.query_version(guest) >= block_nodes.TARGET_IS_ZERO_VERSION:
             # The job would take a block that the node has copied for zero still, and so would not
             # zero it for the guest.
             async with self._owner.paused():
-                await block_jobs.start(guest, "block-commit", arguments)
+                await block_jobs.start(guest, "block-commit", options)
                 await block_jobs.wait_scanned(guest)
         else:
+            may_miss_writes = True
             await missed_writes.start_recording(guest, upper)
             # The job must not end by itself while the node writes to the backing file.
-            await block_jobs.start(guest, "block-commit", arguments | {"on-error": "stop"})
+            await block_jobs.start(guest, "block-commit", options | {"on-error": "stop"})
             await block_jobs.wait_scanned(guest)
             await missed_writes.stop_recording(guest, upper)
+        if plan:
+            await block_jobs.wait_scanned(guest)
+            await paced_commit.copy(guest, upper, lower, plan, self._progress)
+        if may_miss_writes:
             await block_jobs.wait_copied(guest, self._progress)
+            await self._write_back(*merge)
             await missed_writes.copy(guest, upper, lower)
         await block_jobs.wait_copied(guest, self._progress)
         await bitmaps.replace(guest, upper, lower)
