@@ -22,7 +22,7 @@ from novacron.vm.storage.table_cache import CLUSTER_BYTES
 STEP_BYTES = 16 * MIB
 TABLES_PER_STEP = 64
 """A flush writes each changed table whole, so scattered data takes steps down to a quarter."""
-MAX_PASSES: Final = 2
+MAX_PASSES = 4
 """After this many times the overlay's data, the guest outruns the steps, and the job runs free."""
 JOB_OPTIONS: Final = {"speed": block_jobs.HELD_SPEED, "on-error": "stop"}
 """The job must not end by itself while its target is exported."""
@@ -54,16 +54,19 @@ async def copy(
 
     After a failure, :func:`block_jobs.cancel` removes the exports.
     """
-    done_bytes, total_bytes = await block_jobs.wait_advanced(guest, 0, progress)
+    done_bytes, _ = await block_jobs.wait_advanced(guest, 0, progress)
     await job_exports.start(guest, upper, lower)
     with disk_ranges.translate_nbd_errors(f"merge overlays of {guest.name}"):
         async with job_exports.opened(guest, job_exports.TARGET) as target:
             await target.create_tables(plan.new_tables)
             await block_jobs.set_speed(guest, 0)
-            while done_bytes < MAX_PASSES * total_bytes:
+            most_bytes = 0
+            while True:
                 step_end = done_bytes + plan.step_bytes
-                done_bytes, _ = await block_jobs.wait_advanced(guest, step_end, progress)
-                if done_bytes < step_end:
+                done_bytes, total_bytes = await block_jobs.wait_advanced(guest, step_end, progress)
+                # Only now does the total have what the guest wrote while the job was held.
+                most_bytes = most_bytes or MAX_PASSES * total_bytes
+                if not step_end <= done_bytes < most_bytes:
                     break
                 await block_jobs.set_speed(guest, block_jobs.HELD_SPEED)
                 await trio.to_thread.run_sync(sync, plan.target)
