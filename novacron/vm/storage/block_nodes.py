@@ -65,6 +65,12 @@ async def query_block_node_names(guest: RunningVm) -> set[str]:
     return set(await children(guest))
 
 
+async def query_attached_nodes(guest: RunningVm) -> set[str]:
+    """Return the block nodes to which the guest's devices send their requests."""
+    devices = await guest.execute("query-blockstats")
+    return {one["node-name"] for one in devices if one.get("qdev") and "node-name" in one}
+
+
 def file_key(path: str | os.PathLike[str]) -> str:
     """Normalise a path: QEMU's path to a backing file goes through each overlay's directory."""
     return os.path.normpath(path)

@@ -117,8 +117,11 @@ class OverlayMerger:
             if name in self._nodes:
                 await missed_writes.forget(guest, self._nodes[name])
             backing = self._tree.get(name, "")
+            if backing not in self._nodes or backing in self._owner.needed():
+                continue
             unopened = not self._nodes.keys() & overlays_of(self._tree).get(backing, ())
-            if backing in self._nodes and unopened and backing not in self._owner.needed():
+            # An overlay from QEMU's command line stays open after the guest has left it.
+            if unopened or self._nodes[backing] in await block_nodes.query_attached_nodes(guest):
                 await self._record_commit(Merge(backing, name))
         if self._committed:
             await self._delete_unneeded_overlays(())

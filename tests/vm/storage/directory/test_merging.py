@@ -149,6 +149,33 @@ async def test_a_live_commit_may_be_interrupted_around_its_record(
     assert files == owner.needed()
 
 
+@pytest.mark.parametrize("command", ["job-finalize", "job-dismiss", "blockdev-del"])
+async def test_an_active_commit_may_be_interrupted_around_its_switch(driver, command):
+    """An overlay from QEMU's command line stays open after the guest has left it."""
+    owner = await Owner(driver).create()
+    await owner.write(0, 40, 1)
+    oldest = await owner.snapshot()
+    await owner.write(39, 2, 2)
+    async with owner.running() as guest:
+        execute = guest.execute
+
+        async def die(name, arguments=None, **options):
+            if name == command:
+                raise NodeDiedError
+            return await execute(name, arguments, **options)
+
+        guest.execute = die
+        with pytest.raises(NodeDiedError):
+            await owner.delete_snapshot(oldest)
+        guest.execute = execute
+        await driver.reconcile(VM, owner, [owner.disk])
+        await owner.write(40, 2, 3)
+        owner.check()
+        await driver.merge_unneeded_overlays(VM, owner)
+    owner.check()
+    assert set(await driver.list_vm_volumes(VM)) == owner.needed()
+
+
 @pytest.mark.parametrize("command", ["block-commit", "blockdev-del", "change-backing-file"])
 async def test_a_commit_below_the_active_overlay_may_be_interrupted(driver, monkeypatch, command):
     monkeypatch.setattr(merging, "CHEAP_STREAM_BYTES", 0)
