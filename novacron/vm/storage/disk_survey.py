@@ -64,7 +64,10 @@ async def tables_to_create(pools: Pools, disk: Disk, *, whole: bool) -> tuple[in
     found: set[int] = set()
     with files.translate_pool_os_errors(driver.pool):
         for path in paths:
-            offsets = await trio.to_thread.run_sync(qcow2.tables_with_data, path)
+            # This reads up to 128 MiB for each TiB, for which a cancellation must not wait.
+            offsets = await trio.to_thread.run_sync(
+                qcow2.tables_with_data, path, abandon_on_cancel=True
+            )
             found.update(offset - offset % TABLE_RANGE_BYTES for offset in offsets)
     return tuple(sorted(found)) if len(found) > qcow2.FEW_TABLES else ()
 

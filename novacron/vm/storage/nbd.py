@@ -108,7 +108,9 @@ class Export:
             batch = heads[first : first + at_once]
             with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
                 await self._stream.send_all(b"".join(batch))
-                for _ in batch:
+            for _ in batch:
+                # QEMU creates them one after the other, each with several syncs.
+                with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
                     await self._receive_reply()
 
     async def flush(self) -> None:
