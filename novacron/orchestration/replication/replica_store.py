@@ -41,6 +41,7 @@ from novacron.vm.errors import (
     VmConflictError,
     VmInvalidError,
     VmUnavailableError,
+    VmUnresponsiveError,
 )
 from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import NAME_PATTERN, Disk, Vm
@@ -80,6 +81,8 @@ class ReplicaStore:
         """Stream service and cancel scope of each expected or active round."""
         self._commits: dict[str, trio.Event] = {}
         """The end of each commit that is under way."""
+        self._stalled: set[str] = set()
+        """The replicas whose commit was abandoned for lack of progress, until one succeeds."""
         self._failures: dict[str, str] = {}
         self._claimed: set[str] = set()
         """The VMs whose node has begun a round since this node started, and so knows of the replica."""
@@ -129,6 +132,13 @@ class ReplicaStore:
         with trio.move_on_after(COMMIT_WAIT_SECONDS):
             await ended.wait()
             return
+        if vm.id in self._stalled:
+            # Unlike the error below, this lets the VM's node choose another holder.
+            raise VmUnresponsiveError(
+                f"the next round of {vm.name} cannot begin yet",
+                why="the commit of the last round into the replica has stalled",
+                remedy="check the disks of the replica's node",
+            )
         raise ReplicaCommittingError(
             f"the next round of {vm.name} cannot begin yet",
             why="the last round is still being committed into the replica",
@@ -268,9 +278,13 @@ class ReplicaStore:
             ended = self._commits[id] = trio.Event()
             try:
                 await replica_files.commit_round(self._pools, id, data_disks(replica.round.machine))
+            except VmUnresponsiveError:
+                self._stalled.add(id)
+                raise
             finally:
                 del self._commits[id]
                 ended.set()
+            self._stalled.discard(id)
             await self._save_replica_record(replica.model_copy(update={"folded": True}))
         return replica.round
 
@@ -306,6 +320,7 @@ class ReplicaStore:
             self._changed(id)
             self._failures.pop(id, None)
             self._claimed.discard(id)
+            self._stalled.discard(id)
 
     @contextlib.asynccontextmanager
     async def open_replica(self, vm: Vm) -> AsyncIterator[tuple[Vm, Round]]:

@@ -90,6 +90,19 @@ class Sandbox(Record):
 UNTRUSTED_LIMITS = ResourceLimits(GIB, 300)  # enough to check a full image of 8 TiB
 
 
+async def _limits_to_walk(path: Path) -> ResourceLimits:
+    """Return the limits for reading all tables of an untrusted file, even with clusters of 4 KiB.
+
+    They grow with the space that the file takes, because any file can claim a size.
+    """
+    used_gib = 0
+    with contextlib.suppress(OSError):  # qemu-img says why
+        used_gib = (await trio.Path(path).stat()).st_blocks * 512 // GIB
+    return ResourceLimits(
+        UNTRUSTED_LIMITS.memory_bytes + used_gib * MIB, UNTRUSTED_LIMITS.cpu_seconds + used_gib
+    )
+
+
 async def run(
     *arguments: str | Path,
     what: str,
@@ -340,7 +353,7 @@ async def find_corruption(path: Path, *, what: str, stall_seconds: float = 3600.
             path,
             what=what,
             stall_seconds=stall_seconds,
-            limits=UNTRUSTED_LIMITS,
+            limits=await _limits_to_walk(path),
             accept=(0, 2, 3),
             sandbox=Sandbox([path], []),
         )
@@ -357,7 +370,7 @@ async def data_extents(path: Path, format: str, *, what: str) -> list[tuple[int,
     """Return the offset and size of each range of the image that is not a hole."""
     text = await run(
         "map", "--output=json", "-f", format, path,
-        what=what, limits=UNTRUSTED_LIMITS, sandbox=Sandbox([path], []),
+        what=what, limits=await _limits_to_walk(path), sandbox=Sandbox([path], []),
     )  # fmt: skip
     if len(text) >= MAX_OUTPUT_BYTES:
         return [(0, 1 << 62)]  # too fragmented to list
@@ -453,7 +466,12 @@ async def rebase(path: Path, backing: str, *, format: str, what: str, sandbox: S
 
 
 async def commit(
-    path: Path, *, what: str, progress: Progress | None = None, sandbox: Sandbox
+    path: Path,
+    *,
+    what: str,
+    progress: Progress | None = None,
+    stall_seconds: float = COPY_STALL_SECONDS,
+    sandbox: Sandbox,
 ) -> None:
     """Commit a qcow2 overlay into its backing file, leaving the overlay unchanged."""
     await run(
@@ -463,7 +481,7 @@ async def commit(
         "qcow2",
         path,
         what=what,
-        stall_seconds=COPY_STALL_SECONDS,
+        stall_seconds=stall_seconds,
         progress=progress,
         sandbox=sandbox,
     )

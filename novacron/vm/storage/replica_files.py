@@ -15,6 +15,7 @@ from typing import Final
 import trio
 
 from novacron.durable import make_directory
+from novacron.vm.errors import VmUnresponsiveError
 from novacron.vm.spec import Disk
 from novacron.vm.storage import files, nbd, qcow2, qemu_img
 from novacron.vm.storage.drivers import pool_driver
@@ -23,6 +24,7 @@ from novacron.vm.storage.pools import Pools
 
 REPLICAS: Final = "replicas"
 ACTION: Final = "write a replica"
+COMMIT_STALL_SECONDS: Final = nbd.FLUSH_TIMEOUT_SECONDS  # a flush does not show as I/O
 
 
 def replica_file(id: str, disk: Disk) -> str:
@@ -70,8 +72,16 @@ async def _commit(pools: Pools, pool: Pool, file: str) -> None:
     """Commit an overlay into its backing file. An interruption does not change its content."""
     below = await pool_driver(pools, pool).backing_files(file)
     path = pool.path_of(file)
-    await qemu_img.commit(path, what=ACTION, sandbox=qemu_img.Sandbox.around(pool, path))
-    await trio.to_thread.run_sync(sync, Path(below[0].path))
+    sandbox = qemu_img.Sandbox.around(pool, path)
+    await qemu_img.commit(path, what=ACTION, stall_seconds=COMMIT_STALL_SECONDS, sandbox=sandbox)
+    with trio.move_on_after(COMMIT_STALL_SECONDS):
+        await trio.to_thread.run_sync(sync, Path(below[0].path), abandon_on_cancel=True)
+        return
+    raise VmUnresponsiveError(
+        f"cannot {ACTION}",
+        why=f"pool {pool.name} did not flush it in {COMMIT_STALL_SECONDS:g} s",
+        remedy="check the load of this host and its disks, then try again",
+    )
 
 
 async def _has_backing_file(path: Path) -> bool:

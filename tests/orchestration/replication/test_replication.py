@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import threading
 from contextlib import AsyncExitStack
 from unittest.mock import AsyncMock
 
@@ -28,7 +29,7 @@ from novacron.orchestration.vms.replica_status import Replicated
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import Nic
-from novacron.vm.storage import replica_files, volumes
+from novacron.vm.storage import qemu_img, replica_files, volumes
 from tests.listing import matching
 from tests.orchestration.qemu_host import (
     MIB,
@@ -267,6 +268,50 @@ async def test_a_long_commit_does_not_cost_the_holder_its_replica(hosts, monkeyp
         may_end.set()
         assert (await next_round(a))["why"] == ""
         assert await replica(b) == disks(a)
+
+
+@pytest.mark.slow
+async def test_a_stalled_commit_is_abandoned_and_counts_against_the_holder(hosts, monkeypatch):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        vm = await create(a, "db", **HOURLY)
+        await next_round(a)
+        await replica(b)
+        store, commit = b.replication.replica_store, replica_files._commit
+        may_flush, may_end = threading.Event(), trio.Event()
+
+        async def commit_later(*arguments):
+            await may_end.wait()
+            await commit(*arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(qemu_img, "commit", AsyncMock())
+            patch.setattr(replica_files, "sync", lambda path: may_flush.wait())
+            patch.setattr(replica_files, "COMMIT_STALL_SECONDS", 0.01)
+            try:
+                await write(a, "write -P 1 0 1M")
+                await next_round(a)
+                await until(lambda: store._stalled, "the end of the commit")
+            finally:
+                may_flush.set()
+            assert qemu_img.commit.call_args.kwargs["stall_seconds"] == 0.01
+
+        # The next attempt hangs too. In production, the request that began it has timed out.
+        async def attempt_again():
+            async with store._lock_replica(vm.id):
+                await store._commit_last_round(vm.id)
+
+        monkeypatch.setattr(replica_files, "_commit", commit_later)
+        monkeypatch.setattr(replica_store, "COMMIT_WAIT_SECONDS", 0.01)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(attempt_again)
+            await until(lambda: store._commits, "the second attempt")
+            await hurry(a)
+            await until(lambda: "has stalled" in state(a, "db")["replica"]["why"], "the refusal")
+            assert a.replication._rounds[vm.id].failing_since < math.inf
+            may_end.set()
+        assert (await next_round(a))["why"] == ""
+        assert await replica(b) == disks(a)
+        assert not store._stalled
 
 
 async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(

@@ -7,13 +7,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import psutil
 import pytest
 import trio
 from trio.testing import MockClock
 
-from novacron.units import MIB
+from novacron.units import GIB, MIB
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
@@ -110,6 +111,21 @@ async def test_a_strangers_file_cannot_take_all_memory(program: Path) -> None:
             break
         _script(program, "sleep 0.1; ulimit -v; ulimit -t; ulimit -c")
     assert said.split() == [str(2**20), "7", "0"]
+
+
+async def test_the_limits_of_a_check_grow_with_the_space_that_the_file_takes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(qemu_img, "run", run := AsyncMock(return_value="{}"))
+    (path := tmp_path / "sparse").touch()
+    os.truncate(path, 1024 * GIB)
+    await qemu_img.find_corruption(path, what="check")
+    assert run.call_args.kwargs["limits"] == qemu_img.UNTRUSTED_LIMITS
+    monkeypatch.setattr(trio.Path, "stat", AsyncMock(return_value=Mock(st_blocks=2**46 // 512)))
+    await qemu_img.find_corruption(path, what="check")
+    limits = run.call_args.kwargs["limits"]
+    assert limits.memory_bytes >= 8 * qemu_img.UNTRUSTED_LIMITS.memory_bytes
+    assert limits.cpu_seconds >= 8 * qemu_img.UNTRUSTED_LIMITS.cpu_seconds
 
 
 @pytest.fixture
