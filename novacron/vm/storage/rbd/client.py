@@ -23,9 +23,9 @@ from novacron.vm.storage.rbd import worker
 from novacron.vm.storage.rbd.settings import CephSettings
 
 SYSTEM_PYTHON: Final = "/usr/bin/python3"
-CALL_TIMEOUT_SECONDS: Final = 120.0
+CALL_TIMEOUT_SECONDS: Final = 120.0  # without a reply or a report of progress
 SLOW_CALL_TIMEOUT_SECONDS: Final = 86400.0
-_SLOW_CALLS: Final = ("flatten", "regions", "remove", "resize")  # they grow with the image
+_SLOW_CALLS: Final = ("flatten", "remove", "resize")  # they grow with the image
 INSTALL_HINT: Final = "on Debian and Ubuntu: apt install python3-rados python3-rbd qemu-block-extra"
 
 
@@ -174,7 +174,9 @@ class Connection:
                 slow = method in _SLOW_CALLS
                 wire.settimeout(SLOW_CALL_TIMEOUT_SECONDS if slow else CALL_TIMEOUT_SECONDS)
                 worker.send_frame(wire, [method, *arguments], data)
-                reply, data = worker.receive_frame(wire)
+                reply = worker.PROGRESS
+                while reply == worker.PROGRESS:
+                    reply, data = worker.receive_frame(wire)
         except OSError as exc:
             raise unreachable_error(self._client.pool) from exc
         if "error" in reply:

@@ -18,12 +18,17 @@ import struct
 import sys
 import threading
 import time
+from collections.abc import Callable
 from typing import Any
 
 INDEX_OBJECT = "novacron.index"
 CONNECT_SECONDS = 8
 EXIT_SECONDS = 2
 PAGE_KEYS = 1000
+PROGRESS = {"progress": True}
+"""The frame that extends a call's timeout."""
+PROGRESS_INTERVAL_SECONDS = 10.0
+WALK_BYTES = 4 << 30  # a thousand objects, each of which costs a request to an OSD
 DATA_POOL_OPTION = "rbd_default_data_pool"
 _TIME_FORMAT = "%Y-%m-%dT%H:%M:%S.%f%z"
 _LENGTHS = struct.Struct(">II")
@@ -76,7 +81,9 @@ class Cluster:
 class Session:
     """The calls of one socket. Images stay open between reads and between writes."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, wire: socket.socket) -> None:
+        self._wire = wire
+        self._reported_at = time.monotonic()
         self._cluster, self._rbd, self._io = cluster, cluster.rbd, cluster.io
         self._images: dict[tuple[str, str | None], Any] = {}
 
@@ -87,6 +94,38 @@ class Session:
                 self._io, image, snapshot or None, read_only=snapshot is not None
             )
         return self._images[image, snapshot]
+
+    def _report_progress(self) -> None:
+        """Raises ConnectionError if the node has given the call up."""
+        if time.monotonic() - self._reported_at >= PROGRESS_INTERVAL_SECONDS:
+            self._reported_at = time.monotonic()
+            send_frame(self._wire, PROGRESS)
+
+    def _walk(
+        self, opened: Any, since: str, with_parent: bool, visit: Callable[[int, int, bool], None]
+    ) -> None:
+        """Visit the objects written after the snapshot *since*, and report progress."""
+
+        def visit_and_report(offset: int, length: int, exists: bool) -> None:
+            visit(offset, length, exists)
+            self._report_progress()
+
+        size_bytes = opened.size()
+        has_map = opened.features() & self._rbd.RBD_FEATURE_FAST_DIFF and not (
+            opened.flags() & self._rbd.RBD_FLAG_FAST_DIFF_INVALID
+        )
+        # Every call loads the whole object map. Without a map, holes take long and are not visited.
+        step_bytes = max(size_bytes, 1) if has_map else WALK_BYTES
+        for offset in range(0, size_bytes, step_bytes):
+            opened.diff_iterate(
+                offset,
+                min(step_bytes, size_bytes - offset),
+                since or None,
+                visit_and_report,
+                include_parent=with_parent,
+                whole_object=True,
+            )
+            self._report_progress()
 
     def close(self) -> None:
         while self._images:
@@ -165,9 +204,14 @@ class Session:
         self._rbd.RBD().clone(self._io, parent, snapshot, self._io, image, self._features())
 
     def flatten(self, image: str) -> None:
+        def report(done: int, total: int) -> int:
+            with contextlib.suppress(OSError):  # This is a thread of librbd.
+                self._report_progress()
+            return 0
+
         with contextlib.suppress(self._rbd.ImageNotFound):  # It has no parent any more.
             self._open(image).parent_id()
-            self._open(image).flatten()
+            self._open(image).flatten(on_progress=report)
 
     def remove(self, image: str) -> None:
         with contextlib.suppress(self._rbd.ImageNotFound):
@@ -202,15 +246,7 @@ class Session:
             nonlocal total
             total += length * bool(exists)
 
-        if (opened := self._open(image, snapshot)).size():
-            opened.diff_iterate(
-                0,
-                opened.size(),
-                since or None,
-                count,
-                include_parent=with_parent,
-                whole_object=True,
-            )
+        self._walk(self._open(image, snapshot), since, with_parent, count)
         return total
 
     def regions(self, image: str, snapshot: str, region_bytes: int) -> list[int]:
@@ -220,10 +256,7 @@ class Session:
         def note(offset: int, length: int, exists: bool) -> None:
             found.update(range(offset // region_bytes, -(-(offset + length) // region_bytes)))
 
-        if (opened := self._open(image, snapshot)).size():
-            opened.diff_iterate(
-                0, opened.size(), None, note, include_parent=True, whole_object=True
-            )
+        self._walk(self._open(image, snapshot), "", True, note)
         return sorted(found)
 
     def diff(self, image: str, snapshot: str, since: str, offset: int, length: int) -> list[Any]:
@@ -275,7 +308,7 @@ def _without_type(address: str) -> str:
 
 
 def serve(wire: socket.socket, cluster: Cluster | Exception) -> None:
-    session = None if isinstance(cluster, Exception) else Session(cluster)
+    session = None if isinstance(cluster, Exception) else Session(cluster, wire)
     with wire, contextlib.suppress(ConnectionError):
         while True:
             (method, *arguments), data = receive_frame(wire)

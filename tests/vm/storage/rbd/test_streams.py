@@ -104,6 +104,9 @@ async def test_a_clone_loses_no_extent_whatever_the_state_of_the_object_maps(cep
             await check()
             ceph.rbd("feature", "enable", image, "object-map", "fast-diff")  # It is invalid now.
             await check()
+        used_bytes = await client.call("used", child, "", "")
+        await client.call("flatten", child)
+        assert await client.call("used", child, "", "") > used_bytes
     finally:
         for image in (child, parent, grandparent):
             await client.call("remove", image)
