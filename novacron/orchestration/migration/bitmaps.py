@@ -15,8 +15,8 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.migration.messages import MigrationRef
 from novacron.orchestration.migration.mirrors import exports_of
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.peers import Peers
-from novacron.units import MIB
+from novacron.orchestration.peers import TIMEOUT_SECONDS, Peers
+from novacron.units import GIB, MIB
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.live import bitmap_files
@@ -30,6 +30,7 @@ log = logging.getLogger("novacron.vm")
 
 MAX_FILE_BYTES = 256 * MIB  # a bitmap takes at most 2 MiB per TiB of disk
 MIN_FREE_BYTES = 16 * MIB
+DISK_BYTES_PER_TIMEOUT = 256 * GIB  # whose bitmaps take 512 KiB each
 
 
 class DiskRef(MigrationRef):
@@ -65,8 +66,9 @@ class BitmapTransfer:
                 continue
             request = DiskRef(move=move.id, id=vm.id, disk=mirror.name)
             self._offered[request] = guest, mirror.node, sizes[mirror.name]
+            seconds = _timeout_seconds(sizes[mirror.name])
             try:
-                await OFFER.call(self._peers, move.node, request)
+                await OFFER.call(self._peers, move.node, request, timeout_seconds=seconds)
             except NovaCronError as exc:
                 text = "cannot migrate the dirty bitmaps of disk %s; it will be read in full: %s"
                 log.warning(text, mirror.name, exc, extra={"vm": vm.name})
@@ -100,17 +102,25 @@ class BitmapTransfer:
         target = exports_of(vm, vm.move.shared).get(request.disk)
         if target is None or (vm.move.id, vm.move.state) != (request.move, "arriving"):
             raise _unknown_migration_error()
-        await bitmap_files.load(guest, target, partial(self._fetch, vm.move.node, request))
+        size_bytes = sum(one.size_bytes for one in writable_disks(vm) if one.name == request.disk)
+        fetch = partial(self._fetch, vm.move.node, request, _timeout_seconds(size_bytes))
+        await bitmap_files.load(guest, target, fetch)
         return Empty()
 
-    async def _fetch(self, node: str, request: DiskRef) -> bytes:
-        packed = base64.b64decode((await FETCH.call(self._peers, node, request)).content)
+    async def _fetch(self, node: str, request: DiskRef, timeout_seconds: float) -> bytes:
+        file = await FETCH.call(self._peers, node, request, timeout_seconds=timeout_seconds)
+        packed = base64.b64decode(file.content)
         inflater = zlib.decompressobj()
         content = await trio.to_thread.run_sync(inflater.decompress, packed, MAX_FILE_BYTES)
         if not inflater.eof:
             # QEMU would read the missing part as unchanged blocks.
             raise VmNotFoundError("the file with the dirty bitmaps is truncated or too large")
         return content
+
+
+def _timeout_seconds(disk_bytes: int) -> float:
+    """Return the time for a disk's bitmaps. A QEMU that stalls or a lost peer ends it earlier."""
+    return TIMEOUT_SECONDS * (1 + disk_bytes // DISK_BYTES_PER_TIMEOUT)
 
 
 def _unknown_migration_error() -> VmNotFoundError:
