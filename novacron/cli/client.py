@@ -229,7 +229,9 @@ class NodeClient(ApiEndpoint):
                 what, why=why, remedy=remedy or "check the node's version", key=key
             )
         if status in (429, 503):
-            return NodeBusyError(what, why=why, remedy=remedy or "try again later", key=key)
+            busy = NodeBusyError(what, why=why, remedy=remedy or "try again later", key=key)
+            busy.node_code = str(problem.get("code") or "")
+            return busy
         if status >= 500:
             # Only 5xx errors are logged; for 4xx the message is all there is.
             remedy = remedy or "see the node's log"

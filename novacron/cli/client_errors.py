@@ -26,6 +26,9 @@ class NodeUnreachableError(ApiError, TransientError):
 class NodeBusyError(NodeUnreachableError):
     """The node itself returned 429 or 503."""
 
+    node_code = ""
+    """The code of the node's own error."""
+
 
 class GatewayError(NodeUnreachableError):
     """A reverse proxy returned 502, 503 or 504."""

@@ -43,6 +43,12 @@ class VmUnresponsiveError(VmError, TransientError):
     code = "vm.unresponsive"
 
 
+class ListingIncompleteError(VmUnresponsiveError):
+    """A backup target's listing has outlasted the request. A repeated request resumes it."""
+
+    code = "vm.listing_incomplete"
+
+
 class VmOutputError(VmError, ConflictError):
     """A command ran in the guest, but its output cannot be delivered whole."""
 

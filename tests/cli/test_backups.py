@@ -1,12 +1,16 @@
 """What people type and save for `novacron backup`."""
 
 import argparse
+from unittest.mock import Mock
 
 import pytest
 
+from novacron.cli.backups.commands import _whole_listing
 from novacron.cli.backups.schedules import parse_time_of_day, parse_weekdays
 from novacron.cli.backups.targets import read_secret
+from novacron.cli.client import NodeClient
 from novacron.errors import NovaCronError
+from novacron.vm.errors import ListingIncompleteError, VmUnresponsiveError
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -31,3 +35,15 @@ def test_times_and_weekdays():
         for parse in (parse_time_of_day, parse_weekdays):
             with pytest.raises(argparse.ArgumentTypeError):
                 parse(text)
+
+
+def test_a_listing_is_repeated_only_while_it_gets_further():
+    further, stuck = (
+        NodeClient.error_from_problem(Mock(), "list", 503, {"code": kind.code})
+        for kind in (ListingIncompleteError, VmUnresponsiveError)
+    )
+    client = Mock(get=Mock(side_effect=[further, further, {"backups": []}, further, stuck]))
+    assert _whole_listing(client, "path") == {"backups": []}
+    with pytest.raises(NovaCronError) as caught:
+        _whole_listing(client, "path")
+    assert caught.value is stuck

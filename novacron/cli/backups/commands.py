@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 from novacron.cli.backups.targets import chosen_target, target_names, target_option, target_path
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient, client_for
+from novacron.cli.client_errors import NodeBusyError
 from novacron.cli.cluster_wide import warn
 from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.current_project import Shorten, shortener
@@ -57,10 +58,7 @@ def list_backups(args: argparse.Namespace) -> int:
     names = target_names(client, args)
     for name in names:
         try:
-            path = f"{target_path(name)}/backups{query}"
-            listing: responses.VmBackupList = client.get(
-                path, timeout_seconds=WRITE_TIMEOUT_SECONDS
-            )
+            listing = _whole_listing(client, f"{target_path(name)}/backups{query}")
             backups += listing["backups"]
             namesakes += listing.get("namesakes", 0)
             for warning in listing.get("warnings", ()):
@@ -78,6 +76,22 @@ def list_backups(args: argparse.Namespace) -> int:
     if namesakes:
         text += f"\nleft out: {namesakes} of another VM named {cell(args.source)}; `novacron backup list` shows all"
     return print_result(args, {"backups": backups, "namesakes": namesakes}, text) or status
+
+
+def _whole_listing(client: NodeClient, path: str) -> responses.VmBackupList:
+    """Ask again for as long as the node gets further with a large target."""
+    from novacron.vm.errors import ListingIncompleteError
+
+    while True:
+        try:
+            listing: responses.VmBackupList = client.get(
+                path, timeout_seconds=WRITE_TIMEOUT_SECONDS
+            )
+        except NodeBusyError as error:
+            if error.node_code != ListingIncompleteError.code:
+                raise
+        else:
+            return listing
 
 
 def _row(backup: responses.VmBackup, short: Shorten) -> list[object]:

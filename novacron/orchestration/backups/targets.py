@@ -17,7 +17,12 @@ from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import Backup
 from novacron.vm.backups.location import Location
-from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnresponsiveError
+from novacron.vm.errors import (
+    ListingIncompleteError,
+    VmConflictError,
+    VmNotFoundError,
+    VmUnresponsiveError,
+)
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -97,9 +102,20 @@ class BackupTargets:
 
     async def list_backups(self, request: ListBackups) -> responses.VmBackupList:
         target = await self._library.find_target(request.target)
-        with responding(target, self._library.restic_node.name):
-            async with self._listings:
-                index = await self._library.repository(target).index()
+        repository = self._library.repository(target)
+        cached = await repository.count_cached_snapshots()
+        try:
+            with responding(target, repository.node):
+                async with self._listings:
+                    index = await repository.index()
+        except VmUnresponsiveError as exc:
+            if await repository.count_cached_snapshots() <= cached:
+                raise
+            raise ListingIncompleteError(
+                f"the listing of backup target {target.name} is not complete yet",
+                why=f"{repository.node} could fetch only a part of it in {RESPONSE_SECONDS:g} s",
+                remedy="try again: the listing resumes from the node's cache",
+            ) from exc
         found, namesakes = self._library.match(index, request.source)
         views = (backup_view(target.name, one, whole=not index.missing_files(one)) for one in found)
         return {"backups": [*views], "namesakes": len(namesakes), "warnings": index.doubts()}

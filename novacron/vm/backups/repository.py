@@ -36,6 +36,7 @@ class Repository:
         self.name = restic.name
         self.node = restic.node.name
         self.locks = restic.locks
+        self.count_cached_snapshots = restic.count_cached_snapshots
 
     async def open(self, *, create: bool) -> bool:
         """Check the password, or create the repository; return whether it is new."""

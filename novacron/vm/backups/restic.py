@@ -89,6 +89,13 @@ class Restic:
         """The repository's path, if it is a directory on this host."""
         return Path(self._location.url) if self._location.url.startswith("/") else None
 
+    async def count_cached_snapshots(self) -> int:
+        """Return how many snapshots, of all targets, no listing has to fetch again."""
+        found = self._cache.glob("*/snapshots/*/" + "?" * 64)  # not the files being fetched
+        with contextlib.suppress(OSError):
+            return await trio.to_thread.run_sync(sum, (1 for _ in found))
+        return 0
+
     async def run(
         self,
         *arguments: str,

@@ -11,8 +11,14 @@ from novacron.orchestration.backups.process_copies import RESTIC_PROCESSES
 from novacron.orchestration.backups.requests import UnlockBackupTarget, VerifyBackup
 from novacron.orchestration.doctor.backup_targets import judge_target, target_checks
 from novacron.vm.backups.repository import Repository
-from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
-from tests.orchestration.backups.nodes import back_up, disks, restored
+from novacron.vm.errors import (
+    VmCapacityError,
+    VmConflictError,
+    VmInvalidError,
+    VmNotFoundError,
+    VmUnresponsiveError,
+)
+from tests.orchestration.backups.nodes import back_up, disks, listed, restored
 from tests.orchestration.qemu_host import create, do, failure, until
 from tests.vm.backups.repositories import leave_lock, lock_files, locked, zero_trees
 from tests.vm.backups.vaults import opened
@@ -124,3 +130,22 @@ async def test_the_doctor_tries_a_target_from_every_node(members, a, b, tmp_path
 def test_all_nodes_must_write_to_the_same_repository(other, code):
     survey = Survey({"a": Probe(repository="1"), "b": other}, {}, [], None)
     assert judge_target("vault", survey).code == code
+
+
+async def test_a_listing_that_outlasts_its_request_says_whether_it_got_further(a, monkeypatch):
+    await create(a, "db", start=False)
+    await back_up(a)
+    for path in a.backups.targets._library._cache.glob("*/snapshots/*/*"):
+        path.unlink()
+    index, codes = Repository.index, []
+
+    async def list_and_time_out(repository):
+        await index(repository)
+        raise VmUnresponsiveError("out of time")
+
+    monkeypatch.setattr(Repository, "index", list_and_time_out)
+    for _ in range(2):
+        with pytest.raises(VmUnresponsiveError) as caught:
+            await listed(a)
+        codes.append(caught.value.code)
+    assert codes == ["vm.listing_incomplete", "vm.unresponsive"]
