@@ -28,13 +28,12 @@ _RELEASED_BOUND_BYTES: Final = 1009 * GIB
 
 def bits_at_boot(hardware: Hardware, ram_bytes: int) -> int:
     """Return ``address_bits`` for a guest that boots with *ram_bytes*, which include any padding."""
-    is_uefi, largest = hardware.firmware == "uefi", _LARGEST_WITH_40_BITS[hardware.chipset]
-    if ram_bytes <= (min(largest, _LARGEST_UEFI_WITH_40_BITS) if is_uefi else largest):
+    if ram_bytes <= _largest_with_40_bits(hardware):
         return 0
     chosen = re.findall(r",phys[-_]bits=([1-9]\d)\b", hardware.cpu_model)
     bits = max([_needed_bits(hardware), *map(int, chosen)])
     # A guest that earlier releases would build alike stays free to migrate to them.
-    return 0 if bits == _released_bits(hardware) and not is_uefi else bits
+    return 0 if bits == _released_bits(hardware) and hardware.firmware != "uefi" else bits
 
 
 def cpu_properties(hardware: Hardware) -> str:
@@ -54,13 +53,18 @@ def check_bootable(vm: Vm) -> None:
             why=f"KVM maps at most {format_size(MAX_MEMORY_BYTES)} for a VM without a NUMA layout",
             remedy="choose less with --memory",
         )
-    needs_large_pages = vm.firmware == "uefi" and vm.memory_bytes > _LARGEST_UEFI_WITH_40_BITS
+    needs_large_pages = vm.firmware == "uefi" and vm.memory_bytes > _largest_with_40_bits(vm)
     if needs_large_pages and re.search(r",(-pdpe1gb|pdpe1gb=off)\b", vm.cpu_model):
         raise VmInvalidError(
             what,
             why="UEFI needs 1 GiB pages to address it, and the CPU model turns pdpe1gb off",
             remedy="set --cpu-model without that flag, or choose less with --memory",
         )
+
+
+def _largest_with_40_bits(hardware: Hardware) -> int:
+    largest = _LARGEST_WITH_40_BITS[hardware.chipset]
+    return min(largest, _LARGEST_UEFI_WITH_40_BITS) if hardware.firmware == "uefi" else largest
 
 
 def _released_bits(hardware: Hardware) -> int:

@@ -37,6 +37,10 @@ async def seed_copy(
         await copy.require_room(0, limit_bytes)
         await copy.run(copy.scope.block_index.salt)  # It creates the directories.
         async with open_sources(pools, moment, images, tracker, {}) as sources:
+            known = await copy.run(copy.history.known_parts)
+            for part in (one.part for one in sources):
+                if part.key not in known or known[part.key].size_bytes < part.size_bytes:
+                    await copy.require_file_size(part)
             ids = await copy.run(partial(copy.history.begin, [one.part for one in sources]))
             for source, id in zip(sources, ids, strict=True):
                 await _write_part(copy, id, source, limit_bytes)

@@ -5,7 +5,7 @@ import pytest
 from novacron.orchestration.requests import EditVm
 from novacron.units import GIB
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.qemu.address_space import MAX_MEMORY_BYTES, bits_at_boot
+from novacron.vm.qemu.address_space import MAX_MEMORY_BYTES, bits_at_boot, check_bootable
 from novacron.vm.versions import required_version
 from tests.orchestration.conftest import host as host
 from tests.orchestration.qemu_host import create
@@ -83,3 +83,11 @@ async def test_a_guest_that_could_not_address_its_memory_is_refused(host):
         await create(parts, "web", firmware="uefi", memory_bytes=1200 * GIB, start=False)
         with pytest.raises(VmInvalidError, match="cannot have"):
             await parts.vms.edit(EditVm(vm="web", cpu_model="Westmere,-pdpe1gb"))
+
+
+@pytest.mark.parametrize(("chipset", "largest_gib"), [("i440fx", 991), ("q35", 978)])
+def test_uefi_without_large_pages_is_refused_from_the_size_that_needs_them(chipset, largest_gib):
+    hardware = {"chipset": chipset, "firmware": "uefi", "cpu_model": "EPYC,-pdpe1gb"}
+    check_bootable(booted(largest_gib, **hardware))
+    with pytest.raises(VmInvalidError, match="1 GiB pages"):
+        check_bootable(booted(largest_gib + 1, **hardware))

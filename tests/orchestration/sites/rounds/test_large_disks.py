@@ -144,3 +144,5 @@ async def test_a_disk_is_refused_if_the_file_system_cannot_hold_its_base(store):
     with pytest.raises(VmCapacityError, match="cannot hold a copy of root"):
         await db.send()
     assert await db.copy.rounds() == []
+    with pytest.raises(VmCapacityError, match="cannot hold a copy of root"):
+        await seed_copy(db.pools, await db.track(), {}, "dr", db.copy, None)
