@@ -28,8 +28,10 @@ def test_a_windows_vm_is_created_and_its_devices_are_changed(node, browser, tmp_
     browser.click("Devices")
     look(browser, "devices")
     uuid = "7b1f0c5e-2a41-4d6b-9c33-0e5d8a6f1b20"
-    submit(browser, "Save", {"Boot order": "cdrom2, root", "Bus of root": "virtio", "UUID": uuid})
+    fields = {"Boot order": "cdrom2, root", "Bus of root": "virtio", "NIC queues": "1"}
+    submit(browser, "Save", fields | {"UUID": uuid})
     browser.wait_for_text(uuid)
+    browser.wait_for_text(node.ask("vms/desk")["generation_id"])
     browser.wait_for_text("cdrom2, root")
     browser.wait_for_text("Microsoft Corporation UEFI CA 2011")
     browser.click("Firmware")
@@ -44,6 +46,6 @@ def test_a_windows_vm_is_created_and_its_devices_are_changed(node, browser, tmp_
     browser.wait_for_text("cdrom3", "tbody")
     look(browser, "cdroms")
     vm = node.ask("vms/desk")
-    assert (vm["vmgenid"], vm["uuid"]) == (True, uuid)
+    assert (vm["vmgenid"], vm["uuid"], vm["nic_queues"]) == (True, uuid, 1)
     assert (vm["cpus"], vm["tpm"], vm["nics"][0]["model"]) == (2, False, "e1000e")
     assert (vm["disks"][0]["bus"], vm["disks"][0]["size_bytes"]) == ("virtio", 64 * 2**30)

@@ -21,6 +21,9 @@ const toggle = (label, name) => automatic(label, name, SWITCH, { parse: isOn });
 
 const uuidField = (more) => field("UUID", "uuid", { hint: "What the guest sees. Empty: the VM's id", ...more });
 
+const queuesField = (more) =>
+  field("NIC queues", "nic_queues", { type: "number", min: 0, parse: Number, placeholder: "Automatic", hint: "For each virtio NIC, at most one per vCPU", ...more });
+
 const listFields = (vm, bootNames, blank) => [
   field("Boot order", "boot_order", { value: vm.boot_order?.join(", "), parse: parseList, blank, hint: `Any of ${bootNames.join(", ")}` }),
   (vm.pci_devices?.length > 0 || allows(vm.project, "pci")) &&
@@ -44,6 +47,7 @@ export const newHardwareFields = (project) => [
   pair(automatic("Disk bus", "disk_bus", BUSES), automatic("NIC model", "nic_model", MODELS)),
   pair(automatic("Hyper-V features", "hyperv", SWITCH), automatic("Clock", "clock", CLOCKS)),
   pair(toggle("Generation ID", "vmgenid"), uuidField()),
+  queuesField(),
   listFields({ project }, ["root", "cdrom", "net0"]),
 ];
 
@@ -67,6 +71,7 @@ export function editHardware(vm) {
     listFields(vm, bootNames, []),
     pair(setting("Hyper-V features", "hyperv", SWITCH), setting("Clock", "clock", CLOCKS)),
     "vmgenid" in vm && pair(select("Generation ID", "vmgenid", SWITCH, vm.vmgenid ? "on" : "off", { parse: isOn }), uuidField({ value: vm.uuid, blank: "" })),
+    "nic_queues" in vm && queuesField({ value: vm.nic_queues || "", blank: 0 }),
     vm.pid
       ? h("p", {}, "Stop the VM to change disk buses and NIC models.")
       : [
