@@ -108,6 +108,10 @@ def root_disk(host: Host, vm: str) -> dict:
     return next(disk for disk in host.json(f"vm show {vm}")["disks"] if disk["name"] == "root")
 
 
+def command_line(host: Host, pid: int | str) -> str:
+    return host.run(f"tr '\\0' ' ' </proc/{pid}/cmdline") + " "
+
+
 def swap_word(host: Host, vm: str, word: str) -> str:
     """Write *word* to the root disk, and return the one that was there, not in the guest's cache."""
     read = "echo 3 >/proc/sys/vm/drop_caches; head -n1 /dev/vda"
@@ -172,7 +176,10 @@ def test_the_first_vm_of_the_guide_runs_as_its_own_user(host: Host) -> None:
     guests.wait_for_counting(host, "web")
     [pid] = host.qemu_pids()
     assert "novacron-launcher.service" in host.run(f"cat /proc/{pid}/cgroup")
-    assert "memory-backend-ram" in host.run(f"tr '\\0' ' ' </proc/{pid}/cmdline")
+    web, options = host.json("vm show web"), command_line(host, pid)
+    assert "memory-backend-ram" in options
+    assert f"-device vmgenid,guid={web['generation_id']} " in options
+    assert f"-uuid {web['guest_uuid']} " in options
     host.novacron("vm delete web --force")
     assert not host.qemu_pids()
 
@@ -304,9 +311,14 @@ def test_a_vm_is_snapshotted_restored_exported_and_restarted(host: Host, db: str
     write("old")
     host.novacron("vm snapshot db first")
     write("new")
+    generation_id = host.json("vm show db")["generation_id"]
     host.novacron("vm restore db first")
     guests.wait_for_agent(host, db)
     assert in_guest(host, db, "cat /tmp/word; head -n1 /dev/vda").split() == ["old", "old"]
+    restored = host.json("vm show db")
+    assert restored["generation_id"] not in (None, generation_id)
+    assert f"vmgenid,guid={restored['generation_id']} " in command_line(host, restored["pid"])
+    assert in_guest(host, db, "cat /sys/class/dmi/id/product_uuid") == restored["guest_uuid"]
     host.novacron("vm disk add db data 16M")
     host.novacron("vm export db db.tar")
     host.novacron("vm import db.tar --name copy")

@@ -8,6 +8,7 @@ import shlex
 import pytest
 
 from guest.build import APPEND, build
+from novacron.vm.qemu.allowances import DISK_BYTES, memory_limit_bytes
 from tests.guest.hardware_report import SCRIPT, assert_guest_matches
 from tests.host import guests
 from tests.host.hosts import Site, wait_for
@@ -54,16 +55,24 @@ def uses_kvm(host: EmulatedHost) -> bool:
     return "kvm-vcpu" in host.run(f"sudo ls -l /proc/{pid}/fd")
 
 
+def cgroup_value(host: EmulatedHost, pid: str, file: str) -> str:
+    read = f"sudo cat /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)/{file}"
+    return host.attempt(read).stdout.strip()
+
+
 def has_memory_limit(host: EmulatedHost, pid: str) -> bool:
-    limit = host.attempt(f"sudo cat /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)/memory.max")
-    return limit.stdout.strip().isdecimal() and 64 * 2**20 < int(limit.stdout) < 2**31
+    limit = cgroup_value(host, pid, "memory.max")
+    least_bytes = memory_limit_bytes(64 * 2**20, 1) + DISK_BYTES
+    return limit.isdecimal() and least_bytes < int(limit) < 2**31
 
 
 def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
     host.novacron("vm create web --image counter --memory 64M")
     guests.wait_for_counting(host, "web")
     assert uses_kvm(host)
-    assert has_memory_limit(host, *host.qemu_pids())
+    [pid] = host.qemu_pids()
+    assert has_memory_limit(host, pid)
+    wait_for(lambda: cgroup_value(host, pid, "memory.swap.max") == "0", "the limit for swap")
     # A single node gives the best model too, with the mitigation that the emulated CPU has.
     assert {"+avx2", "+virt-ssbd"} <= set(host.json("vm show web")["cpu_model"].split(","))
 

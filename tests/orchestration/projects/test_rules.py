@@ -213,3 +213,15 @@ async def test_older_nodes_and_lost_projects_are_named(a, b, monkeypatch):
         a.projects.edit(EditProject(project="default", vms=1)),
     ):
         assert "the release on b" in await refused(a, call, "vm.conflict")
+
+
+async def test_a_vm_keeps_its_identity_and_queues_in_another_project(a):
+    await add_project(a, allows=("user-network",))
+    await create(a, "web", start=False, vmgenid=True, uuid="7b1f0c5e-2a41-4d6b-9c33-0e5d8a6f1b20")
+    await a.vms.edit(EditVm(vm="web", nic_queues=1))
+    before = await a.vms.view("web")
+    await a.vms.edit(EditVm(vm="web", name="shop_web"))
+    after = await a.vms.view("shop_web")
+    for key in ("uuid", "guest_uuid", "generation_id", "nic_queues"):
+        assert before[key]
+        assert after[key] == before[key]
