@@ -77,6 +77,11 @@ class TaskContext:
             speed = self._entry.pace.update(trio.current_time(), text, done, total)
         self._tasks._set_progress(self._entry, Progress(done, total, unit, text, *speed))
 
+    def renew_deadline(self) -> None:
+        """Let the task's deadline count from now, because work of unknown size has progressed."""
+        if self.task.deadline is not None and self._entry.scope is not None:
+            self._entry.scope.deadline = trio.current_time() + self.task.deadline
+
     async def record_undo(self, step: UndoStep, *changes: Change) -> None:
         """Store an undo step before causing its effect, in one transaction with *changes*."""
         stored = Undo(kind=step.KIND, arguments=step.model_dump(mode="json"))

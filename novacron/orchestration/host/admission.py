@@ -29,6 +29,7 @@ from novacron.orchestration.host.failover_checks import (
 from novacron.orchestration.host.guest_networks import Availability, networks_of
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.memory_needs import describe_need, needed_bytes
 from novacron.orchestration.host.mixed_releases import MixedReleases
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.host.ports import check_ports
@@ -496,7 +497,7 @@ class VmAdmission:
 
     def _committed_bytes(self, running: Iterable[Vm]) -> int:
         """Return the memory committed to VMs and migrations; the latter never exceed the limit."""
-        vm_bytes = sum(vm.memory_bytes for vm in running)
+        vm_bytes = sum(map(needed_bytes, running))
         return max(vm_bytes, min(vm_bytes + self.migration_bytes, self.memory_limit_bytes))
 
     def check_free_capacity(self, vm: Vm, running: Iterable[Vm]) -> None:
@@ -504,10 +505,10 @@ class VmAdmission:
         self.check_size(vm)
         others = [other for other in running if other.id != vm.id]
         memory = self._committed_bytes(others)
-        if memory + vm.memory_bytes > self.memory_limit_bytes:
+        if memory + needed_bytes(vm) > self.memory_limit_bytes:
             raise VmCapacityError(
                 f"not enough memory for {vm.name}",
-                why=f"the VM needs {format_size(vm.memory_bytes)}, but only {format_size(self.memory_limit_bytes - memory)} of {format_size(self.memory_limit_bytes)} is free after {format_count(len(others), 'running VM')}"
+                why=f"the VM needs {describe_need(vm)}, but only {format_size(self.memory_limit_bytes - memory)} of {format_size(self.memory_limit_bytes)} is free after {format_count(len(others), 'running VM')}"
                 + (
                     f" and {format_size(self.migration_bytes)} for migrations"
                     if self.migration_bytes

@@ -43,14 +43,17 @@ class MixedReleases:
                     remedy=f"upgrade {peer.name} first, or {_how_to_give_up(vm)}",
                 )
 
-    async def all_support(self, version: int) -> bool:
+    async def all_support(self, version: int) -> bool | None:
         """Return whether a VM may get, unasked, what needs spec *version*.
 
-        It could not go to an older node or paired site. Here an unknown release counts as older.
+        It could not go to an older node or paired site. None: one has not reported its release.
         """
-        if not all(one.has_reported and one.spec_version >= version for one in self._peers()):
+        peers = self._peers()
+        if any(one.spec_version < version for one in peers):
             return False
-        return await self._hooks.sites_support(version) is True
+        if not all(one.has_reported for one in peers):
+            return None
+        return await self._hooks.sites_support(version)
 
     async def any_is_older(self, version: int) -> bool:
         """Return whether a node or a paired site is known to lack spec *version*."""
@@ -73,6 +76,14 @@ class MixedReleases:
         leases, peers = self._hooks.leases.loaded, self._peers()
         replica = leases.replica(vm) if leases is not None else None
         return [one for one in peers if replica and one.name == replica["node"]] or peers
+
+
+def note_on_generation_id(name: str) -> str:
+    """Return what to tell of a new VM for which :meth:`MixedReleases.all_support` gave None."""
+    return (
+        "the VM has no generation ID, because a node or paired site has not reported its release; "
+        f"add one with `novacron vm edit {name} --vmgenid` and a restart"
+    )
 
 
 def _all_too_old(peers: Sequence[PeerRelease], vm: Vm) -> bool:

@@ -12,6 +12,7 @@ from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.mixed_releases import note_on_generation_id
 from novacron.orchestration.imports.requests import ImportOptions, PlanImport, SendVm
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.addresses import parse_mac
@@ -160,16 +161,20 @@ class ForeignImports:
         self, source: ForeignVm, options: ImportOptions
     ) -> tuple[Vm, tuple[str, ...]]:
         """Return the VM, and what it lacks of *source*."""
+        platform = await self._platform()  # It also asks the nodes for their releases.
+        is_supported: bool | None = True
         if source.vmgenid is None:
             is_supported = await self._admission.releases.all_support(IDENTITY_SPEC_VERSION)
-            source = source._replace(vmgenid=is_supported)
-        vm = _build_vm(source, options, *await self._platform()).with_new_generation_id()
+            source = source._replace(vmgenid=bool(is_supported))
+        vm = _build_vm(source, options, *platform).with_new_generation_id()
         omitted = [
             f"the {one.controller} controller of {one.label}: the disk is on "
             + ("SATA" if disk.bus == "sata" else "virtio, as /dev/vdX")
             for disk, one in zip(vm.disks, source.disks, strict=True)
             if disk.bus != one.controller
         ]
+        if is_supported is None:
+            omitted.append(note_on_generation_id(vm.name))
         vm = await self._with_nics(vm, source.nics, options, omitted)
         vm = _with_boot_order(vm, source, omitted)
         await self._admission.admit(vm, Purpose.IMPORT)

@@ -9,6 +9,7 @@ from functools import partial
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Part, Purpose
+from novacron.orchestration.host.memory_needs import describe_need
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import CheckResult, Refusal
 from novacron.orchestration.migration.offer import Offer
@@ -119,7 +120,7 @@ class MigrationPreflight:
         return text
 
     async def _check_memory_size(self, offer: Offer, adaptation: StorageMapping, vm: Vm) -> str:
-        needed = format_size(vm.memory_bytes)
+        needed = describe_need(vm)
         if not offer.runs_on_destination:
             return f"{needed} (not checked: the VM stays stopped)"
         running = self._power.running()

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, cast
 import trio
 
 from novacron.orchestration.host.guest_networks import networks_of
+from novacron.orchestration.host.memory_needs import needed_bytes
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
@@ -126,7 +127,7 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
         vm.name,
         {
             CPUS: vm.cpus * runs,
-            MEMORY: vm.memory_bytes * runs,
+            MEMORY: needed_bytes(vm) * runs,
             NETWORK: vm.network_bps * runs,
             **pci_amounts(vm.pci_devices, runs=runs),
         },

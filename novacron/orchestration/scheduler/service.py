@@ -12,6 +12,7 @@ from novacron.errors import NovaCronError, RemoteProtocolError
 from novacron.files.stored import Stored
 from novacron.orchestration.host import Host as LocalHost
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.mixed_releases import note_on_generation_id
 from novacron.orchestration.host.relations import check_same_project
 from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
 from novacron.orchestration.nodes.neighbours import Neighbour
@@ -46,6 +47,7 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.networks.drivers import USER_NETWORK
+from novacron.vm.qemu.allowances import large_caches_bytes
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
 from novacron.vm.storage.images.names import content_reference, is_catalog_name
@@ -238,11 +240,12 @@ class Scheduler:
             request, {key: content_reference(image) for key, image in images.items()}
         )
         request = request.model_copy(update={"cpu_model": model})
+        memory_bytes = request.memory_bytes + large_caches_bytes([request.disk_bytes or 0])
         need = Need(
             request.name,
             {
                 CPUS: request.cpus * request.start,
-                MEMORY: request.memory_bytes * request.start,
+                MEMORY: memory_bytes * request.start,
                 NETWORK: request.network_bps * request.start,
                 **pci_amounts(request.pci_devices, runs=request.start),
                 # Disks are thin: a pool must be there and have some room.
@@ -365,12 +368,10 @@ class Scheduler:
     async def _create_vm_on_this_node(
         self, request: CreateVm, caller: str
     ) -> responses.TaskStarted:
-        if request.vmgenid is None and await self._releases.all_support(IDENTITY_SPEC_VERSION):
-            request = request.model_copy(update={"vmgenid": True})
         request = await self._fetcher.resolve_catalog_name(request)
         request, missing = await self._fetcher.locate(request)
         if not missing and not is_catalog_name(request.image):
-            task = await self._vms.create(request, caller, await self._common_machine_type())
+            task = await self._enqueue_creation(request, caller)
             return {"task": self._tasks.view(task.id)}
         self._vms.check_new(request.name)
         # Before the images travel. Their sizes count once they are here.
@@ -382,6 +383,15 @@ class Scheduler:
         arguments = FetchAndCreate(wanted=request, sources=sources)
         task = await self._tasks.enqueue(arguments, request.name, caller=caller)
         return {"task": self._tasks.view(task.id)}
+
+    async def _enqueue_creation(self, request: CreateVm, caller: str) -> Task:
+        """Create a VM whose images are here, with the hardware that all nodes support."""
+        note = ""
+        if request.vmgenid is None:
+            is_supported = await self._releases.all_support(IDENTITY_SPEC_VERSION)
+            request = request.model_copy(update={"vmgenid": bool(is_supported)})
+            note = note_on_generation_id(request.name) if is_supported is None else ""
+        return await self._vms.create(request, caller, await self._common_machine_type(), note)
 
     async def common_platform(self) -> tuple[str, str]:
         """Return the best CPU model and machine type that all nodes have."""
@@ -408,10 +418,7 @@ class Scheduler:
         for source in sources:
             await self._fetcher.fetch(source, context.task.caller, context.progress)
         context.progress("creating the VM")
-        task = await self._vms.create(
-            request, context.task.caller, await self._common_machine_type()
-        )
-        done = await self._await_task(task)
+        done = await self._await_task(await self._enqueue_creation(request, context.task.caller))
         await context.commit(result=done.result)
 
     async def _await_task(self, task: Task) -> Task:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
@@ -40,6 +40,7 @@ class CreateTask(TaskArguments):
     KIND = "vm.create"
     machine: Vm
     start: bool
+    note: Annotated[str, OMITTED_IF_EMPTY] = ""
 
 
 class DeleteTask(TaskArguments):
@@ -70,9 +71,9 @@ class VmProvisioner:
         host.tasks.register(DeleteTask, self._run_delete_task, despite_rollback=True)
         host.tasks.register_undo(UndoCreate, self._undo_create)
 
-    async def create(self, vm: Vm, *, start: bool, caller: str) -> Task:
+    async def create(self, vm: Vm, *, start: bool, caller: str, note: str = "") -> Task:
         return await self._tasks.enqueue(
-            CreateTask(machine=vm, start=start),
+            CreateTask(machine=vm, start=start, note=note),
             vm.name,
             caller=caller,
             holds=[vm.id],
@@ -98,7 +99,8 @@ class VmProvisioner:
                 await context.record_undo(UndoCreate(id=vm.id), self._inventory.to_record(vm))
                 self._inventory.cache(vm)
         context.progress("creating disks")
-        await self.create_vm_files(vm)
+        # An image from another pool is copied, which can take hours.
+        await self.create_vm_files(vm, progress=lambda _: context.renew_deadline())
         if arguments.start:
             context.progress("starting the VM")
             await self._power.start(vm)
@@ -108,6 +110,8 @@ class VmProvisioner:
         notes = [*notes_on_user_data(vm), *await notes_on_secure_boot(self._pools, vm)]
         if not vm.nics:
             notes.append("the VM has no NIC, because its project has no network")
+        if arguments.note:
+            notes.append(arguments.note)
         result: responses.NewVmResult = {"vm": shown}
         await self._inventory.modify(
             vm.id,
@@ -135,7 +139,12 @@ class VmProvisioner:
         await self._reservations.release_deleted(vm)
         return [entry.summary() for entry in trashed]
 
-    async def create_vm_files(self, vm: Vm, skip_pools: Collection[str] = ()) -> None:
+    async def create_vm_files(
+        self,
+        vm: Vm,
+        skip_pools: Collection[str] = (),
+        progress: Callable[[float], None] | None = None,
+    ) -> None:
         """Create the disks, cloud-init seed and state files of *vm*, except in *skip_pools*."""
         if vm.pool not in skip_pools:
             await driver_for(self._pools, vm.pool).create_vm(vm.id)
@@ -145,7 +154,7 @@ class VmProvisioner:
             driver = driver_for(self._pools, disk.pool)
             if disk.image:
                 image = self._inventory.images[disk.image]
-                await driver.create_disk_from_image(disk.file, image, disk.size_bytes)
+                await driver.create_disk_from_image(disk.file, image, disk.size_bytes, progress)
             else:
                 await driver.create(disk.file, disk.size_bytes)
         await create_files(self._pools, vm, skip_pools)

@@ -148,8 +148,13 @@ class VmService:
         shown["exposed"] = self._fence.exposed(vm) or self._admission.releases.why_exposed(vm)
         shown["replica"] = self._fence.replica(vm)
 
-    async def create(self, request: CreateVm, caller: str, machine_type: str = "") -> Task:
-        """Validate and queue a VM creation, or raise VmError. *machine_type* defaults to newest."""
+    async def create(
+        self, request: CreateVm, caller: str, machine_type: str = "", note: str = ""
+    ) -> Task:
+        """Validate and queue a VM creation, or raise VmError.
+
+        *machine_type* defaults to the newest. *note* becomes a warning in the task's result.
+        """
         self.check_new(request.name)
         facts = await self._hypervisor.capabilities()
         if request.cpu_model is not None:
@@ -165,7 +170,7 @@ class VmService:
         check_queues_apply(vm)
         await self._admission.admit(vm, Purpose.CREATE, runs=request.start)
         async with self._reservations.creating(vm, request) as vm:
-            return await self._provisioner.create(vm, start=request.start, caller=caller)
+            return await self._provisioner.create(vm, start=request.start, caller=caller, note=note)
 
     async def check_project(self, request: CreateVm, image_bytes: int) -> None:
         """Raise what the project would say to :meth:`create`, also while images are elsewhere.

@@ -56,6 +56,16 @@ def file_bytes(size_bytes: int, covered_bytes: int = table_cache.MAX_CACHED_DISK
     return FILE_BYTES + cache_bytes + BITMAPS_PER_FILE * size_bytes // DISK_BYTES_PER_BITMAP_BYTE
 
 
+def large_caches_bytes(disk_sizes: Iterable[int]) -> int:
+    """Return what admission adds to a VM's RAM: its disks' table caches beyond QEMU's default.
+
+    The pool does not matter, because a running VM's disk can move out of Ceph.
+    """
+    covered = (min(size, table_cache.MAX_CACHED_DISK_BYTES) for size in disk_sizes)
+    beyond_bytes = sum(max(0, size - DEFAULT_CACHE_DISK_BYTES) for size in covered)
+    return beyond_bytes // table_cache.DISK_BYTES_PER_TABLE_BYTE
+
+
 def cpu_limit(vcpus: int, nic_queues: Iterable[int] = ()) -> float:
     """Return a VM's cgroup ``cpu.max`` in CPUs, such that I/O and migration take no vCPU's time."""
     # Each queue has a thread. QEMU's share covers that of a NIC with one.

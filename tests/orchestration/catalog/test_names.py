@@ -147,14 +147,14 @@ async def test_every_way_to_give_a_name_is_refused_and_a_freed_name_is_usable_at
 
 
 async def test_a_create_that_fails_is_cancelled_or_killed_releases_its_name(cluster):
-    async def fail(vm):
+    async def fail(vm, **_):
         raise VmInvalidError("no disks")
 
     async with cluster.node("b") as b:
         async with cluster.node("a") as a:
             a.provisioner.create_vm_files = fail
             await failure(a, await a.vms.create(stopped("failed"), "test"))
-            a.provisioner.create_vm_files = lambda vm: trio.Event().wait()
+            a.provisioner.create_vm_files = lambda vm, **_: trio.Event().wait()
             task = await a.vms.create(stopped("cancelled"), "test")
             await a.vms.create(stopped("killed"), "test")
             await recorded(b, cancelled="a", killed="a")

@@ -9,8 +9,13 @@ from novacron.database.host_records import HostRecords
 from novacron.orchestration.host.admission import VmAdmission
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
-from novacron.vm.errors import VmConflictError
+from novacron.orchestration.nodes.status import HostStatus
+from novacron.orchestration.scheduler.candidates import need_of
+from novacron.placement.hosts import MEMORY
+from novacron.units import GIB, MIB, TIB
+from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.pools import Pools
 
 
@@ -49,3 +54,27 @@ async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_direc
     with pytest.raises(VmConflictError, match=r"web .*cordoned"):
         admission.cordon.check("web")
     await records.close()
+
+
+@pytest.mark.parametrize(
+    ("disk_bytes", "cache_mib"), [(256 * GIB, 0), (8 * TIB, 1024 - 32), (64 * TIB, 2048 - 32)]
+)
+async def test_the_table_caches_of_large_disks_count_as_memory(host, disk_bytes, cache_mib):
+    disks = [
+        Disk(name=f"d{n}", pool="local", file="d", size_bytes=disk_bytes, slot=n) for n in (10, 11)
+    ]
+    vm, other = (
+        Vm(name="db", memory_bytes=GIB, disks=tuple(disks)),
+        Vm(name="web", memory_bytes=GIB),
+    )
+    needed_bytes = GIB + 2 * cache_mib * MIB
+    assert need_of(vm, HostStatus("a", "a", ""), runs=True).amounts[MEMORY] == needed_bytes
+    async with host.running() as parts:
+        admission = parts.admission
+        assert admission.view([vm])["memory_committed_bytes"] == needed_bytes
+        admission.memory_limit_bytes = needed_bytes + GIB
+        admission.check_free_capacity(vm, [other])
+        admission.memory_limit_bytes -= 1
+        for starting, running in ((vm, other), (other, vm)):
+            with pytest.raises(VmCapacityError, match="not enough memory"):
+                admission.check_free_capacity(starting, [running])

@@ -185,7 +185,7 @@ async def test_a_create_that_does_not_finish_releases_its_address(
         nics = [{"network": "backend"}]
         request = CreateVm(name="web", disk_bytes=2**20, nics=nics, start=False)
 
-        async def fail(vm):
+        async def fail(vm, **_):
             raise VmCapacityError("the pool is full")
 
         monkeypatch.setattr(a.parts.provisioner, "create_vm_files", fail)

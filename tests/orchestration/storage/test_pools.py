@@ -1,15 +1,18 @@
 """Absent pools refuse changes, `pool check` names differences, and images in use stay."""
 
+import math
 import shutil
 import uuid
 
 import pytest
+import trio
 
 from novacron.database.host_records import Put
 from novacron.orchestration.images.requests import ImportImage
 from novacron.orchestration.requests import OfVm
 from novacron.tasks.record import Task
 from novacron.vm.errors import VmConflictError
+from novacron.vm.storage import qemu_img
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pool_identity import create_identity
 from novacron.vm.storage.pools import PoolUnavailableError
@@ -95,6 +98,22 @@ async def test_an_image_that_a_queued_create_needs_is_not_deleted(host, tmp_path
             await parts.images.delete("debian")
         await parts.tasks.cancel(task.id)
         assert await parts.images.delete("debian") == {"deleted": id}
+
+
+async def test_the_copy_of_an_image_renews_the_deadline_of_a_create(host, tmp_path, monkeypatch):
+    convert, deadlines = qemu_img.convert, []
+
+    async def watched(*arguments, **options):
+        deadlines.append(trio.current_effective_deadline())
+        await convert(*arguments, **options)
+        deadlines.append(trio.current_effective_deadline())
+
+    (tmp_path / "tank").mkdir()
+    async with host.running(pools={"tank": str(tmp_path / "tank")}) as parts:
+        await bring(parts, "debian", raw_disk(tmp_path / "a.img"), "disk")
+        monkeypatch.setattr(qemu_img, "convert", watched)
+        await create(parts, "web", image="debian", pool="tank", disk_bytes=None, start=False)
+    assert deadlines[0] < deadlines[1] < math.inf
 
 
 async def test_the_credentials_of_a_url_are_not_stored(host):

@@ -188,8 +188,16 @@ async def test_a_foreign_vm_keeps_its_uuid_and_its_device_with_a_new_id(
         assert view["guest_uuid"] == UUID
         assert view["generation_id"] not in (None, "", former)
 
+        assume_peers(monkeypatch, parts, NEW._replace(has_reported=False))
+        (tmp_path / "100.conf").write_text("virtio0: local:root.raw\nmemory: 64\n")
+        package = pack([tmp_path / "100.conf", tmp_path / "root.raw"]).read_bytes()
+        request, upload = SendVm(name="db", foreign=True), Upload(parts_of(package))
+        result = await ended(parts, await parts.foreign_imports.receive(request, "test", upload))
+        assert any("vm edit db --vmgenid" in one for one in result["not_carried_over"])
+
 
 async def test_no_vm_is_kept_from_an_older_release_unasked(host, monkeypatch):
+    warnings = {}
     async with host.running() as parts:
 
         async def created(name, **more):
@@ -197,7 +205,9 @@ async def test_no_vm_is_kept_from_an_older_release_unasked(host, monkeypatch):
                 name=name, memory_bytes=64 * MIB, disk_bytes=MIB, start=False, **more
             )
             started = await parts.scheduler.create(request, "test", None, here=True)
-            await parts.tasks.wait_ended(started["task"]["id"])
+            task = await parts.tasks.wait_ended(started["task"]["id"])
+            if "warning" in task.result:
+                warnings[name] = task.result["warning"]
             return parts.inventory.find_vm(name)
 
         assume_peers(monkeypatch, parts, NEW)
@@ -217,6 +227,8 @@ async def test_no_vm_is_kept_from_an_older_release_unasked(host, monkeypatch):
         assert f"--uuid {web.id}" in result["warning"]
         for vm in (web, parts.inventory.find_vm("copy")):
             assert required_version(vm) < IDENTITY_SPEC_VERSION
+        assert list(warnings) == ["web"]
+        assert "novacron vm edit web --vmgenid" in warnings["web"]
 
 
 async def test_beside_an_older_node_a_vm_from_the_trash_keeps_its_uuid_if_that_costs_nothing(
