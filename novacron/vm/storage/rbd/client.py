@@ -25,7 +25,8 @@ from novacron.vm.storage.rbd.settings import CephSettings
 SYSTEM_PYTHON: Final = "/usr/bin/python3"
 CALL_TIMEOUT_SECONDS: Final = 120.0  # without a reply or a report of progress
 SLOW_CALL_TIMEOUT_SECONDS: Final = 86400.0
-_SLOW_CALLS: Final = ("flatten", "remove", "resize")  # they grow with the image
+# They grow with the image. librbd reports no progress while it walks a parent without an object map.
+_SLOW_CALLS: Final = ("flatten", "regions", "remove", "resize")
 INSTALL_HINT: Final = "on Debian and Ubuntu: apt install python3-rados python3-rbd qemu-block-extra"
 
 
