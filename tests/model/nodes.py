@@ -52,6 +52,7 @@ class Node(Machine):
             "api.request_timeout": "120",
             "vm.accelerator": "tcg",
             "vm.cpu_overcommit": "100",
+            "vm.memory_overcommit": "10",  # The table caches of thin disks count as memory.
             "vm.pools": json.dumps(pools),
             "vm.shared_pools": json.dumps(["shared", "undeclared"] if name == "a" else ["shared"]),
             "vm.reserved_disk_bytes": str(RESERVED_BYTES),
