@@ -28,7 +28,7 @@ from novacron.orchestration.scheduler.candidates import (
     build_fleet,
     host_of,
     host_of_neighbour,
-    need_of,
+    need_to_recover,
 )
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.placement.hosts import disk
@@ -215,7 +215,7 @@ class Takeovers:
         for id in sorted({*described, *arriving}, key=lambda id: (refused.get(id, since), id)):
             if id not in described:
                 vm, node = arriving[id]
-                fleet.add_vm(need_of(vm, own, runs=True), fleet.host_index(node))
+                fleet.add_vm(need_to_recover(vm, own, runs=True), fleet.host_index(node))
                 continue
             try:
                 found[id] = self._rank(Description.decode(described[id]), fleet, own)
@@ -232,7 +232,7 @@ class Takeovers:
             if described.holder != own.id:
                 return "the replica is on another node" if described.holder else "no replica exists"
             return 0
-        need = need_of(vm, own, runs=vm.wanted == "running")
+        need = need_to_recover(vm, own, runs=vm.wanted == "running")
         mounted = {disk(pool): 0.0 for pool in _pool_names_of_vm(vm)}
         decision = fleet.decide(need._replace(amounts={**need.amounts, **mounted}))
         order = [candidate.host.id for candidate in decision.candidates]
@@ -276,7 +276,7 @@ class Takeovers:
         own, waiting = await self._own.status(), self._awaiting_start()
         fleet = await build_fleet([host_of(own, self._vms.list())], self._fill_to)
         for vm in waiting:
-            fleet.add_vm(need_of(vm, own, runs=True), 0)
+            fleet.add_vm(need_to_recover(vm, own, runs=True), 0)
         refusals, passed = {}, set[_Storage]()
         specs = {}
         for id, body in described.items():
@@ -305,7 +305,7 @@ class Takeovers:
         if vm.replicate_seconds:
             async with self.replica_store.open_replica(vm) as (fitted, _):
                 await self.check_admission(fitted, runs=True)
-            fleet.add_vm(need_of(vm, own, runs=True), 0)
+            fleet.add_vm(need_to_recover(vm, own, runs=True), 0)
             return ""
         try:
             described = await self._with_current_volumes(described)
@@ -319,7 +319,7 @@ class Takeovers:
                 await self.check_storage(described)
                 passed.add(storage)
         except NovaCronError:
-            fleet.remove_vm(need_of(vm, own, runs=runs), 0)
+            fleet.remove_vm(need_to_recover(vm, own, runs=runs), 0)
             raise
         return ""
 

@@ -84,6 +84,8 @@ _NAMING = _NEW | {Purpose.IMPORT, Purpose.EDIT}
 """Operations that may assign a name. A duplicate name never blocks a start or a migration."""
 _CHARGED = _NAMING | {Purpose.RESTORE}
 """Operations that the VM's project may refuse. It never keeps a VM from starting or moving."""
+_RESUMING = frozenset({Purpose.START, Purpose.RESTORE, Purpose.FAIL_OVER})
+"""Operations for which RAM alone must fit. An upgrade or a grown disk must not keep a VM down."""
 
 Part = Literal["node", "processor", "memory", "disks", "network"]
 """The category of a check, as reported by a migration dry run."""
@@ -461,7 +463,8 @@ class VmAdmission:
             self._check_vcpu_count(request.vm, request.purpose)
         if request.runs:
             holders = self._starting | {vm.id: vm for vm in self._hooks.running_vms()}
-            self.check_free_capacity(request.vm, holders.values())
+            with_caches = request.purpose not in _RESUMING
+            self.check_free_capacity(request.vm, holders.values(), with_caches=with_caches)
 
     def check_size(self, vm: Vm) -> None:
         """Raise VmCapacityError if *vm* alone exceeds this host's memory or vCPU limit."""
@@ -495,20 +498,22 @@ class VmAdmission:
         finally:
             self.migration_bytes -= memory_bytes
 
-    def _committed_bytes(self, running: Iterable[Vm]) -> int:
+    def _committed_bytes(self, running: Iterable[Vm], *, with_caches: bool = True) -> int:
         """Return the memory committed to VMs and migrations; the latter never exceed the limit."""
-        vm_bytes = sum(map(needed_bytes, running))
+        vm_bytes = sum(needed_bytes(vm, with_caches=with_caches) for vm in running)
         return max(vm_bytes, min(vm_bytes + self.migration_bytes, self.memory_limit_bytes))
 
-    def check_free_capacity(self, vm: Vm, running: Iterable[Vm]) -> None:
+    def check_free_capacity(
+        self, vm: Vm, running: Iterable[Vm], *, with_caches: bool = True
+    ) -> None:
         """Raise VmCapacityError if the *running* VMs leave too little memory or vCPUs for *vm*."""
         self.check_size(vm)
         others = [other for other in running if other.id != vm.id]
-        memory = self._committed_bytes(others)
-        if memory + needed_bytes(vm) > self.memory_limit_bytes:
+        memory = self._committed_bytes(others, with_caches=with_caches)
+        if memory + needed_bytes(vm, with_caches=with_caches) > self.memory_limit_bytes:
             raise VmCapacityError(
                 f"not enough memory for {vm.name}",
-                why=f"the VM needs {describe_need(vm)}, but only {format_size(self.memory_limit_bytes - memory)} of {format_size(self.memory_limit_bytes)} is free after {format_count(len(others), 'running VM')}"
+                why=f"the VM needs {describe_need(vm, with_caches=with_caches)}, but only {format_size(self.memory_limit_bytes - memory)} of {format_size(self.memory_limit_bytes)} is free after {format_count(len(others), 'running VM')}"
                 + (
                     f" and {format_size(self.migration_bytes)} for migrations"
                     if self.migration_bytes

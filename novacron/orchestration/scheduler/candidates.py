@@ -117,7 +117,7 @@ def demands_of(vm: Vm) -> Demands:
     )
 
 
-def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
+def need_of(vm: Vm, own: HostStatus, *, runs: bool, with_caches: bool = True) -> Need:
     """Return the placement needs of a local VM; a stopped one needs no vCPUs or memory."""
     shared = {pool.name for pool in own.pools if pool.shared}
     data: Counter[str] = Counter()
@@ -127,7 +127,7 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
         vm.name,
         {
             CPUS: vm.cpus * runs,
-            MEMORY: needed_bytes(vm) * runs,
+            MEMORY: needed_bytes(vm, with_caches=with_caches) * runs,
             NETWORK: vm.network_bps * runs,
             **pci_amounts(vm.pci_devices, runs=runs),
         },
@@ -136,6 +136,11 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
         away=frozenset(vm.away_from),
         data=data,
     )
+
+
+def need_to_recover(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
+    """Return the needs of a VM that has lost its node. Its table caches must not keep it down."""
+    return need_of(vm, own, runs=runs, with_caches=False)
 
 
 def need_of_listed(vm: responses.VmSummary) -> Need:

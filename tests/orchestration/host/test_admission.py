@@ -6,17 +6,18 @@ import pytest
 
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords
-from novacron.orchestration.host.admission import VmAdmission
+from novacron.orchestration.host.admission import Purpose, VmAdmission
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.status import HostStatus
-from novacron.orchestration.scheduler.candidates import need_of
+from novacron.orchestration.scheduler.candidates import need_of, need_to_recover
 from novacron.placement.hosts import MEMORY
 from novacron.units import GIB, MIB, TIB
 from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.pools import Pools
+from tests.orchestration.qemu_host import create
 
 
 async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_directory, monkeypatch):
@@ -78,3 +79,16 @@ async def test_the_table_caches_of_large_disks_count_as_memory(host, disk_bytes,
         for starting, running in ((vm, other), (other, vm)):
             with pytest.raises(VmCapacityError, match="not enough memory"):
                 admission.check_free_capacity(starting, [running])
+
+
+async def test_table_caches_do_not_keep_a_stored_vm_down(host):
+    async with host.running() as parts:
+        vm = await create(parts, "db", disk_bytes=8 * TIB, start=False)
+        parts.admission.memory_limit_bytes = vm.memory_bytes
+        for purpose in (Purpose.START, Purpose.RESTORE, Purpose.FAIL_OVER):
+            assert "memory" not in await parts.admission.dry_run(vm, purpose, runs=True)
+        for purpose in (Purpose.CREATE, Purpose.MIGRATE):
+            refusals = await parts.admission.dry_run(vm, purpose, runs=True)
+            assert "table caches" in str(refusals["memory"])
+    need = need_to_recover(vm, HostStatus("a", "a", ""), runs=True)
+    assert need.amounts[MEMORY] == vm.memory_bytes

@@ -12,7 +12,7 @@ from novacron.orchestration.scheduler.candidates import (
     build_fleet,
     host_of,
     host_of_neighbour,
-    need_of,
+    need_to_recover,
 )
 from novacron.placement.hosts import CPUS, MEMORY, Need, disk
 from novacron.record import Record
@@ -46,7 +46,7 @@ class Overflow:
                 fleet.add_vm(need, fleet.host_index(one.node))
         found = {}
         for vm in sorted(crowded, key=lambda one: -one.memory_bytes):
-            need = need_of(vm, own, runs=True)
+            need = need_to_recover(vm, own, runs=True)
             pools = {disk(pool): 0.0 for pool in {vm.pool, *(one.pool for one in vm.disks)}}
             need = need._replace(amounts={**need.amounts, **pools}, data={})
             if (best := fleet.decide(need).best_host) is not None:
