@@ -22,6 +22,7 @@ LOCKED: Final = "already locked"
 _MISSING: Final = "config.*(no such file|does not exist)|repository does not exist"
 _DAMAGED: Final = (
     "verification failed|contains errors|not found in (repository|index)|invalid data|damaged"
+    "|Unknown blob|wrong data returned|decompressing blob"
     "|does not match|nonce is invalid|<(data|index)/.*(no such file|does not exist|EOF|too short)"
 )
 _NOT_REMOVED: Final = r"(Remove\(<|unable to remove <?)(snapshot|data|index)"
@@ -101,4 +102,4 @@ def _plain(line: str) -> str:
     """Return an error line's text; newer releases of restic wrap it in JSON."""
     with contextlib.suppress(ValueError, KeyError, TypeError):
         line = str(json.loads(line)["message"])
-    return line.strip().removeprefix("Fatal: ")
+    return re.sub("^(Fatal|ignoring error for [^:]*): ", "", line.strip())

@@ -13,8 +13,8 @@ from typing import Final, Self
 
 import trio
 
-from novacron.system.system_calls import start_writeback
 from novacron.vm import archive
+from novacron.vm.backups.download import Download
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.manifest import FORMAT, Manifest
 from novacron.vm.backups.repository import Repository
@@ -32,7 +32,6 @@ from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
-PROGRESS_INTERVAL_SECONDS: Final = 0.25
 ACTION: Final = "apply an incremental backup"
 OVERLAY: Final = "create an overlay of a backup"
 
@@ -233,25 +232,7 @@ class BackupReader:
         sizes = {one: self.backup.files[one] for one in group}
         before = sum(size for one, size in sizes.items() if one < name)
 
-        async def report_progress() -> None:
-            while True:
-                self._progress(
-                    f"restoring {title}", before + await file.tell(), sum(sizes.values())
-                )
-                await trio.sleep(PROGRESS_INTERVAL_SECONDS)
+        def report(done: int) -> None:
+            self._progress(f"restoring {title}", before + done, sum(sizes.values()))
 
-        async def write_back() -> None:
-            """Otherwise the disk would only begin to write when restic has ended."""
-            while True:
-                await trio.sleep(PROGRESS_INTERVAL_SECONDS)
-                with contextlib.suppress(OSError):  # The flush reports it.
-                    await trio.to_thread.run_sync(start_writeback, path, abandon_on_cancel=True)
-
-        async with await trio.open_file(path, "xb", buffering=0) as file:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(write_back)
-                nursery.start_soon(report_progress)
-                await self._repository.read(self._index, name, file.fileno())
-                nursery.cancel_scope.cancel()
-            if await file.tell() != sizes[name]:
-                raise self._repository.damaged(f"{name} has the wrong size")
+        await Download(self._repository, self._index, name, sizes[name], report).write_to(path)

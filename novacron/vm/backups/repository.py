@@ -157,10 +157,23 @@ class Repository:
 
     async def read(self, index: Index, name: str, descriptor: int = subprocess.PIPE) -> bytes:
         """Return a file, or write it to *descriptor*. restic verifies every chunk."""
+        arguments = "dump", self._snapshot_of(index, name), f"/{name}"
+        return await self._restic.run(*arguments, action="read", stdout=descriptor, reads_only=True)
+
+    async def restore(self, index: Index, name: str, folder: Path) -> None:
+        """Write a file into *folder*, several packs at once. restic verifies every chunk."""
+        options = "--quiet", f"--include=/{name}", f"--target={folder}"
+        snapshot = self._snapshot_of(index, name)
+        await self._restic.run("restore", snapshot, *options, action="read", reads_only=True)
+
+    def _snapshot_of(self, index: Index, name: str) -> str:
         if name not in index.snapshots:
             raise self.damaged(f"{name} is missing")
-        arguments = "dump", index.snapshots[name], f"/{name}"
-        return await self._restic.run(*arguments, action="read", stdout=descriptor, reads_only=True)
+        return index.snapshots[name]
+
+    async def written_bytes(self) -> int:
+        """Return what the running restic has written, to its cache too; 0 if none runs."""
+        return await self._restic.written_bytes()
 
     async def delete(
         self,

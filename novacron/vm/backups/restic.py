@@ -45,11 +45,16 @@ EXCLUSIVE_COMMANDS: Final = ("forget", "prune", "check")
 MAX_STDERR_BYTES: Final = 16 * KIB
 INHERITED_VARIABLES: Final = ("PATH", "TMPDIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 
+_SKIPPED: Final = r"ignoring error for [^:\n]*: "
+_METADATA: Final = r"(lchown|chmod|utimesnano|failed to restore timestamp|xattr\.)"
+_ONLY_METADATA_SKIPPED: Final = rf"(?im)^{_SKIPPED}{_METADATA}[\s\S]*There were 1 errors"
+"""A restore has written all data, but the pool refuses an owner or the like, as NFS may."""
 _FUTILE_RETRY: Final = re.compile(
     rf"(?i)(retrying.*({FULL}|{UNWRITABLE})|Remove\(<(?!lock).*retrying.*(not permitted|denied)"
-    r"|Stat\(<config.*retrying).*\n".encode()
+    rf"|Stat\(<config.*retrying|{_SKIPPED}(?!{_METADATA})).*\n".encode()
 )
-"""restic would retry these for 15 minutes. The last is its first request, as with a wrong key."""
+"""restic would retry these for 15 minutes; ``Stat`` is its first request, as with a wrong key.
+A restore that has skipped data would fail only at its end."""
 _VANISHED_LOCK: Final = r"Load\(<lock/.*retrying.*(no such file|does not exist).*\n"
 """restic 0.14 spends 45 s on a lock that another process removes after it has been listed."""
 _FUTILE_OR_VANISHED: Final = re.compile(_FUTILE_RETRY.pattern + f"|{_VANISHED_LOCK}".encode())
@@ -83,6 +88,7 @@ class Restic:
         self.uses_cache = True
         self.warnings = ""  # the error output of the last successful call
         self._ignored: Sequence[Holder] = ()  # whose locks a read has not waited for
+        self._process: trio.Process | None = None  # the last one started
 
     @property
     def directory(self) -> Path | None:
@@ -131,6 +137,13 @@ class Restic:
             self._notify(f"waiting for a lock on {self.name}{held and f', held by {held}'}")
             await trio.sleep(random.uniform(delay_seconds / 2, delay_seconds))
             delay_seconds = min(2 * delay_seconds, MAX_LOCK_DELAY_SECONDS)
+
+    async def written_bytes(self) -> int:
+        """Return what the running restic has written; 0 if none runs."""
+        if self._process is not None and self._process.returncode is None:
+            with contextlib.suppress(OSError):
+                return (await _read_and_written_bytes(self._process.pid))[1]
+        return 0
 
     async def _raise_sftp_error(self, what: str) -> None:
         try:
@@ -223,7 +236,7 @@ class Restic:
                     source = memfd_create("restic-input")
                     stack.callback(os.close, source)
                     os.pwrite(source, stdin, 0)
-                process = await trio.lowlevel.open_process(
+                process = self._process = await trio.lowlevel.open_process(
                     [program, *options, *arguments],
                     stdin=source,
                     stdout=stdout,
@@ -284,6 +297,11 @@ def _lower_priority(pid: int) -> None:
         Path(f"/proc/{pid}/oom_score_adj").write_text(str(OOM_SCORE_ADJUST))
 
 
+async def _read_and_written_bytes(pid: int) -> tuple[int, int]:
+    fields = (await trio.Path(f"/proc/{pid}/io").read_text()).split()
+    return int(fields[1]), int(fields[3])
+
+
 def _files_of(name: str, location: Location, node: str) -> TargetFiles:
     if location.url.startswith("s3:"):
         return S3Files(name, location, node)
@@ -320,7 +338,10 @@ class _Run:
                 await self._terminate()
         if self._input_error is not None:
             raise self._input_error
-        return code, bytes(self._output), self._errors.decode(errors="replace")
+        errors = self._errors.decode(errors="replace")
+        if not self._scope.cancel_called and re.search(_ONLY_METADATA_SKIPPED, errors):
+            code = 0
+        return code, bytes(self._output), errors
 
     async def _write_input(self, feed: Feed) -> None:
         pipe = self._process.stdin
@@ -355,12 +376,12 @@ class _Run:
                 self._scope.cancel()
 
     async def _abort_if_stalled(self) -> None:
-        counters, moved_bytes = trio.Path(f"/proc/{self._process.pid}/io"), 0
+        moved_bytes = 0
         with contextlib.suppress(OSError):
             while True:
                 await trio.sleep(STALL_SECONDS)
-                before, fields = moved_bytes, (await counters.read_text()).split()
-                moved_bytes = int(fields[1]) + int(fields[3])
+                before = moved_bytes
+                moved_bytes = sum(await _read_and_written_bytes(self._process.pid))
                 if moved_bytes < before + MIN_PROGRESS_BYTES:
                     self._errors += f"\nno progress for {STALL_SECONDS:g} s".encode()
                     self._scope.cancel()
