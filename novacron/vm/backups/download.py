@@ -7,6 +7,7 @@ but it tries each copy of a damaged chunk, so it has the last word. Both verify 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import re
 import stat
@@ -21,7 +22,7 @@ from novacron.system.system_calls import start_writeback
 from novacron.vm.backups.index import Index
 from novacron.vm.backups.messages import BackupDamagedError
 from novacron.vm.backups.repository import Repository
-from novacron.vm.errors import VmError
+from novacron.vm.errors import VmCapacityError, VmError
 from novacron.vm.storage.files import remove_directory_tree
 
 PROGRESS_INTERVAL_SECONDS: Final = 0.25
@@ -110,6 +111,10 @@ class Download:
             except VmError as exc:
                 failure = exc  # The nursery would wrap it in a group.
             nursery.cancel_scope.cancel()
+        if isinstance(failure, VmCapacityError) and str(path) in str(failure.why):
+            # The pool is full, so the advice to delete backups would be wrong.
+            number = errno.EDQUOT if "quota exceeded" in str(failure.why) else errno.ENOSPC
+            raise OSError(number, os.strerror(number), str(path)) from failure
         if failure is not None:
             raise failure
 

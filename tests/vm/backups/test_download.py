@@ -12,7 +12,7 @@ import trio
 from novacron.units import MIB
 from novacron.vm.backups.download import Download
 from novacron.vm.backups.messages import BackupDamagedError
-from novacron.vm.errors import VmCapacityError, VmUnavailableError
+from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.qemu_host import until
 from tests.vm.backups.repositories import damage_largest_pack, leave_lock, lock_files, shell
 from tests.vm.backups.vaults import begin, opened
@@ -126,10 +126,10 @@ async def test_a_restore_holds_a_lock_and_fails_if_interrupted(vault, pool, tmp_
 
 
 @pytest.mark.root("mounts a small file system")
-async def test_a_full_pool_is_an_error(vault, pool):
+async def test_a_full_pool_does_not_pass_for_a_full_target(vault, pool):
     await trio.run_process(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", pool])
     try:
-        with pytest.raises(VmCapacityError):
+        with pytest.raises(OSError, match="No space left"):
             await download(vault, pool)
     finally:
         await trio.run_process(["umount", "--lazy", pool])
