@@ -123,7 +123,8 @@ def _reset_and_flush(descriptor: int, created: os.stat_result) -> None:
     """restic has given the file the owner, mode and times of its snapshot."""
     now = os.fstat(descriptor)
     if (now.st_uid, now.st_gid) != (created.st_uid, created.st_gid):
-        with contextlib.suppress(PermissionError):  # A folder's group may not be the node's.
+        # A folder's group may not be the node's: EPERM, or EINVAL under PrivateUsers=.
+        with contextlib.suppress(OSError):
             os.fchown(descriptor, created.st_uid, created.st_gid)
     os.fchmod(descriptor, stat.S_IMODE(created.st_mode))
     os.utime(descriptor)

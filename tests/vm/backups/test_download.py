@@ -1,6 +1,7 @@
 """A file comes from `restic restore`, whose failures never pass for a file of the right size."""
 
 import contextlib
+import errno
 import os
 import signal
 import stat
@@ -95,6 +96,20 @@ async def test_a_refused_owner_is_no_failure_if_it_is_the_only_one(vault, pool, 
     else:
         with pytest.raises(VmUnavailableError):
             await download(vault, pool)
+
+
+@pytest.mark.root("gives a folder to another group")
+async def test_a_pools_group_that_the_sandbox_does_not_map_is_no_failure(vault, pool, monkeypatch):
+    refused = []
+
+    def refuse(descriptor, user, group):
+        refused.append(group)
+        raise OSError(errno.EINVAL, "Invalid argument")
+
+    os.chown(pool, -1, 65534)
+    pool.chmod(0o2700)
+    monkeypatch.setattr(os, "fchown", refuse)
+    assert (await download(vault, pool), refused) == (DATA, [65534])
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
