@@ -23,7 +23,7 @@ from novacron.vm.backups.index import Index
 from novacron.vm.backups.messages import BackupDamagedError
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmCapacityError, VmError
-from novacron.vm.storage.files import remove_directory_tree
+from novacron.vm.storage.pool import remove_unfinished_directory
 
 PROGRESS_INTERVAL_SECONDS: Final = 0.25
 _PLAIN_NAME: Final = r"\w[\w.-]*"
@@ -64,6 +64,8 @@ class Download:
             # restic ignores an error at close, as NFS reports it. This descriptor still gets it.
             async with await trio.open_file(restored, "xb", buffering=0) as file:
                 created = await trio.to_thread.run_sync(os.fstat, file.fileno())
+                # A snapshot could replace the file with a link, and have restic follow that.
+                await trio.Path(folder).chmod(0o500)
                 await self._watch(
                     restored, partial(self._repository.restore, self._index, self._name, folder)
                 )
@@ -71,10 +73,12 @@ class Download:
                 if not os.path.samestat(found, created) or found.st_size != self._size_bytes:
                     return False
                 await trio.to_thread.run_sync(_reset_and_flush, file.fileno(), created)
+            await trio.Path(folder).chmod(0o700)
             await trio.Path(restored).rename(path)
             return True
         finally:
-            await remove_directory_tree(folder)
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(remove_unfinished_directory, folder)
 
     async def _dump(self, path: Path) -> None:
         async with await trio.open_file(path, "xb", buffering=0) as file:

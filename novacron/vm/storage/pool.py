@@ -164,10 +164,19 @@ def remove_leftovers(pool: Pool) -> None:
             else:
                 own = not _NODE_PREFIX.match(entry.name)
             if own and entry.is_dir(follow_symlinks=False):
-                shutil.rmtree(entry.path, ignore_errors=True)
+                remove_unfinished_directory(Path(entry.path))
             elif own:
                 with contextlib.suppress(OSError):
                     os.unlink(entry.path)
+
+
+def remove_unfinished_directory(path: Path) -> None:
+    """Delete what can be deleted, also in the read-only folder of a restore. Blocks."""
+    for folder, _, _ in os.walk(path):
+        with contextlib.suppress(OSError):
+            if not os.access(folder, os.W_OK):
+                os.chmod(folder, 0o700)
+    shutil.rmtree(path, ignore_errors=True)
 
 
 def check_existing_pool_directories(pool: Pool) -> None:

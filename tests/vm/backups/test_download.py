@@ -5,8 +5,8 @@ import errno
 import os
 import signal
 import stat
+import sys
 
-import psutil
 import pytest
 import trio
 
@@ -19,6 +19,7 @@ from tests.vm.backups.repositories import damage_largest_pack, leave_lock, lock_
 from tests.vm.backups.vaults import begin, opened
 
 DATA = os.urandom(3 * MIB)
+POWERLESS = "setpriv --inh-caps=-all --bounding-set=-all"
 
 
 @pytest.fixture
@@ -86,6 +87,22 @@ async def test_the_lock_of_an_unknown_host_stops_no_download(vault, pool, tmp_pa
     assert await download(vault, pool) == DATA
 
 
+@pytest.mark.root("drops capabilities")
+async def test_restic_cannot_replace_the_file_and_a_crash_leaves_nothing(vault, pool, tmp_path):
+    left = tmp_path / "crashed/incoming/.restore"
+    left.mkdir(parents=True)
+    replace = f"{POWERLESS} ln -sf elsewhere {pool}/disk.partial/first.raw 2>/dev/null"
+    calls = on_restore(tmp_path, f"cp -a {pool}/disk.partial {left}; {replace} && exit 1")
+    assert (await download(vault, pool), calls()) == (DATA, ["restore"])
+    assert os.listdir(left) == ["disk.partial"]
+    script = (
+        "import pathlib, sys; from novacron.vm.storage import pool;"
+        "pool.remove_leftovers(pool.Pool('local', pathlib.Path(sys.argv[1])))"
+    )
+    await trio.run_process([*POWERLESS.split(), sys.executable, "-c", script, left.parents[1]])
+    assert not left.exists()
+
+
 @pytest.mark.parametrize("count", [1, 2])
 async def test_a_refused_owner_is_no_failure_if_it_is_the_only_one(vault, pool, tmp_path, count):
     said = "ignoring error for /first.raw: Lchown: lchown first.raw: operation not permitted"
@@ -133,8 +150,7 @@ async def test_a_restore_holds_a_lock_and_fails_if_interrupted(vault, pool, tmp_
         await until(is_reading)
         await until(lambda: any(done))
         assert lock_files(tmp_path / "vault")
-        [process] = [one for one in psutil.Process().children() if one.name() == "restic"]
-        process.send_signal(number)
+        vault._restic._process.send_signal(number)
     os.close(*writers)
     assert max(done) < len(DATA)
     assert os.listdir(pool) == []
