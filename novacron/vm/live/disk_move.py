@@ -22,7 +22,15 @@ from novacron.vm.live import disk_setup, hot_plug, memory_file, overlays
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import block_jobs, block_nodes, files, job_exports, missed_writes, qemu_img
+from novacron.vm.storage import (
+    block_jobs,
+    block_nodes,
+    files,
+    job_exports,
+    missed_writes,
+    qemu_img,
+    whole_tables,
+)
 from novacron.vm.storage.driver import BackingFile
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -50,7 +58,8 @@ def _spell_out_chain(node: dict[str, Any], files: list[BackingFile]) -> None:
     No option overrides an external data file, so the check of the chain refuses those.
     """
     for file in files:
-        node["backing"] = {"driver": file.format, "file": {"driver": "file", "filename": file.path}}
+        below = {"driver": file.format, "file": {"driver": "file", "filename": file.path}}
+        node["backing"] = node.get("backing", {}) | below
         node = node["backing"]
     if node["driver"] == "qcow2":
         node["backing"] = None
@@ -59,6 +68,9 @@ def _spell_out_chain(node: dict[str, Any], files: list[BackingFile]) -> None:
 async def copy_stopped(pools: Pools, old: Disk, new: Disk, progress: Progress) -> None:
     source, target = driver_for(pools, old.pool), driver_for(pools, new.pool)
     ours, theirs = source.blockdev(old.file), target.blockdev(new.file)
+    for driver, disk, node in ((source, old, ours), (target, new, theirs)):
+        if driver.capabilities.qcow2_files:
+            node |= await whole_tables.options_of(driver.pool.path_of(disk.file))
     _spell_out_chain(ours, await source.backing_files(old.file))
     # A copy to or from Ceph needs the network. No QEMU runs that could change the checked chain.
     sandbox = None

@@ -29,6 +29,7 @@ from novacron.vm.storage import bitmaps, block_nodes, files, nbd, qemu_img, volu
 from novacron.vm.storage.disk_scan import HoleFinder
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.table_cache import CLUSTER_BYTES
 
 NODE_PREFIX: Final = "past-"  # also the prefix of jobs and exports
 CHANGED_BITMAP: Final = "changed"
@@ -221,6 +222,8 @@ async def _add_scratch_file(
         "node-name": _scratch_node_name(disk),
         "backing": node,
         "cache": {"no-flush": True},
+        # With slices of its tables, a pass over a large disk takes sixteen times the lookups.
+        "l2-cache-entry-size": CLUSTER_BYTES,
         "file": {"driver": "file", "filename": path, **await guest.passed_files.options(path)},
     }
     await guest.execute("blockdev-add", scratch, within=IO_TIMEOUT_SECONDS)

@@ -1,4 +1,4 @@
-"""An NBD client for one request at a time, and qemu-nbd as a child process."""
+"""An NBD client for one call at a time, and qemu-nbd as a child process."""
 
 from __future__ import annotations
 
@@ -31,6 +31,8 @@ FLUSH_TIMEOUT_SECONDS: Final = 3600.0  # the page cache may hold tens of GiB of 
 OPEN_TIMEOUT_SECONDS: Final = 150.0  # to start, open a long chain and load its bitmaps
 EXIT_SECONDS: Final = 0.2
 MAX_COMPLAINT_BYTES: Final = 400
+MIN_WINDOW_BYTES: Final = 3 * GIB  # Only a pass over a whole disk asks about so much at once.
+WINDOWS_AHEAD: Final = 32  # Their tables fit into QEMU's cache, and the replies into the socket.
 
 _GREETING: Final = struct.Struct(">8s8sH")
 _OPTION: Final = struct.Struct(">8sII")
@@ -42,7 +44,8 @@ _FIXED_NEWSTYLE, _ACKNOWLEDGED, _REFUSED = 1, 1, 1 << 31
 _GO, _STRUCTURED, _SET_CONTEXT = 7, 8, 10
 _INFO, _INFO_EXPORT = 3, bytes(2)
 _READ, _WRITE, _FLUSH, _CACHE, _WRITE_ZEROES, _BLOCK_STATUS = 0, 1, 3, 5, 6, 7
-_UNFRAGMENTED, _LAST_CHUNK, _ERROR_CHUNK = 4, 1, 1 << 15
+_UNFRAGMENTED, _ONE_EXTENT = 4, 8
+_LAST_CHUNK, _STATUS_CHUNK, _ERROR_CHUNK = 1, 5, 1 << 15
 
 
 class Extent(Record):
@@ -57,6 +60,9 @@ class Export:
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self.size_bytes = 0
+        self._next_window = (0, 0)
+        self._ahead: dict[int, Extent | None] = {}
+        """By their offsets, the next windows of a pass: their only extent, or None."""
 
     def fileno(self) -> int:
         """Return the socket, on which C may send requests between two calls."""
@@ -101,15 +107,47 @@ class Export:
         await self._send_nbd_request(_FLUSH, 0, 0)
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
-        """Return the block status extents of a range of less than 4 GiB."""
+        """Return the block status extents of a range of less than 4 GiB.
+
+        In a pass over consecutive windows of one length, of at least ``MIN_WINDOW_BYTES``, the
+        status may be from an earlier call of that pass: 8 TiB would take 2,048 round trips.
+        """
         found = []
         end = offset + length
+        if length >= MIN_WINDOW_BYTES:
+            if (offset, length) != self._next_window:
+                self._ahead.clear()
+            elif offset not in self._ahead:
+                await self._ask_ahead(offset, length)
+            self._next_window = end, length
+            if (whole := self._ahead.pop(offset, None)) is not None:
+                return [whole]
         while offset < end:
             payload = await self._send_nbd_request(_BLOCK_STATUS, offset, end - offset)
             for size, flags in struct.iter_unpack(">II", payload[4:]):
                 found.append(Extent(offset, min(size, end - offset), flags))
                 offset += size
         return found
+
+    async def _ask_ahead(self, start: int, length: int) -> None:
+        """Ask at once for the first extent of each of the next windows."""
+        offsets = range(start, self.size_bytes - length + 1, length)[:WINDOWS_AHEAD]
+        requests = (
+            _REQUEST.pack(_REQUEST_MAGIC, _ONE_EXTENT, _BLOCK_STATUS, offset, offset, length)
+            for offset in offsets
+        )
+        found: dict[int, Extent | None] = dict.fromkeys(offsets)
+        unanswered, replies = len(offsets), _Buffered(self._stream)
+        with trio.fail_after(REQUEST_TIMEOUT_SECONDS) as scope:
+            await self._stream.send_all(b"".join(requests))
+            while unanswered:
+                offset, kind, payload, is_last = await _receive_chunk(replies)
+                if kind == _STATUS_CHUNK:
+                    size, flags = struct.unpack_from(">II", payload, 4)
+                    found[offset] = Extent(offset, length, flags) if size >= length else None
+                unanswered -= is_last
+                scope.deadline = trio.current_time() + REQUEST_TIMEOUT_SECONDS
+        self._ahead = found
 
     async def _negotiate_nbd_option(self, option: int, data: bytes) -> None:
         await self._stream.send_all(_OPTION.pack(b"IHAVEOPT", option, len(data)) + data)
@@ -127,25 +165,50 @@ class Export:
         self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
     ) -> bytes:
         stream, found = self._stream, b""
+        if command in (_WRITE, _WRITE_ZEROES, _CACHE) and offset + length > self._next_window[0]:
+            self._ahead.clear()
         with trio.fail_after(
             FLUSH_TIMEOUT_SECONDS if command == _FLUSH else REQUEST_TIMEOUT_SECONDS
         ):
             head = _REQUEST.pack(_REQUEST_MAGIC, flags, command, 0, offset, length)
             await stream.send_all(head + data)
             while True:
-                magic, marks, kind, _ = _REPLY.unpack(await receive_exactly(stream, _REPLY.size))
-                if magic == _SIMPLE_MAGIC:
-                    # A simple reply has its errno where a structured chunk has its type.
-                    if kind:
-                        raise server_error(os.strerror(kind))
-                    return found
-                size = int.from_bytes(await receive_exactly(stream, 4))
-                payload = await receive_exactly(stream, size)
-                if kind & _ERROR_CHUNK:
-                    raise server_error(os.strerror(int.from_bytes(payload[:4])))
+                _, _, payload, is_last = await _receive_chunk(stream)
                 found = payload or found
-                if marks & _LAST_CHUNK:
+                if is_last:
                     return found
+
+
+class _Buffered(trio.abc.ReceiveStream):
+    """Receives many small replies at once. It must be read to the end of the last that is due."""
+
+    def __init__(self, stream: trio.abc.ReceiveStream) -> None:
+        self._stream = stream
+        self._received = b""
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        received = self._received or bytes(await self._stream.receive_some())
+        piece = received[:max_bytes]
+        self._received = received[len(piece) :]
+        return piece
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()
+
+
+async def _receive_chunk(stream: trio.abc.ReceiveStream) -> tuple[int, int, bytes, bool]:
+    """Return a chunk's handle, type and payload, and whether it ends its reply."""
+    magic, marks, kind, handle = _REPLY.unpack(await receive_exactly(stream, _REPLY.size))
+    if magic == _SIMPLE_MAGIC:
+        # A simple reply has its errno where a structured chunk has its type.
+        if kind:
+            raise server_error(os.strerror(kind))
+        return handle, 0, b"", True
+    size = int.from_bytes(await receive_exactly(stream, 4))
+    payload = await receive_exactly(stream, size)
+    if kind & _ERROR_CHUNK:
+        raise server_error(os.strerror(int.from_bytes(payload[:4])))
+    return handle, kind, payload, bool(marks & _LAST_CHUNK)
 
 
 def _encode_length_prefixed(text: str) -> bytes:

@@ -31,6 +31,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
+from novacron.vm.storage import whole_tables
 from novacron.vm.storage.pool import Pool
 
 PROGRAM = "qemu-img"
@@ -390,6 +391,8 @@ async def convert(
     sandbox: Sandbox | None,
 ) -> None:
     """Flatten *source* and its backing chain into one qcow2 file, *compressed* with zstd."""
+    if format == "qcow2" and isinstance(source, Path):
+        source = await whole_tables.name_of(source)
 
     async def convert_with(*options: str) -> None:
         await run(
@@ -461,7 +464,7 @@ async def commit(
         "-d",
         "-f",
         "qcow2",
-        path,
+        await whole_tables.name_of(path),
         what=what,
         stall_seconds=COPY_STALL_SECONDS,
         progress=progress,

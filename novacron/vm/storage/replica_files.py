@@ -16,7 +16,7 @@ import trio
 
 from novacron.durable import make_directory
 from novacron.vm.spec import Disk
-from novacron.vm.storage import files, nbd, qcow2, qemu_img
+from novacron.vm.storage import files, nbd, qcow2, qemu_img, whole_tables
 from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
@@ -104,8 +104,9 @@ async def writing(
     """Open, over NBD, the overlay that receives one replication round of *disk*."""
     path = await _create_overlay(pools, id, disk, from_scratch=from_scratch)
     sandbox = qemu_img.Sandbox.around(pools.get(disk.pool), path)
+    name = await whole_tables.name_of(path)
     async with nbd.open_qcow2(
-        str(path), "--discard=unmap", "--cache=writeback", what=ACTION, sandbox=sandbox
+        name, "--discard=unmap", "--cache=writeback", what=ACTION, sandbox=sandbox
     ) as export:
         yield export
 

@@ -16,7 +16,16 @@ import trio
 from novacron.durable import fsync_directory
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image, Vm
-from novacron.vm.storage import bitmaps, block_jobs, block_nodes, files, nbd, qcow2, qemu_img
+from novacron.vm.storage import (
+    bitmaps,
+    block_jobs,
+    block_nodes,
+    files,
+    nbd,
+    qcow2,
+    qemu_img,
+    whole_tables,
+)
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
 from novacron.vm.storage.directory import (
@@ -186,7 +195,7 @@ class DirectoryDriver(PoolDriver):
         names = [link.name for link in links]
         base = chains.resolve_backing(names[-1], links[-1].header.backing)
         size = await files.used_bytes(self.pool, [*names, base] if base else names)
-        return str(self.pool.path_of(name)), size
+        return await whole_tables.name_of(self.pool.path_of(name)), size
 
     async def resize(self, name: str, size_bytes: int, guest: RunningVm | None = None) -> int:
         what, path = "resize the disk", self.pool.path_of(name)
@@ -414,14 +423,17 @@ class DirectoryDriver(PoolDriver):
                 self.pool, self.pool.path_of(current), self.pool.path_of(overlay)
             )
 
-    def open_export(
-        self, name: str, bitmap: str = ""
-    ) -> contextlib.AbstractAsyncContextManager[nbd.Export]:
-        file = "json:" + json.dumps({"force-share": True, "file": self.blockdev(name)["file"]})
-        sandbox = Sandbox.of_volume(self.pool, name)
-        return nbd.open_qcow2(
-            file, "--read-only", bitmap=bitmap, what="read a disk", sandbox=sandbox
+    @contextlib.asynccontextmanager
+    async def open_export(self, name: str, bitmap: str = "") -> AsyncIterator[nbd.Export]:
+        options = {"force-share": True, "file": self.blockdev(name)["file"]}
+        file = "json:" + json.dumps(
+            options | await whole_tables.options_of(self.pool.path_of(name))
         )
+        sandbox = Sandbox.of_volume(self.pool, name)
+        async with nbd.open_qcow2(
+            file, "--read-only", bitmap=bitmap, what="read a disk", sandbox=sandbox
+        ) as export:
+            yield export
 
     async def data_bytes(self, name: str) -> int:
         with files.translate_pool_os_errors(self.pool):

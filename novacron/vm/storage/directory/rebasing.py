@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from novacron.units import GIB, MIB
-from novacron.vm.storage import disk_ranges, nbd, qcow2, qemu_img
+from novacron.vm.storage import disk_ranges, nbd, qcow2, qemu_img, whole_tables
 from novacron.vm.storage.pool import sync
 from novacron.vm.storage.qemu_img import Progress, Sandbox
 
@@ -41,8 +41,12 @@ async def drop_backing_files(
     files += [(backing, format)] if backing else []
 
     @contextlib.asynccontextmanager
-    async def opened(file: Path, context: str, *options: str) -> AsyncIterator[nbd.Export]:
-        async with nbd.serve_file(str(file), options, what, sandbox, closes_file=True) as server:
+    async def opened(
+        file: Path, kind: str, context: str, *options: str
+    ) -> AsyncIterator[nbd.Export]:
+        name = await whole_tables.name_of(file) if kind == "qcow2" else str(file)
+        options = (f"--format={kind}", *options)
+        async with nbd.serve_file(name, options, what, sandbox, closes_file=True) as server:
             stream = trio.SocketStream(trio.socket.from_stdlib_socket(server))
             yield await nbd.Export.open(stream, "", context)
 
@@ -50,12 +54,12 @@ async def drop_backing_files(
         async with contextlib.AsyncExitStack() as stack:
             old_and_new = [
                 await stack.enter_async_context(
-                    opened(path.parent / name, nbd.ALLOCATION, f"--format={kind}", "--read-only")
+                    opened(path.parent / name, kind, nbd.ALLOCATION, "--read-only")
                 )
                 for name, kind in files
             ]
-            options = ("--format=qcow2", "--cache=writeback", "--allocation-depth")
-            top = await stack.enter_async_context(opened(path, nbd.DEPTH, *options))
+            options = ("--cache=writeback", "--allocation-depth")
+            top = await stack.enter_async_context(opened(path, "qcow2", nbd.DEPTH, *options))
             await _copy_up(top, count, old_and_new, progress)
     await qemu_img.rebase(path, backing, format=format, what=what, sandbox=sandbox)
     await trio.to_thread.run_sync(sync, path)
