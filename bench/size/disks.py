@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from bench.harness import BenchError
@@ -12,6 +12,7 @@ from bench.lab.netns import LabError, run
 from bench.size.writer import AREA, CLUSTER_BYTES, SECTOR_BYTES, check_writes
 from bench.vm.migration.scale import library_blocks
 from novacron.units import KIB
+from novacron.vm.storage import qcow2
 
 TIMEOUT_SECONDS = 3600
 CHANGED_ONE_IN = 16
@@ -73,15 +74,16 @@ class Disk:
     def _write(self, file: Path, prefix: str, length: int, commands: str = "") -> None:
         for number, offset in enumerate(offsets_of(self.size_bytes, self._pieces.count)):
             commands += f"write -q -s {prefix}{number} {offset} {length}\n"
-        program = ["env", "-C", str(self._pieces.folder), "qemu-io", "-t", "unsafe", "-f", "qcow2"]
+        program = ["env", "-C", str(self._pieces.folder), "qemu-io", "-t", "unsafe"]
         for target in (file, self._expected):
-            run([*program, str(target)], text=commands, timeout=TIMEOUT_SECONDS)
+            run([*program, _name(_options(target))], text=commands, timeout=TIMEOUT_SECONDS)
 
     def verify(self, file: Path, what: str) -> None:
         """Raise BenchError unless *file*, which may be in use, has the pieces and nothing else."""
-        masked = "json:" + json.dumps(_options(self._mask) | {"backing": _options(file)})
+        masked = _name(_options(self._mask) | {"backing": _options(file)})
+        expected = _name(_options(self._expected))
         try:
-            run(["qemu-img", "compare", "-U", str(self._expected), masked], timeout=TIMEOUT_SECONDS)
+            run(["qemu-img", "compare", "-U", expected, masked], timeout=TIMEOUT_SECONDS)
         except LabError as exc:
             raise BenchError(f"the disk differs after {what}: {exc}") from exc
 
@@ -89,11 +91,22 @@ class Disk:
         """Raise BenchError unless *file*, a whole disk, has the first *marks* writes of the guest."""
         copy = self._expected.with_suffix(".area")
         part = {"driver": "raw", "file": _options(file), "offset": AREA.start, "size": len(AREA)}
-        area = "json:" + json.dumps(part)
+        area = _name(part)
         run(["qemu-img", "convert", "-U", "-O", "raw", area, str(copy)], timeout=TIMEOUT_SECONDS)
         check_writes(copy, marks)
         copy.unlink()
 
 
 def _options(file: Path) -> dict[str, object]:
-    return {"driver": "qcow2", "file": {"driver": "file", "filename": str(file)}}
+    return {"driver": "qcow2", "file": {"driver": "file", "filename": str(file)}} | _tables(file)
+
+
+def _tables(file: Path) -> dict[str, object]:
+    """Have QEMU read whole tables, with which it passes over 8 TiB in a fraction of the time."""
+    header = qcow2.read_header(file)
+    below = {"backing": _tables(file.parent / header.backing)} if header.backing else {}
+    return {"l2-cache-entry-size": header.cluster_bytes, **below}
+
+
+def _name(options: Mapping[str, object]) -> str:
+    return "json:" + json.dumps(options)
