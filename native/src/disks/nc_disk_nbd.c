@@ -114,8 +114,11 @@ int nc_nbd_zero(struct nc_disk_socket nbd, uint64_t offset, uint32_t length, str
 
         if (code == NC_ERR_OK && extent == 0)
             code = invalid_reply(err);
-        if (code == NC_ERR_OK && !(load_be(state, 4) & STATE_ZERO))
+        if (code == NC_ERR_OK && !(load_be(state, 4) & STATE_ZERO)) {
+            /* Each request has a deadline. */
+            extent = (uint32_t)at_most(extent, NC_REPLICA_MAX_ZERO_BYTES);
             code = request(nbd, CMD_WRITE_ZEROES, 0, offset, extent, NULL, NULL, err);
+        }
         if (code != NC_ERR_OK)
             return code;
         offset += extent;

@@ -200,9 +200,40 @@ static int send_digests(struct nc_replica *replica, struct nc_disk_socket disk, 
     return nc_disk_write(replica->wire, replica->digests, digest_bytes(length), err);
 }
 
+/* Adjacent frames of zeros that are yet to be applied. One request asks about them all, since most
+ * are holes at this end too. */
+struct zeros {
+    uint8_t disk;
+    uint64_t offset;
+    uint32_t length;
+};
+
+static bool extend_zeros(struct zeros *zeros, uint8_t disk, uint64_t offset, uint32_t length)
+{
+    if (disk != zeros->disk || offset != zeros->offset + zeros->length ||
+        length > UINT32_MAX - zeros->length)
+        return false;
+    zeros->length += length;
+    return true;
+}
+
+static int apply_zeros(const struct nc_replica *replica, const int *nbds, struct zeros *zeros,
+                       struct nc_err *err)
+{
+    uint32_t length = zeros->length;
+    struct nc_disk_socket disk;
+
+    if (length == 0)
+        return NC_ERR_OK;
+    disk = (struct nc_disk_socket){nbds[zeros->disk], replica->wire.timeout_ms};
+    zeros->length = 0;
+    return nc_nbd_zero(disk, zeros->offset, length, err);
+}
+
 int nc_replica_receive(struct nc_replica *replica, const int *nbds, size_t count,
                        uint64_t pause_bytes, int *ret_disk, struct nc_err *err)
 {
+    struct zeros zeros = {0};
     uint64_t written = 0;
     int code;
 
@@ -216,22 +247,26 @@ int nc_replica_receive(struct nc_replica *replica, const int *nbds, size_t count
             break;
         *ret_disk = frame[0] == END ? -1 : frame[1];
         if (frame[0] == END)
-            break;
+            return apply_zeros(replica, nbds, &zeros, err);
         offset = load_be(frame + 2, 8);
         length = (uint32_t)load_be(frame + 10, 4);
         if ((frame[0] != DATA && frame[0] != ZEROES && frame[0] != COMPARE) || frame[1] >= count ||
             !is_valid_length(frame[0] == ZEROES, length))
             return nc_err_set(err, NC_ERR_PROTOCOL, 0,
                               "the peer sent an invalid replication frame");
+        if (frame[0] == ZEROES && extend_zeros(&zeros, frame[1], offset, length))
+            continue;
+        if ((code = apply_zeros(replica, nbds, &zeros, err)) != NC_ERR_OK)
+            break;
         disk = (struct nc_disk_socket){nbds[frame[1]], replica->wire.timeout_ms};
         if (frame[0] == COMPARE) {
             code = send_digests(replica, disk, offset, length, err);
         } else if (frame[0] == ZEROES) {
-            code = nc_nbd_zero(disk, offset, length, err);
+            zeros = (struct zeros){frame[1], offset, length};
         } else if ((code = nc_disk_read(replica->wire, replica->data, length, err)) == NC_ERR_OK) {
             code = nc_nbd_write(disk, offset, length, replica->data, err);
             written += length;
         }
     } while (code == NC_ERR_OK && written < pause_bytes);
-    return code;
+    return code != NC_ERR_OK ? code : apply_zeros(replica, nbds, &zeros, err);
 }

@@ -6,6 +6,7 @@ import errno
 import fcntl
 import os
 import struct
+from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
@@ -21,6 +22,11 @@ _BACKING_FIELDS = struct.Struct(">QI")
 _BACKING_FIELDS_OFFSET = 8
 _EXTENSION = struct.Struct(">II")
 _BACKING_FORMAT_EXTENSION = 0xE2792ACA
+_BITMAPS_EXTENSION = 0x23852875
+_BITMAP_DIRECTORY = struct.Struct(">I4xQQ")  # entries, bytes and offset
+_BITMAP_ENTRY = struct.Struct(">12xI2xHI")  # flags, and the lengths of the name and of extra data
+_BITMAP_AUTO = 2
+_MAX_DIRECTORY_BYTES = 64 * MIB
 _DATA_FILE, _EXTENDED_L2 = 4, 16
 _OFFSET_MASK = 0x00FF_FFFF_FFFF_FE00
 _COMPRESSED, _ZERO = 1 << 62, 1
@@ -84,11 +90,41 @@ def parse_header(file: BinaryIO, path: Path) -> Qcow2Header:
     return Qcow2Header(size, backing, format, offset, 1 << bits, l1_offset, l1_entries, features)
 
 
-def has_bitmaps(path: Path) -> bool:
-    """Return whether a qcow2 file stores dirty bitmaps: bit 0 of version 3's autoclear features."""
+def stored_bitmaps(path: Path) -> dict[str, bool]:
+    """Return a qcow2 file's dirty bitmaps, and whether each is enabled and not marked as in use.
+
+    ``qemu-img info`` would load them all, 16 MiB each for 8 TiB. Raises as :func:`read_header`.
+    """
     with open(path, "rb") as file:
-        head = file.read(96)
-    return int.from_bytes(head[4:8]) >= 3 and bool(int.from_bytes(head[88:]) & 1)
+        head = os.pread(file.fileno(), 4096, 0)
+        # Bit 0 of the autoclear features: a program that does not know bitmaps clears it.
+        if int.from_bytes(head[4:8]) < 3 or not int.from_bytes(head[88:96]) & 1:
+            return {}
+        try:
+            return dict(_bitmap_entries(file, parse_header(file, path).cluster_bytes))
+        except (struct.error, ValueError, OverflowError):
+            raise VmInvalidError(
+                f"cannot read the disk file {path}",
+                why="the qcow2 bitmap directory is corrupt",
+                remedy="restore the file from a backup; `novacron pool check` names the VM",
+            ) from None
+
+
+def _bitmap_entries(file: BinaryIO, cluster_bytes: int) -> Iterator[tuple[str, bool]]:
+    head = os.pread(file.fileno(), cluster_bytes, 0)
+    at = int.from_bytes(head[100:104])
+    while (extension := _EXTENSION.unpack_from(head, at))[0] != _BITMAPS_EXTENSION:
+        if extension[0] == 0:
+            return
+        at += _EXTENSION.size + -(-extension[1] // 8) * 8
+    count, size_bytes, offset = _BITMAP_DIRECTORY.unpack_from(head, at + _EXTENSION.size)
+    directory, at = os.pread(file.fileno(), min(size_bytes, _MAX_DIRECTORY_BYTES), offset), 0
+    for _ in range(count):
+        flags, name_bytes, extra_bytes = _BITMAP_ENTRY.unpack_from(directory, at)
+        at += _BITMAP_ENTRY.size + extra_bytes
+        (name,) = struct.unpack_from(f"{name_bytes}s", directory, at)
+        yield name.decode(errors="replace"), flags == _BITMAP_AUTO
+        at = -(-(at + name_bytes) // 8) * 8
 
 
 def strip_backing_prefix(path: Path, prefix: str) -> bool:

@@ -16,6 +16,7 @@ import signal
 import subprocess
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Literal
 
 import trio
 
@@ -418,13 +419,14 @@ async def copy_into(
     target: str,
     format: str,
     progress: Progress | None = None,
+    cache: Literal["writeback", "unsafe"] = "writeback",
     *,
     sandbox: Sandbox | None,
 ) -> None:
-    """Copy a disk into the new, empty *target*, and flush it."""
+    """Copy a disk into the new, empty *target*, and flush it unless *cache* is ``unsafe``."""
     order = ["-W"] if format == "raw" else []  # Writes out of order would fragment a qcow2 file.
     await run(
-        "convert", "-n", "--target-is-zero", "-t", "writeback", *order,
+        "convert", "-n", "--target-is-zero", "-t", cache, *order,
         "-f", source_format, "-O", format, source, target,
         what="copy a disk", stall_seconds=COPY_STALL_SECONDS, progress=progress, sandbox=sandbox,
     )  # fmt: skip

@@ -90,6 +90,27 @@ async def test_a_round_fails_unless_all_is_written(tmp_path, frame, error):
             await blocks.receive(far, [replica], None)
 
 
+async def test_adjacent_zeros_are_applied_to_their_own_disk_and_in_order(tmp_path):
+    size_bytes, (near, far) = 8 * GIB, wires()
+    frames = [(b"Z", 0, gib * GIB, GIB) for gib in range(5)]
+    frames += [(b"Z", 1, 5 * GIB, GIB), (b"D", 1, 5 * GIB, 1), (b"Z", 0, 6 * GIB, GIB)]
+    async with (
+        near,
+        far,
+        new_disk(tmp_path / "a", size_bytes=size_bytes) as first,
+        new_disk(tmp_path / "b", size_bytes=size_bytes) as second,
+    ):
+        disks, offsets = [first, second], range(0, size_bytes, GIB)
+        for disk in disks:
+            for offset in offsets:
+                await disk.write(offset, b"o")
+        for frame in [*frames, (b"E", 0, 0, 0)]:
+            await near.send_all(struct.pack(">cBQI", *frame) + b"n" * (frame[0] == b"D"))
+        await blocks.receive(far, disks, None)
+        found = [b"".join([await disk.read(offset, 1) for offset in offsets]) for disk in disks]
+    assert found == [b"\0\0\0\0\0o\0o", b"ooooonoo"]
+
+
 @pytest.mark.slow
 async def test_holes_travel_in_few_batches_and_are_never_read(tmp_path, monkeypatch):
     size_bytes, batches = 1024 * GIB, []

@@ -400,7 +400,7 @@ class DirectoryDriver(PoolDriver):
         if guest is not None:
             return await bitmaps.usable(guest, await self.require_node(guest, name))
         with files.translate_pool_os_errors(self.pool):
-            return await stored_bitmaps.usable(self.pool, self.pool.path_of(name))
+            return await stored_bitmaps.usable(self.pool.path_of(name))
 
     async def add_bitmap(self, name: str, bitmap: str, guest: RunningVm | None = None) -> None:
         if guest is not None:

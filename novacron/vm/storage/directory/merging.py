@@ -237,7 +237,7 @@ class OverlayMerger:
         """Write an overlay into its backing file with qemu-img; no QEMU has them open."""
         lower, upper = (self._pool.path_of(name) for name in merge)
         await prepare_chain(self._pool, merge.upper)
-        await stored_bitmaps.remove_all(self._pool, lower)
+        await stored_bitmaps.prepare_commit(self._pool, upper, lower)
         await qemu_img.commit(
             upper, what=ACTION, progress=self._progress, sandbox=self._sandbox(merge)
         )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 from pathlib import Path
 
@@ -22,20 +21,14 @@ async def _run(pool: Pool, path: Path, *arguments: str | Path) -> str:
     return await qemu_img.run(*arguments, what=ACTION, sandbox=qemu_img.Sandbox.around(pool, path))
 
 
-async def _list(pool: Pool, path: Path) -> dict[str, bool]:
+async def _list(path: Path) -> dict[str, bool]:
     """Return whether each bitmap is usable. A QEMU that was killed leaves them marked in-use."""
-    if not await trio.to_thread.run_sync(qcow2.has_bitmaps, path):
-        return {}
-    text = await _run(pool, path, "info", "-U", "--output=json", "-f", "qcow2", path)
-    return {
-        one["name"]: one["flags"] == ["auto"]
-        for one in json.loads(text)["format-specific"]["data"].get("bitmaps", ())
-        if one["name"].startswith(PREFIXES)
-    }
+    found = await trio.to_thread.run_sync(qcow2.stored_bitmaps, path)
+    return {name: is_usable for name, is_usable in found.items() if name.startswith(PREFIXES)}
 
 
-async def usable(pool: Pool, path: Path) -> set[str]:
-    return {name for name, is_usable in (await _list(pool, path)).items() if is_usable}
+async def usable(path: Path) -> set[str]:
+    return {name for name, is_usable in (await _list(path)).items() if is_usable}
 
 
 async def add(pool: Pool, path: Path, name: str, *steps: str | Path) -> None:
@@ -52,19 +45,30 @@ async def remove(pool: Pool, path: Path, name: str) -> None:
 
 async def remove_unusable(pool: Pool, path: Path) -> None:
     """QEMU refuses to resize a file that has an inconsistent bitmap."""
-    for name, is_usable in (await _list(pool, path)).items():
+    for name, is_usable in (await _list(path)).items():
         if not is_usable:
             await remove(pool, path, name)
 
 
-async def remove_all(pool: Pool, path: Path) -> None:
-    for name in await _list(pool, path):
-        await remove(pool, path, name)
+async def prepare_commit(pool: Pool, upper: Path, lower: Path) -> None:
+    """Remove the bitmaps of *lower* that a commit of *upper* does not turn into those of *upper*.
+
+    One that both have began before *upper* did, and goes on to record what the commit writes. To
+    remove it and copy it back would load all bitmaps of both files once more for each.
+    """
+    sizes = {
+        (await trio.to_thread.run_sync(qcow2.read_header, one)).size_bytes for one in (upper, lower)
+    }
+    kept = await usable(upper) if len(sizes) == 1 else set()
+    for name, is_usable in (await _list(lower)).items():
+        if not (is_usable and name in kept):
+            await remove(pool, lower, name)
 
 
 async def copy(pool: Pool, source: Path, target: Path) -> None:
-    """Copy the usable bitmaps to *target* beside it, which has the same content and no bitmaps."""
-    for name in sorted(await usable(pool, source)):
+    """Copy the usable bitmaps that it lacks to *target* beside it, which has the same content."""
+    await remove_unusable(pool, target)
+    for name in sorted(await usable(source) - await usable(target)):
         # If the merge fails, the bitmap stays disabled and so is never used.
         merge = ("--merge", name, "-b", source, "-F", "qcow2")
         await add(pool, target, name, "--disable", *merge, "--enable")
