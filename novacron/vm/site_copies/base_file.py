@@ -23,7 +23,8 @@ from novacron.vm.backups.qcow2_stream import CLUSTER_BITS, L2_ENTRIES, REFCOUNTS
 from novacron.vm.site_copies.clusters import CLUSTER_BYTES, ZERO_BLOCK, cluster_count
 
 _HEADER: Final = struct.Struct(">4sIQIIQIIQQI36xII")
-_COPIED: Final = 1 << 63
+_COPIED, _ZEROS = 1 << 63, 1
+_QUICKLY_WALKED_CLUSTERS: Final = 1 << 18  # 16 GiB
 _MODE: Final = 0o640
 _LINKED_MODE: Final = 0o440
 """Under whatever name, QEMU is not given write access to a hard link with this mode."""
@@ -122,6 +123,10 @@ class BaseFile:
                 l2[places] = offsets.astype(numpy.uint64) | numpy.uint64(_COPIED)
                 self._put(end * CLUSTER_BYTES, l2.tobytes())
                 l1[number], end = end * CLUSTER_BYTES | _COPIED, end + 1
+        for number in range(self._tables_to_fill(count, taken)):
+            if not l1[number]:
+                l1[number], end = end * CLUSTER_BYTES | _COPIED, end + 1
+            self._fill_table(number, int(l1[number]) ^ _COPIED, taken)
         l1_at, table_at = end, end + cluster_count(l1.nbytes)
         self._put(l1_at * CLUSTER_BYTES, l1.tobytes())
         # Refcounts count their own clusters too, so there is room for a few more blocks.
@@ -140,12 +145,36 @@ class BaseFile:
         )
         self._put(0, header)
 
+    def _tables_to_fill(self, count: int, taken: _TakenClusters) -> int:
+        """Return how many of the first L2 tables get a cluster for every entry.
+
+        At its first question about the file's holes, which a guest's write can cause, QEMU walks
+        the refcounts until it has met a ninth more clusters than the file occupies
+        (``qcow2_detect_metadata_preallocation``). For a sparse 8 TiB it would stand still for 10 s.
+        """
+        occupied = cluster_count(os.fstat(self._file).st_blocks * 512) + len(taken)
+        tables = occupied * 5 // 4 // L2_ENTRIES + 2
+        return tables if count > max(_QUICKLY_WALKED_CLUSTERS, 2 * tables * L2_ENTRIES) else 0
+
+    def _fill_table(self, number: int, position: int, taken: _TakenClusters) -> None:
+        """Give each unused entry its cluster, marked to read as zeros whatever that holds."""
+        stored = os.pread(self._file, CLUSTER_BYTES, position).ljust(CLUSTER_BYTES, b"\0")
+        l2 = numpy.frombuffer(stored, ">u8")
+        clusters = numpy.arange(L2_ENTRIES) + number * L2_ENTRIES + 1
+        zeros = (clusters * CLUSTER_BYTES).astype(numpy.uint64) | numpy.uint64(_COPIED | _ZEROS)
+        self._put(position, numpy.where(l2 != 0, l2, zeros).astype(">u8").tobytes())
+        taken.add(clusters)
+
 
 class _TakenClusters:
     """A bit for each cluster of the file, in the refcount blocks that count any."""
 
     def __init__(self) -> None:
         self._bits: dict[int, NDArray[numpy.uint8]] = {}
+
+    def __len__(self) -> int:
+        """Return the number of refcount blocks."""
+        return len(self._bits)
 
     def add(self, clusters: NDArray[numpy.int64]) -> None:
         for number, places in _by_table(clusters, REFCOUNTS_PER_BLOCK):

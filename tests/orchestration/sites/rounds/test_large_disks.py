@@ -1,6 +1,7 @@
 """Rounds of a sparse disk of 8 TiB cost what its data costs. The disk is a real qcow2 file."""
 
 import contextlib
+import json
 import os
 import secrets
 import subprocess
@@ -110,6 +111,20 @@ async def test_a_round_and_its_restore_pass_over_the_holes(store, monkeypatch):
     await db.copy.verify((await db.copy.rounds())[-1].id)
     await db.assert_restored()
     assert max(len(queries), len(statements)) < 150
+
+
+async def test_qemu_finds_the_holes_of_a_linked_base_without_walking_its_length(store):
+    """QEMU reads refcounts until it has met a ninth more clusters than the file occupies."""
+    db = Primary(store, 64 * GIB)
+    await db.create("write -P 1 64k 64k", "write -P 2 2G 4M", "write -P 3 63G 64k")
+    await db.send()
+    path = await db.assert_restored()
+    base = path.with_name(path.stem + LINKED_SUFFIX)
+    qemu_img("check", base)
+    extents = json.loads(qemu_img("map", "--output=json", base))
+    early = sum(one["length"] for one in extents if "offset" in one and one["offset"] < 2 * GIB)
+    assert early > base.stat().st_blocks * 512 * 10 / 9 + 128 * KIB
+    assert sum(one["length"] for one in extents if not one["zero"]) == 4 * MIB + 128 * KIB
 
 
 async def test_a_trimmed_disk_is_read_only_where_the_copy_has_data(store):
