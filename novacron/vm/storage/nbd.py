@@ -42,10 +42,10 @@ _REPLY: Final = struct.Struct(">IHHQ")
 _REQUEST_MAGIC, _SIMPLE_MAGIC = 0x25609513, 0x67446698
 _FIXED_NEWSTYLE, _ACKNOWLEDGED, _REFUSED = 1, 1, 1 << 31
 _GO, _STRUCTURED, _SET_CONTEXT = 7, 8, 10
+_ONE_EXTENT, _STATUS_CHUNK = 8, 5
 _INFO, _INFO_EXPORT = 3, bytes(2)
 _READ, _WRITE, _FLUSH, _CACHE, _WRITE_ZEROES, _BLOCK_STATUS = 0, 1, 3, 5, 6, 7
-_UNFRAGMENTED, _ONE_EXTENT = 4, 8
-_LAST_CHUNK, _STATUS_CHUNK, _ERROR_CHUNK = 1, 5, 1 << 15
+_UNFRAGMENTED, _LAST_CHUNK, _ERROR_CHUNK = 4, 1, 1 << 15
 
 
 class Extent(Record):
@@ -164,19 +164,22 @@ class Export:
     async def _send_nbd_request(
         self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
     ) -> bytes:
-        stream, found = self._stream, b""
         if command in (_WRITE, _WRITE_ZEROES, _CACHE) and offset + length > self._next_window[0]:
             self._ahead.clear()
         with trio.fail_after(
             FLUSH_TIMEOUT_SECONDS if command == _FLUSH else REQUEST_TIMEOUT_SECONDS
         ):
             head = _REQUEST.pack(_REQUEST_MAGIC, flags, command, 0, offset, length)
-            await stream.send_all(head + data)
-            while True:
-                _, _, payload, is_last = await _receive_chunk(stream)
-                found = payload or found
-                if is_last:
-                    return found
+            await self._stream.send_all(head + data)
+            return await self._receive_reply()
+
+    async def _receive_reply(self) -> bytes:
+        found = b""
+        while True:
+            _, _, payload, is_last = await _receive_chunk(self._stream)
+            found = payload or found
+            if is_last:
+                return found
 
 
 class _Buffered(trio.abc.ReceiveStream):
