@@ -150,7 +150,8 @@ async def run(
             why=f"the disk expands past the limit of {format_size(limits.file_bytes)}",
             remedy="if you trust the file, convert it yourself: qemu-img convert -O qcow2 OLD NEW",
         )
-    if code not in accept:
+    # It writes the last tables when it closes a file, and exits with 0 even if that fails.
+    if code not in accept or f"{PROGRAM}: Failed to flush the L2 table cache" in stderr:
         raise error_from_exit(what, code, stderr)
     return output
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import json
 import os
 import subprocess
 import sys
@@ -60,6 +62,21 @@ async def test_progress_is_told(tmp_path: Path) -> None:
     )
     assert parts[-1] == 1
     assert parts == sorted(parts)
+
+
+async def test_tables_that_are_lost_at_the_close_fail_the_copy(tmp_path: Path) -> None:
+    source, target = qcow2_disk(tmp_path / "a.qcow2"), tmp_path / "b.qcow2"
+    await qemu_img.create(target, qcow2.read_header(source).size_bytes, what="create")
+    # The first update writes the new, empty table.
+    file = {
+        "driver": "blkdebug",
+        "image": {"driver": "file", "filename": str(target)},
+        "set-state": [{"event": "write_aio", "state": 1, "new_state": 2}],
+        "inject-error": [{"event": "l2_update", "state": 2, "errno": errno.ENOSPC}],
+    }
+    name = "json:" + json.dumps({"file": file})
+    with pytest.raises(VmCapacityError):
+        await qemu_img.copy_into(str(source), "qcow2", name, "qcow2", None, "unsafe", sandbox=None)
 
 
 async def test_one_that_hangs_ends_at_its_deadline(program: Path, no_leaks: None) -> None:
