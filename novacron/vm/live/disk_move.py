@@ -33,7 +33,6 @@ from novacron.vm.storage import (
 )
 from novacron.vm.storage.driver import BackingFile
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pool import sync
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.qemu_img import Progress
 
@@ -79,19 +78,17 @@ async def copy_stopped(pools: Pools, old: Disk, new: Disk, progress: Progress) -
         sandbox = qemu_img.Sandbox.of_volume(source.pool, old.file, target.pool.path_of(new.file))
     # QEMU would flush three times for each new table of a file that a crash discards anyway.
     is_file = target.capabilities.qcow2_files
-    with source.copying(), target.copying():
-        await qemu_img.copy_into(
-            f"json:{json.dumps(ours)}",
-            ours["driver"],
-            f"json:{json.dumps(theirs)}",
-            theirs["driver"],
-            progress,
-            "unsafe" if is_file else "writeback",
-            sandbox=sandbox,
-        )
-    if is_file:
-        with files.translate_pool_os_errors(target.pool):
-            await trio.to_thread.run_sync(sync, target.pool.path_of(new.file))
+    async with files.synced_after(target.pool, new.file) if is_file else contextlib.nullcontext():
+        with source.copying(), target.copying():
+            await qemu_img.copy_into(
+                f"json:{json.dumps(ours)}",
+                ours["driver"],
+                f"json:{json.dumps(theirs)}",
+                theirs["driver"],
+                progress,
+                "unsafe" if is_file else "writeback",
+                sandbox=sandbox,
+            )
 
 
 async def check_pools(pools: Pools, old: Disk, new: Disk) -> None:

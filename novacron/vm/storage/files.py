@@ -40,6 +40,21 @@ def translate_pool_os_errors(pool: Pool) -> Iterator[None]:
 
 
 @contextlib.asynccontextmanager
+async def synced_after(pool: Pool, name: str) -> AsyncIterator[None]:
+    """Fsync the file *name* after a block in which another program writes to it.
+
+    It is opened first: a later descriptor would miss a write error that the program was told of
+    and ignored, as qemu-img does when it closes a file on NFS.
+    """
+    with translate_pool_os_errors(pool):
+        file = await trio.open_file(pool.path_of(name), "rb", buffering=0)
+    async with file:
+        yield
+        with translate_pool_os_errors(pool):
+            await trio.to_thread.run_sync(os.fsync, file.fileno())
+
+
+@contextlib.asynccontextmanager
 async def creating(pool: Pool, name: str, *, replace: bool = False) -> AsyncIterator[Path]:
     """Yield a temporary path that is published as *name* if the block succeeds.
 

@@ -1,15 +1,18 @@
 """Backing chains: long ones, those of earlier releases, and those that leave the pool."""
 
+import errno
+import os
 import shutil
 import struct
 import subprocess
 from itertools import pairwise
 from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from novacron.units import MIB
-from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmInvalidError
 from novacron.vm.live.disk_move import copy_stopped
 from novacron.vm.storage import qcow2
 from novacron.vm.storage.directory import chains
@@ -178,6 +181,26 @@ async def test_an_unconfined_move_reads_only_the_checked_chain(
     for name in (lower, upper):
         qemu_img("rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", other, driver.pool.path_of(name))
     assert await moved_content(driver, upper) == expected
+
+
+async def test_a_move_hears_of_write_errors_since_before_its_copy(driver, monkeypatch):
+    """Linux reports such an error to the descriptors that were open when it happened."""
+    owner = await Owner(driver).create()
+    await driver.create(moved := new_name("0b", "moved"), 8 * MIB)
+    path, told = driver.pool.path_of(moved).resolve(), set()
+
+    async def fail_unnoticed(*_, sandbox):
+        told.update(one.fd for one in psutil.Process().open_files() if one.path == str(path))
+
+    def fsync(descriptor):
+        if descriptor in told:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr("novacron.vm.storage.qemu_img.copy_into", fail_unnoticed)
+    monkeypatch.setattr(os, "fsync", fsync)
+    old, new = (SimpleNamespace(pool="local", file=file) for file in (owner.disk, moved))
+    with pytest.raises(VmCapacityError):
+        await copy_stopped(driver._pools, old, new, lambda _: None)
 
 
 async def test_a_disk_with_an_external_data_file_is_not_moved(driver, tmp_path):
