@@ -16,6 +16,7 @@ import signal
 import subprocess
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Literal
 
 import trio
 
@@ -31,6 +32,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
+from novacron.vm.storage import whole_tables
 from novacron.vm.storage.pool import Pool
 
 PROGRAM = "qemu-img"
@@ -161,7 +163,8 @@ async def run(
             why=f"the disk expands past the limit of {format_size(limits.file_bytes)}",
             remedy="if you trust the file, convert it yourself: qemu-img convert -O qcow2 OLD NEW",
         )
-    if code not in accept:
+    # It writes the last tables when it closes a file, and exits with 0 even if that fails.
+    if code not in accept or f"{PROGRAM}: Failed to flush the L2 table cache" in stderr:
         raise error_from_exit(what, code, stderr)
     return output
 
@@ -403,6 +406,8 @@ async def convert(
     sandbox: Sandbox | None,
 ) -> None:
     """Flatten *source* and its backing chain into one qcow2 file, *compressed* with zstd."""
+    if format == "qcow2" and isinstance(source, Path):
+        source = await whole_tables.name_of(source)
 
     async def convert_with(*options: str) -> None:
         await run(
@@ -428,13 +433,14 @@ async def copy_into(
     target: str,
     format: str,
     progress: Progress | None = None,
+    cache: Literal["writeback", "unsafe"] = "writeback",
     *,
     sandbox: Sandbox | None,
 ) -> None:
-    """Copy a disk into the new, empty *target*, and flush it."""
+    """Copy a disk into the new, empty *target*, and flush it unless *cache* is ``unsafe``."""
     order = ["-W"] if format == "raw" else []  # Writes out of order would fragment a qcow2 file.
     await run(
-        "convert", "-n", "--target-is-zero", "-t", "writeback", *order,
+        "convert", "-n", "--target-is-zero", "-t", cache, *order,
         "-f", source_format, "-O", format, source, target,
         what="copy a disk", stall_seconds=COPY_STALL_SECONDS, progress=progress, sandbox=sandbox,
     )  # fmt: skip
@@ -479,7 +485,7 @@ async def commit(
         "-d",
         "-f",
         "qcow2",
-        path,
+        await whole_tables.name_of(path),
         what=what,
         stall_seconds=stall_seconds,
         progress=progress,
