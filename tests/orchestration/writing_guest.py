@@ -85,7 +85,7 @@ class WritingGuest:
         """The disk has every write, and QEMU has nothing left of the copy."""
         await assert_clean(self._parts)
         await self.qemu_io("flush")
-        [disk] = self._parts.inventory.find_vm("db").disks
+        [disk] = [one for one in self._parts.inventory.find_vm("db").disks if one.name == "root"]
         driver = driver_for(self._parts.pools, disk.pool)
         await driver.prepare(disk.file)
         await self._reference.assert_equals(driver.blockdev(disk.file))

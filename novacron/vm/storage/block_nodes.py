@@ -128,6 +128,18 @@ async def children(guest: RunningVm) -> dict[str, str]:
     }
 
 
+async def backing_nodes(guest: RunningVm) -> dict[str, str]:
+    """Ask QEMU for its block nodes; map each node's name to that of its backing node."""
+    found: dict[str, str] = {}
+    pending = [*await guest.execute("query-blockstats")]
+    while pending:
+        one = pending.pop()
+        if "backing" in one:
+            found[one["node-name"]] = one["backing"]["node-name"]
+        pending += [one[child] for child in ("parent", "backing") if child in one]
+    return found
+
+
 def misses_early_writes(version: tuple[int, int, int]) -> bool:
     """Return whether this QEMU may lose writes while a new mirror job scans the disk for data.
 

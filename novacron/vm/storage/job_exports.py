@@ -46,14 +46,14 @@ async def opened(
         yield await nbd.Export.open(stream, name, context)
 
 
-async def stop(guest: RunningVm) -> None:
+async def stop(guest: RunningVm, names: Sequence[str] = (SOURCE, TARGET)) -> None:
     """Remove whatever :func:`start` has added, also before a crash of the node."""
     # One by one: nbd-server-stop would block all of QEMU while a request waits for its pool.
-    for name in (SOURCE, TARGET):
+    for name in names:
         await execute_if_possible(guest, "block-export-del", {"id": name, "mode": "hard"})
     while True:
         exports = {export["id"] for export in await guest.execute("query-block-exports")}
-        if not exports & {SOURCE, TARGET}:
+        if exports.isdisjoint(names):
             break
         await trio.sleep(POLL_SECONDS)
     if not exports:

@@ -36,7 +36,7 @@ async def acquire(
         if await is_in_use(Path(files[node])):
             return False
     details = await guest.execute("query-named-block-nodes", {"flat": True})
-    backing = await _query_backing_block_nodes(guest)
+    backing = await block_nodes.backing_nodes(guest)
     for one in details:
         if (node := one["node-name"]) in unlocked:
             await _reopen_with_file_lock(guest, one, files[node], backing.get(node))
@@ -70,15 +70,3 @@ async def _reopen_with_file_lock(
     if backing is not None:
         options["backing"] = backing
     await guest.execute("blockdev-reopen", {"options": [options]}, within=DISK_TIMEOUT_SECONDS)
-
-
-async def _query_backing_block_nodes(guest: RunningVm) -> dict[str, str]:
-    """Ask QEMU for its block nodes; map each node's name to that of its backing node."""
-    found: dict[str, str] = {}
-    pending = [*await guest.execute("query-blockstats")]
-    while pending:
-        one = pending.pop()
-        if "backing" in one:
-            found[one["node-name"]] = one["backing"]["node-name"]
-        pending += [one[child] for child in ("parent", "backing") if child in one]
-    return found

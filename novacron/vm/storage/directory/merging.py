@@ -29,7 +29,7 @@ from novacron.vm.storage import (
     qemu_img,
 )
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
-from novacron.vm.storage.directory import chains, paced_commit, rebasing, stored_bitmaps
+from novacron.vm.storage.directory import chains, paced_commit, pulling, rebasing, stored_bitmaps
 from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
@@ -111,6 +111,7 @@ class OverlayMerger:
     async def reconcile(self, guest: RunningVm, written: Collection[str]) -> None:
         """Update the VM's record to name the files that QEMU is really writing to."""
         await self._load_backing_file_tree()
+        await pulling.recover(guest, self._pool, written, self._tree, self._nodes)
         await block_jobs.remove_filter(guest)
         await self._bypass_committed_overlays(guest)
         for name in written:
@@ -185,9 +186,17 @@ class OverlayMerger:
             )
         else:
             active = not self._nodes.keys() & overlays_of(self._tree)[upper]
-            commit = await self._should_commit(
-                merge, 0 if active else CHEAP_STREAM_BYTES, walk_bytes=await self._walk_bytes(upper)
+            pull = (
+                await pulling.plan(guest, self._pool, lower, upper, self._nodes) if active else None
             )
+            walk_bytes = pulling.MIN_SAVED_BYTES if pull else await self._walk_bytes(upper)
+            commit = await self._should_commit(
+                merge, 0 if active else CHEAP_STREAM_BYTES, walk_bytes=walk_bytes
+            )
+            if pull and not commit and await pulling.drop_backing_file(guest, pull, self._progress):
+                await block_jobs.close_node(guest, pull.lower)
+                await files.remove_pool_file(self._pool, lower)
+                return
             async with block_jobs.cancelled_on_error(guest):
                 if not commit:
                     await self._stream_live(guest, merge)
