@@ -161,7 +161,7 @@ def _qcow2_size(head: bytes, size: int, name: str) -> int:
         raise import_error(
             name, f"unsupported qcow version {version}", f"convert it: {convert_command}"
         )
-    if backing:
+    if backing and backing_length:  # A live merge leaves an empty name, which QEMU takes for none.
         backing_name = head[backing : backing + min(backing_length, 1023)].decode(errors="replace")
         raise import_error(
             name,

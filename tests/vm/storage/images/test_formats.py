@@ -120,3 +120,16 @@ def test_the_refusal_of_a_kernel_names_the_option_that_imports_it(disk: Path) ->
         _look(disk)
     assert "--kind boot" in caught.value.remedy
     assert _look(disk, "boot").kind == "boot"
+
+
+def test_an_empty_backing_name_is_no_backing_file(tmp_path: Path) -> None:
+    """A live merge leaves such a header."""
+    path = tmp_path / "disk.qcow2"
+    _run("qemu-img", "create", "-f", "qcow2", "-u", "-b", "gone", "-F", "qcow2", path, "8M")
+    with pytest.raises(VmInvalidError) as refusal:
+        _look(path)
+    assert "backing file gone" in refusal.value.why
+    with path.open("r+b") as file:
+        file.seek(16)  # the name's length
+        file.write(bytes(4))
+    assert _look(path) == ImageFormat("disk", "qcow2", 8 * MIB)
