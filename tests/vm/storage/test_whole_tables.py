@@ -11,7 +11,7 @@ from novacron.vm.storage import qemu_img, whole_tables
 from tests.vm import disk_files
 
 SIZE_BYTES = 512 * GIB
-TABLES = 64
+TABLES = 256
 
 
 def create(path, *options, backing="", format="qcow2", size_bytes=SIZE_BYTES):
@@ -20,8 +20,8 @@ def create(path, *options, backing="", format="qcow2", size_bytes=SIZE_BYTES):
     return path
 
 
-def write(path, pattern, offsets):
-    commands = "".join(f"write -q -P {pattern} {offset} 4k\n" for offset in offsets)
+def write(path, content, offsets):
+    commands = "".join(f"write -q {content} {offset} 64k\n" for offset in offsets)
     program = ["qemu-io", "-t", "unsafe", "-f", "qcow2", path]
     subprocess.run(program, input=commands, text=True, check=True, capture_output=True)
 
@@ -38,7 +38,10 @@ async def reads_of_convert(source, target):
 
 
 async def test_a_copy_reads_each_table_of_the_chain_at_once(tmp_path):
-    write(create(tmp_path / "base.qcow2"), 1, range(0, TABLES * GIB, GIB))
+    # The count includes the event loop's wake-ups, which vary. So the tables map next to no data.
+    base = create(tmp_path / "base.qcow2")
+    write(base, "-z", range(GIB, (TABLES + 1) * GIB, GIB))
+    write(base, "-P 1", [0])
     top = create(tmp_path / "top.qcow2", backing="base.qcow2")
     sliced = await reads_of_convert(str(top), tmp_path / "sliced")  # A name is passed on as it is.
     assert await reads_of_convert(top, tmp_path / "whole") < sliced - 8 * TABLES
@@ -51,7 +54,7 @@ async def test_a_commit_takes_files_with_other_clusters_and_formats(tmp_path):
         tmp_path / "base.qcow2", "-o", "cluster_size=32k", backing="image.qcow2", format="raw"
     )
     top = create(tmp_path / "top.qcow2", backing="base.qcow2")
-    write(top, 2, [0, SIZE_BYTES - 4 * KIB])
+    write(top, "-P 2", [0, SIZE_BYTES - 64 * KIB])
     assert await whole_tables.options_of(top) == {
         "l2-cache-entry-size": 64 * KIB,
         "backing": {"l2-cache-entry-size": 32 * KIB},
