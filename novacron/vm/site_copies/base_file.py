@@ -150,7 +150,7 @@ class BaseFile:
 
         At its first question about the file's holes, which a guest's write can cause, QEMU walks
         the refcounts until it has met a ninth more clusters than the file occupies
-        (``qcow2_detect_metadata_preallocation``). For a sparse 8 TiB it would stand still for 10 s.
+        (``qcow2_detect_metadata_preallocation``). For a sparse 8 TiB it would stall for 10 s.
         """
         occupied = cluster_count(os.fstat(self._file).st_blocks * 512) + len(taken)
         tables = occupied * 5 // 4 // L2_ENTRIES + 2
