@@ -12,7 +12,6 @@ QEMU_BYTES = 512 * MIB  # for QEMU itself; emulation keeps translated code
 DISK_IO_BYTES = 256 * MIB  # for writes in flight, and a backup's buffers
 DISK_BYTES = 96 * MIB  # for a disk's block jobs, and librbd's cache or that of its base image
 FILE_BYTES = MIB  # for an open qcow2 file's first-level table and reference counts
-DEFAULT_CACHE_DISK_BYTES = 256 * GIB  # what QEMU's default table cache of 32 MiB covers
 BITMAPS_PER_FILE = 8  # of backup targets, sites, the replica and block jobs
 DISK_BYTES_PER_BITMAP_BYTE = 8 * table_cache.CLUSTER_BYTES
 QEMU_CPUS = 2.0  # for the main thread, which serves the disks, and for a migration
@@ -45,7 +44,7 @@ def disks_bytes(disks: Iterable[OpenDisk]) -> int:
     return sum(
         DISK_BYTES
         + disk.written_files * file_bytes(disk.size_bytes)
-        + disk.backing_files * file_bytes(disk.size_bytes, DEFAULT_CACHE_DISK_BYTES)
+        + disk.backing_files * file_bytes(disk.size_bytes, table_cache.DEFAULT_CACHE_DISK_BYTES)
         for disk in disks
     )
 
@@ -62,7 +61,7 @@ def large_caches_bytes(disk_sizes: Iterable[int]) -> int:
     The pool does not matter, because a running VM's disk can move out of Ceph.
     """
     covered = (min(size, table_cache.MAX_CACHED_DISK_BYTES) for size in disk_sizes)
-    beyond_bytes = sum(max(0, size - DEFAULT_CACHE_DISK_BYTES) for size in covered)
+    beyond_bytes = sum(max(0, size - table_cache.DEFAULT_CACHE_DISK_BYTES) for size in covered)
     return beyond_bytes // table_cache.DISK_BYTES_PER_TABLE_BYTE
 
 

@@ -16,6 +16,7 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmError
 from novacron.vm.qemu import allowances
 from novacron.vm.qemu.allowances import OpenDisk
+from novacron.vm.storage.table_cache import DEFAULT_CACHE_DISK_BYTES
 
 log = logging.getLogger("novacron.vm")
 
@@ -94,7 +95,7 @@ class MemoryLimit:
 
     def _unknown_size(self) -> int:
         """Return what to assume of a file of no disk, such as a move's target or a backup's file."""
-        return max([allowances.DEFAULT_CACHE_DISK_BYTES, *self._disk_sizes.values()])
+        return max([DEFAULT_CACHE_DISK_BYTES, *self._disk_sizes.values()])
 
     async def _update(
         self, execute: Execute, added_bytes: int = 0, resize: Mapping[str, Any] | None = None
@@ -130,7 +131,7 @@ class MemoryLimit:
                 yield OpenDisk(size_bytes, len(nodes) - backing, backing)
         # An ISO, the firmware, or the chain of an attached backup.
         if others := sum(len(chains[device_id]) for device_id in chains.keys() - sizes.keys()):
-            yield OpenDisk(allowances.DEFAULT_CACHE_DISK_BYTES, 0, min(others, MAX_FILES_PER_DISK))
+            yield OpenDisk(DEFAULT_CACHE_DISK_BYTES, 0, min(others, MAX_FILES_PER_DISK))
 
 
 async def _query_chains(execute: Execute) -> dict[str, list[str]]:

@@ -8,6 +8,7 @@ from novacron.units import GIB, KIB
 
 CLUSTER_BYTES = 64 * KIB  # of every qcow2 file that a node creates
 DISK_BYTES_PER_TABLE_BYTE = CLUSTER_BYTES // 8
+DEFAULT_CACHE_DISK_BYTES = 256 * GIB  # what QEMU's default table cache of 32 MiB covers
 MAX_CACHED_DISK_BYTES = 16 * 1024 * GIB
 """Beyond it the table cache stops growing: QEMU searches all of it at every miss and flush."""
 

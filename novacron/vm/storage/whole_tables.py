@@ -14,12 +14,10 @@ from typing import Any, Final
 
 import trio
 
-from novacron.units import GIB
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage import qcow2
+from novacron.vm.storage.table_cache import DEFAULT_CACHE_DISK_BYTES
 
-COVERED_BYTES: Final = 256 * GIB
-"""What QEMU's default cache covers."""
 MAX_FILES: Final = 64
 """Deeper backing files keep their slices. This also ends a chain that loops."""
 
@@ -46,7 +44,7 @@ def _chain_options(path: Path, most_files: int) -> dict[str, Any]:
             header = qcow2.parse_header(file, path)
     except (OSError, ValueError, VmInvalidError):
         return {}
-    if header.size_bytes <= COVERED_BYTES:
+    if header.size_bytes <= DEFAULT_CACHE_DISK_BYTES:
         return {}
     options: dict[str, Any] = {"l2-cache-entry-size": header.cluster_bytes}
     if (

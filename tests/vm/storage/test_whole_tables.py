@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from novacron.units import GIB, KIB, MIB
-from novacron.vm.storage import qemu_img, whole_tables
+from novacron.vm.storage import qemu_img, table_cache, whole_tables
 from tests.vm import disk_files
 
 SIZE_BYTES = 512 * GIB
@@ -68,7 +68,7 @@ async def test_a_commit_takes_files_with_other_clusters_and_formats(tmp_path):
 async def test_other_files_are_left_to_qemu(tmp_path, kind):
     below = tmp_path / "below.qcow2"
     if kind == "small":
-        create(below, size_bytes=whole_tables.COVERED_BYTES)
+        create(below, size_bytes=table_cache.DEFAULT_CACHE_DISK_BYTES)
     elif kind == "fifo":
         os.mkfifo(below)
     elif kind == "link":
