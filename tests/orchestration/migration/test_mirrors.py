@@ -137,7 +137,9 @@ async def test_a_guest_that_writes_during_the_scan_loses_nothing(hosts, pauses):
         seen = pauses(a, b)
         await move(a, "b", max_downtime=5.0)
         assert seen[0] == {"block-job-cancel"}
-        count = await shell(b, "touch /tmp/end; until cat /tmp/count; do sleep 0.1; done; sync")
+        # The shell creates the file before it writes the number.
+        await shell(b, "touch /tmp/end; until [ -s /tmp/count ]; do sleep 0.1; done; sync")
+        count = await shell(b, "cat /tmp/count")
         assert int(count) >= len(seen[1]) > 0
         assert sorted(seen[1]) == [number * 64 * KIB for number in range(len(seen[1]))]
         assert qcow2.sample(path_of(b)).mapped_bytes <= GIB
