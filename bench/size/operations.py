@@ -243,8 +243,13 @@ def move(trial: Trial) -> None:
 
 
 def migrate(trial: Trial) -> None:
-    with _step(trial, "migration"):
-        trial.task("migrate", to=trial.hosts.neighbour.peer)
+    peer = trial.hosts.neighbour.peer
+    trial.flush()
+    plan = trial.node.request(f"vms/{trial.id}/migrate/plan", {"to": peer})
+    if plan["seconds"] is None:
+        raise BenchError(f"the dry run estimates no duration: {plan}")
+    with trial.measuring("migration", estimate_seconds=plan["seconds"]):
+        trial.task("migrate", to=peer)
         trial.hosts.wait_idle()
     trial.node = trial.hosts.neighbour
 

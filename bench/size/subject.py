@@ -30,7 +30,12 @@ from guest import qemu10
 from guest.build import GuestError
 from novacron.units import GIB, MIB
 
-REACHES = {"worst_large_to_small": 1.5, "worst_pause_to_small": 1.5, "node_growth_mib": 256}
+REACHES = {
+    "worst_large_to_small": 1.5,
+    "worst_pause_to_small": 1.5,
+    "node_growth_mib": 256,
+    "worst_estimate_factor": 2.0,
+}
 PIECES = 256
 TABLE_BYTES = 512 * MIB
 """What one of qcow2's tables maps."""
@@ -85,8 +90,11 @@ def judge(samples: Samples) -> dict[str, Any]:
         else:
             figures = {
                 "large_to_small": large["seconds"] / (small["seconds"] + GRACE_SECONDS),
-                "growth_mib": max(large[one] - small[one] for one in small if one != "seconds"),
+                "growth_mib": max(large[one] - small[one] for one in small if one.endswith("mib")),
             }
+        if "estimate_seconds" in small:
+            ratios = [one["estimate_seconds"] / one["seconds"] for one in (small, large)]
+            figures["estimate_factor"] = max(max(ratios), 1 / min(ratios))
         rows.append(
             {"qemu": qemu, "state": state, "step": step, **_rounded(figures)}
             | {"small": _rounded(small), "large": _rounded(large)}

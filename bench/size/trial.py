@@ -96,7 +96,7 @@ class Trial:
         return [node.data / f"vm/run/{vm_id}/console.log" for node in self.hosts.nodes.values()]
 
     @contextlib.contextmanager
-    def measuring(self, step: str, vm_id: str = "") -> Iterator[None]:
+    def measuring(self, step: str, vm_id: str = "", **known: float) -> Iterator[None]:
         """Measure the block: its time and memory, or the pauses of the VM's writing guest."""
         if self.writes:
             with writer.watching(self._console_logs(vm_id or self.id)) as marks:
@@ -109,7 +109,7 @@ class Trial:
             yield
             seconds = time.monotonic() - began
         peak_mib = {f"{name}_mib": peaks.mib[node.pid] for name, node in nodes.items()}
-        self._record(step, {"seconds": seconds, **peak_mib})
+        self._record(step, {"seconds": seconds, **peak_mib, **known})
 
     def flush(self) -> None:
         """Flush what the benchmark has written, so that no operation pays for it."""

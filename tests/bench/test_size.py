@@ -29,8 +29,10 @@ def test_each_figure_is_that_of_its_own_worst_step():
         ("10", "running", "move"): {"small": timed([3], 90, 50), "large": timed([5], 95, 70)},
         ("10", "writing", "move"): {"small": paused(50), "large": paused(10, 120, 900)},
     }
+    for size, estimate in (("small", 4.5), ("large", 3.125)):
+        samples["10", "running", "move"][size][0]["estimate_seconds"] = estimate
     result = subject.judge(samples)
-    assert [result[name] for name in subject.REACHES] == [2, 1.2, 20]
+    assert [result[name] for name in subject.REACHES] == [2, 1.2, 20, 1.6]
     assert result["worst_steps"]["node_growth_mib"] == "QEMU 10, running, move"
     assert subject.as_text(result | {"runs": 3}).count("MISSED") == 1
 
