@@ -27,6 +27,8 @@ class WritingGuest:
         """The QMP commands and NBD writes during each pause."""
 
     def attach(self, parts):
+        # Its commands would cause writes beside the node's steps, and so in a pause too.
+        parts.stop_work("sample usage")
         self._parts = parts
         self._guest = parts.power.guest_of(parts.inventory.find_vm("db"))
         self._execute = self._guest.execute
@@ -47,17 +49,18 @@ class WritingGuest:
 
     @contextlib.contextmanager
     def writing(self, monkeypatch):
-        nbd_write, raced, is_paused = nbd.Export.write, set(), False
+        nbd_write, raced, is_paused, steps = nbd.Export.write, set(), False, 0
 
         async def execute(command, arguments=None, **options):
-            nonlocal is_paused
+            nonlocal is_paused, steps
             if command == "stop":
                 is_paused = True
                 self.pauses.append([])
             if is_paused:
                 self.pauses[-1].append((command, arguments))
-            elif self._count < 200:
-                await self._write_next(self._count % 4 * 200 * GIB + self._count * 36 * KIB)
+            elif steps < 200:  # On a slow host, the node polls any number of times.
+                steps += 1
+                await self._write_next(steps % 4 * 200 * GIB + steps * 36 * KIB)
             is_paused = is_paused and command != "cont"
             return await self._execute(command, arguments, **options)
 

@@ -49,6 +49,11 @@ async def write(guest, command):
     assert not await guest.execute("human-monitor-command", {"command-line": line})
 
 
+async def rolled_back(a, b):
+    """The destination refuses the next attempt until its record is gone, which outlasts its QEMU."""
+    await until(lambda: not (a.tasks.list("active") or b.inventory.vms), "the rollback")
+
+
 async def data_of(path):
     """The content of each cluster that is not zero, by its offset."""
     command = ["qemu-img", "map", "-U", "--output=json", path]
@@ -77,10 +82,11 @@ def pauses(monkeypatch):
         seen = []
 
         async def complete_and_compare(guest, mirrors):
-            commands, execute = set(), guest.execute
+            commands, execute, task = set(), guest.execute, trio.lowlevel.current_task()
 
             async def note(command, *arguments, **options):
-                commands.add(command)
+                if trio.lowlevel.current_task() is task:  # The node also samples the VM's usage.
+                    commands.add(command)
                 return await execute(command, *arguments, **options)
 
             with monkeypatch.context() as patched:
@@ -231,7 +237,7 @@ async def test_early_writes_are_copied_before_the_pause(hosts, pauses, monkeypat
             patched.setattr(extent_copy, "copy", fail)
             task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
             assert (await failure(a, task))["why"] == "the link is cut"
-        await until(lambda: not (a.tasks.list("active") or b.power.guests), "the rollback")
+        await rolled_back(a, b)
         assert await guest.execute("query-block-exports") == []
         nodes = await guest.execute("query-named-block-nodes", {"flat": True})
         assert not any(node.get("dirty-bitmaps") for node in nodes)
@@ -272,7 +278,7 @@ async def test_the_node_writes_nowhere_that_a_job_takes_for_zero(
         with monkeypatch.context() as patched:
             patched.setattr(mirroring, "start_mirrors", start_and_fail)
             await failure(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
-        await until(lambda: not (a.tasks.list("active") or b.power.guests), "the rollback")
+        await rolled_back(a, b)
         assert sent["blockdev-mirror"][0]["sync"] == "none"
 
         await bring(b, "base", image, "disk")
@@ -331,7 +337,7 @@ async def test_the_source_stores_no_bitmap_in_the_pause(hosts, monkeypatch):
         with monkeypatch.context() as patched:
             patched.setattr(mirroring, "complete_mirrors", look_and_fail)
             await failure(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
-        await until(lambda: not (a.tasks.list("active") or b.power.guests), "the rollback")
+        await rolled_back(a, b)
         assert in_the_pause == [("backup-1", 64 * KIB, False)]
         assert await bitmaps_of(a) == [("backup-1", 128 * KIB, True)]
         await move(a, "b")
