@@ -137,6 +137,6 @@ def test_a_check_that_passes_only_when_it_is_run_again_fails_the_gate(checkout):
 def test_an_interruption_keeps_the_failure_of_an_earlier_stage(checkout):
     (checkout.root.parent / "notes.sanitize").touch()
     # The shell's parent is make, whose parent is the gate.
-    interrupt = "fuzz:\n\t@kill -INT $$(cut -d' ' -f4 /proc/$$PPID/stat); sleep 600\n"
+    interrupt = "fuzz:\n\t@kill -INT $$(cut -d' ' -f4 /proc/$$PPID/stat)\n"
     commit(checkout, **{"native/fuzz/Makefile": interrupt})
     assert "== FAILED: native\n" in gate(checkout, "--all", "native")[1]
