@@ -1,12 +1,13 @@
 """A file comes from `restic restore`, whose failures never pass for a file of the right size."""
 
-import contextlib
 import errno
 import os
 import signal
 import stat
 import sys
+from contextlib import suppress
 
+import psutil
 import pytest
 import trio
 
@@ -132,14 +133,15 @@ async def test_a_pools_group_that_the_sandbox_does_not_map_is_no_failure(vault, 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_a_restore_holds_a_lock_and_fails_if_interrupted(vault, pool, tmp_path, number):
     pack = max(tmp_path.glob("vault/data/*/*"), key=lambda path: path.stat().st_size)
-    pack.unlink()
-    os.mkfifo(pack)  # restic waits for its content.
-    done, writers = [], []
+    on_restore(
+        tmp_path, 'set -- "$@" --limit-download=64'
+    )  # KiB/s, so it reads for most of a minute
+    done = []
 
     def is_reading():
-        with contextlib.suppress(OSError):
-            writers.append(os.open(pack, os.O_WRONLY | os.O_NONBLOCK))
-        return writers
+        with suppress(psutil.Error):
+            files = psutil.Process(vault._restic._process.pid).open_files()
+            return any(one.path.endswith(pack.name) for one in files)
 
     async def fail():
         with pytest.raises(VmUnavailableError):
@@ -149,10 +151,9 @@ async def test_a_restore_holds_a_lock_and_fails_if_interrupted(vault, pool, tmp_
         nursery.start_soon(fail)
         await until(is_reading)
         await until(lambda: any(done))
+        assert max(done) < len(DATA)
         assert lock_files(tmp_path / "vault")
         vault._restic._process.send_signal(number)
-    os.close(*writers)
-    assert max(done) < len(DATA)
     assert os.listdir(pool) == []
 
 
