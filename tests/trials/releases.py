@@ -15,15 +15,24 @@ _EXTENSION_SOURCES = (
     "native",
     *(f":!native/{other}" for other in ("launcher", "loopback_guard", "tests", "fuzz")),
 )
+_UNTAGGED = "if found is None:"
+_SPARING = (
+    'if found is None or os.readlink(f"/proc/{pid}/ns/pid") != os.readlink("/proc/self/ns/pid"):'
+)
+
+
+def require_commit(commit: str) -> None:
+    if not _git_succeeds("cat-file", "-e", f"{commit}^{{commit}}"):
+        unavailable(f"this clone lacks the commit {commit[:8]}: run `git fetch --unshallow`")
 
 
 def runnable_release(commit: str) -> Path:
     """The directory in which ``python -m novacron`` is *commit*. It is built once."""
-    if not _git_succeeds("cat-file", "-e", f"{commit}^{{commit}}"):
-        unavailable(f"this clone lacks the commit {commit[:8]}: run `git fetch --unshallow`")
+    require_commit(commit)
 
     def build(directory: Path) -> None:
         run("sh", "-c", 'git archive "$0" | tar -x -C "$1"', commit, directory, cwd=CHECKOUT)
+        spare_other_tests(directory)
         if _git_succeeds("diff", "--quiet", commit, "--", *_EXTENSION_SOURCES):
             # The extension takes most of a build.
             extension = "novacron/_native/_nc.abi3.so"
@@ -34,7 +43,16 @@ def runnable_release(commit: str) -> Path:
             run(sys.executable, "setup.py", "-q", "build_ext", "--inplace", cwd=directory)
         run(sys.executable, "-m", "compileall", "-q", "novacron", cwd=directory)
 
-    return cached(f"runnable-{commit[:8]}", f"{commit} {sys.version}", build)
+    return cached(f"runnable-{commit[:8]}", f"{commit} {sys.version} {_SPARING}", build)
+
+
+def spare_other_tests(release: Path) -> None:
+    """Keep the nodes of *release* from killing the qemu-img of tests that run beside them.
+
+    Before 386c24fd, a booting node took every qemu-img in another PID namespace for an orphan.
+    """
+    [file] = release.glob("novacron/vm/**/qemu_img.py")
+    file.write_text(file.read_text().replace(_UNTAGGED, _SPARING))
 
 
 def _git_succeeds(*arguments: str) -> bool:
