@@ -133,9 +133,8 @@ async def test_a_pools_group_that_the_sandbox_does_not_map_is_no_failure(vault, 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_a_restore_holds_a_lock_and_fails_if_interrupted(vault, pool, tmp_path, number):
     pack = max(tmp_path.glob("vault/data/*/*"), key=lambda path: path.stat().st_size)
-    on_restore(
-        tmp_path, 'set -- "$@" --limit-download=64'
-    )  # KiB/s, so it reads for most of a minute
+    # At 64 KiB/s, restic reads for most of a minute.
+    on_restore(tmp_path, 'set -- "$@" --limit-download=64')
     done = []
 
     def is_reading():
