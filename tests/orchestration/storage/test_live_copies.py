@@ -7,7 +7,15 @@ from novacron.orchestration.storage.requests import DeleteSnapshot, MoveDisk, Ta
 from novacron.units import GIB, KIB, MIB
 from novacron.vm.errors import VmError
 from novacron.vm.live import disk_move
-from novacron.vm.storage import block_jobs, block_nodes, extent_copy, nbd, qcow2, qemu_img
+from novacron.vm.storage import (
+    block_jobs,
+    block_nodes,
+    extent_copy,
+    missed_writes,
+    nbd,
+    qcow2,
+    qemu_img,
+)
 from novacron.vm.storage.directory import paced_commit
 from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.qemu_host import create, do, failure, until
@@ -99,6 +107,40 @@ async def test_a_large_merge_gets_its_tables_first_and_is_flushed_in_steps(
         await guest.assert_disk(32 * MIB)
     assert tables[0] == 22
     assert bool(steps) != outrun
+
+
+async def test_a_merge_of_a_few_seconds_of_writes_is_synced_before_qemu_drains_or_flushes_it(
+    host, tmp_path, monkeypatch, lossy
+):
+    """Both hold up the guest for as long as the job's data takes."""
+    stop_recording, sync = missed_writes.stop_recording, paced_commit.sync
+    jobs, syncs_before_drain = [], []
+
+    def note_and_sync(path):
+        jobs.extend(trio.from_thread.run(qemu.execute, "query-jobs"))
+        sync(path)
+
+    async def count_syncs(*arguments):
+        syncs_before_drain.append(len(jobs))
+        await stop_recording(*arguments)
+
+    monkeypatch.setattr(paced_commit, "sync", note_and_sync)
+    monkeypatch.setattr(missed_writes, "stop_recording", count_syncs)
+    async with host.running() as parts:
+        guest = await with_snapshot(parts, tmp_path, TIB)
+        [qemu] = parts.power.guests.values()
+        await guest.write("write -P 4 9M 5M", "write -P 5 100M 1M")
+        await merge(parts)
+        await guest.assert_disk(32 * MIB)
+    assert syncs_before_drain[0] >= 1
+    assert jobs[0]["status"] != "ready"
+    assert 0 < jobs[0]["current-progress"] < jobs[0]["total-progress"]
+
+
+@pytest.mark.parametrize(("rest_mib", "step_bytes"), [(99, 16 * MIB), (14, 1), (2, 16 * MIB)])
+def test_a_job_is_held_before_it_would_flush_a_whole_step(tmp_path, rest_mib, step_bytes):
+    plan = paced_commit.Plan(tmp_path, 16 * MIB, [])
+    assert paced_commit.next_step_bytes(plan, rest_mib * MIB) == step_bytes
 
 
 async def test_a_job_that_remembers_zeroes_scans_while_the_guest_is_paused(

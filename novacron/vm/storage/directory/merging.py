@@ -316,10 +316,14 @@ class OverlayMerger:
             await missed_writes.start_recording(guest, upper)
             # The job must not end by itself while the node writes to the backing file.
             await block_jobs.start(guest, "block-commit", options | {"on-error": "stop"})
+        if plan or may_miss_writes:
             await block_jobs.wait_scanned(guest)
+        if plan:
+            await paced_commit.settle(guest, plan)
+        if may_miss_writes:
+            # This holds the guest's requests back until those of the job have ended.
             await missed_writes.stop_recording(guest, upper)
         if plan:
-            await block_jobs.wait_scanned(guest)
             await paced_commit.copy(guest, upper, lower, plan, self._progress)
         if may_miss_writes:
             await block_jobs.wait_copied(guest, self._progress)
