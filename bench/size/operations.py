@@ -22,6 +22,8 @@ from novacron.vm.storage import qcow2
 
 _FAILING_SECONDS = 120.0
 """A node retries a failed round by itself, and that time counts."""
+_WRITING_SECONDS = 2.0
+"""Between a snapshot and its merge, in which the guest writes to about 32 MiB of clusters."""
 
 
 @contextlib.contextmanager
@@ -62,7 +64,11 @@ def snapshot_and_merge(trial: Trial, *, snapshot: bool, merge: bool) -> None:
     with _step(trial, "snapshot", chosen=snapshot):
         trial.task("snapshots", name="full")
         trial.hosts.wait_idle()
-    trial.verify("a snapshot")
+    if trial.writes:
+        # Comparing a large disk takes longer, which would give its merge more to copy.
+        time.sleep(_WRITING_SECONDS)
+    else:
+        trial.verify("a snapshot")
     _change(trial)
     with _step(trial, "merge: changes", chosen=merge):
         trial.task("snapshots/full", method="DELETE")
