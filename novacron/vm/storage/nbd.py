@@ -9,7 +9,7 @@ import socket
 import struct
 import subprocess
 import tempfile
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 import trio
@@ -61,6 +61,8 @@ class Export:
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self.size_bytes = 0
+        self.after_flush: Callable[[], Awaitable[None]] | None = None
+        """Syncs the file of a server whose flush only hands its data to the kernel."""
         self._next_window = (0, 0)
         self._ahead: dict[int, Extent | None] = {}
         """By their offsets, the next windows of a pass: their only extent, or None."""
@@ -122,6 +124,8 @@ class Export:
     async def flush(self) -> None:
         """Ask the NBD server to make earlier writes durable."""
         await self._send_nbd_request(_FLUSH, 0, 0)
+        if self.after_flush is not None:
+            await self.after_flush()
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
         """Return the block status extents of a range of less than 4 GiB.

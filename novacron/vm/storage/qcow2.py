@@ -208,6 +208,16 @@ def locate_tables(path: Path) -> dict[int, int]:
     }
 
 
+def changes_nothing(overlay: Path, backing: Path) -> bool:
+    """Return whether a plain *overlay* has no tables, and the size of its *backing* file."""
+    header = read_header(overlay)
+    return (
+        not header.features
+        and header.size_bytes == read_header(backing).size_bytes
+        and not locate_tables(overlay)
+    )
+
+
 def tables_with_data(path: Path) -> list[int]:
     """Return those offsets of :func:`locate_tables` whose table refers to stored data."""
     with open(path, "rb") as file:

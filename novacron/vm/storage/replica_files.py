@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import AsyncIterator, Collection, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -115,10 +116,28 @@ async def writing(
     path = await _create_overlay(pools, id, disk, from_scratch=from_scratch)
     sandbox = qemu_img.Sandbox.around(pools.get(disk.pool), path)
     name = await whole_tables.name_of(path)
-    async with nbd.open_qcow2(
-        name, "--discard=unmap", "--cache=writeback", what=ACTION, sandbox=sandbox
-    ) as export:
+    # An initial copy is resumed after a power failure, so its writes must reach the disk in order.
+    cache = "--cache=writeback" if from_scratch else "--cache=unsafe"
+    # Opened before any write, so that its syncs report every error of the write-back.
+    async with (
+        await trio.open_file(path, "rb") as file,
+        nbd.open_qcow2(name, "--discard=unmap", cache, what=ACTION, sandbox=sandbox) as export,
+    ):
+        if not from_scratch:
+            export.after_flush = partial(_sync_overlay, file.fileno())
         yield export
+
+
+async def _sync_overlay(descriptor: int) -> None:
+    """Make a later round's overlay durable. One whose round was not recorded is never read.
+
+    QEMU would sync the file several times for each table that it adds, one for each 512 MiB.
+    """
+    with trio.fail_after(nbd.FLUSH_TIMEOUT_SECONDS):
+        try:
+            await trio.to_thread.run_sync(os.fdatasync, descriptor, abandon_on_cancel=True)
+        except OSError as exc:
+            raise nbd.server_error(exc.strerror or str(exc)) from exc
 
 
 async def exists(pools: Pools, id: str, disk: Disk) -> bool:

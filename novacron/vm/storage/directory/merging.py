@@ -175,7 +175,7 @@ class OverlayMerger:
         guest = self._owner.guest
         if guest is None or lower not in self._nodes:
             await self._check_unused(lower)
-            commit = await self._should_commit(merge)
+            commit = await self._is_free_commit(merge) or await self._should_commit(merge)
             await (self._commit_offline if commit else self._stream_offline)(merge)
         elif upper not in self._nodes:
             # The guest writes to a file that the record does not name.
@@ -204,6 +204,13 @@ class OverlayMerger:
                     await self._commit_active(guest, merge)
                 else:
                     await self._commit_live(guest, merge)
+
+    async def _is_free_commit(self, merge: Merge) -> bool:
+        """Return whether the overlay is empty, as after a stopped VM's backup or site round."""
+        lower, upper = (self._pool.path_of(name) for name in merge)
+        if merge.lower.endswith(qcow2.LINKED_SUFFIX):
+            return False
+        return await trio.to_thread.run_sync(qcow2.changes_nothing, upper, lower)
 
     async def _walk_bytes(self, name: str) -> int:
         header = await trio.to_thread.run_sync(qcow2.read_header, self._pool.path_of(name))
@@ -250,9 +257,11 @@ class OverlayMerger:
         lower, upper = (self._pool.path_of(name) for name in merge)
         await prepare_chain(self._pool, merge.upper)
         await stored_bitmaps.prepare_commit(self._pool, upper, lower)
-        await qemu_img.commit(
-            upper, what=ACTION, progress=self._progress, sandbox=self._sandbox(merge)
-        )
+        # Even with nothing to commit, qemu-img would rewrite all bitmaps of both files.
+        if not await self._is_free_commit(merge):
+            await qemu_img.commit(
+                upper, what=ACTION, progress=self._progress, sandbox=self._sandbox(merge)
+            )
         await stored_bitmaps.copy(self._pool, upper, lower)
 
         def rename_merged_over_overlay() -> None:

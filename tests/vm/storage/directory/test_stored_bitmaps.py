@@ -93,3 +93,34 @@ def test_the_directory_is_read_as_qemu_wrote_it(tmp_path):
         file.truncate(BLOCK)
     with pytest.raises(VmInvalidError, match="bitmap directory is corrupt"):
         qcow2.stored_bitmaps(path)
+
+
+@pytest.mark.parametrize("written", [[3], []], ids=["the smaller file", "the larger file"])
+async def test_an_empty_overlay_is_merged_without_a_commit(driver, calls, written):
+    owner = await Owner(driver).create()
+    await driver.add_bitmap(owner.disk, "backup-old")
+    for block in written:
+        await owner.write(block, 1, 2)
+    snapshot = await owner.snapshot()
+    added = {"site-0", "site-1"}
+    for name in added:
+        await driver.add_bitmap(owner.disk, name)
+    calls.clear()
+    await owner.delete_snapshot(snapshot)
+    assert calls == [("bitmap", "--add")] * len(added)
+    assert await driver.list_vm_volumes(VM) == {owner.disk: ""}
+    await owner.write(5, 1, 3)
+    assert await changed_blocks(owner, "backup-old") == [*written, 5]
+    assert await changed_blocks(owner, "site-0") == [5]
+    owner.check()
+
+
+@pytest.mark.parametrize("command", ["write -z 0 64k", "discard 0 64k", "truncate 16M"])
+def test_an_overlay_without_data_may_still_change_the_disk(tmp_path, command):
+    lower, upper = tmp_path / "lower", tmp_path / "upper"
+    disk_files.qemu_img("create", "-f", "qcow2", lower, "8M")
+    subprocess.run(["qemu-io", "-c", "write -q 0 64k", lower], check=True)
+    disk_files.qemu_img("create", "-f", "qcow2", "-b", lower, "-F", "qcow2", upper)
+    assert qcow2.changes_nothing(upper, lower)
+    subprocess.run(["qemu-io", "-d", "unmap", "-c", command, upper], check=True)
+    assert not qcow2.changes_nothing(upper, lower)
