@@ -110,6 +110,8 @@ class RacingWriter:
         self._source_pid = source_pid
         self._ended = threading.Event()
         self.on_acked = 0
+        self.met_pause = False
+        """Whether a write may have begun in a pause: the node can freeze with its `stop` under way."""
         self.moments: list[Moment] = [dict(disks)]
         """Before the first write, and after each."""
 
@@ -144,6 +146,8 @@ class RacingWriter:
             _acknowledge(self._monitor, name)
             # QEMU completes every request before it hands the VM over.
             with suppress(ConnectionError):
+                self._monitor.type("info status\n")
+                self.met_pause |= b"running" not in self._monitor.answer()
                 give_up = time.monotonic() + DEADLINE
                 while _completed_writes(self._monitor) == completed:
                     assert time.monotonic() < give_up, f"a write to {name} does not complete"

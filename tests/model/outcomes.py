@@ -18,6 +18,8 @@ class Outcome:
     """done, refused (when it was submitted), failed, cancelled or unanswered."""
     error: str = ""
     code: str = ""
+    met_write_in_pause: bool = False
+    """A disk move has to notice such a write, and to fail without a change."""
 
     def __str__(self) -> str:
         return f"{self.operation}: {self.state} {self.error}".rstrip()
@@ -100,6 +102,8 @@ def _following(
         yield from _rolled_back(state, after, operation)
         if after is not None:
             yield from (after, *operation.other_successes(state))
+    elif outcome.met_write_in_pause and "the guest was resumed" in outcome.error:
+        yield state
     elif _may_fail(state, operation):
         yield from _rolled_back(state, after, operation) if operation.excuse(state) else [state]
 

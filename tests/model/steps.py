@@ -181,6 +181,8 @@ class Steps:
                 self._cluster.restart(victim)
             outcomes = [self._await(outcome, task) for outcome, task in submitted]
         assert interruption or all(one.state != "unanswered" for one in outcomes), "no answer"
+        for outcome in outcomes:
+            outcome.met_write_in_pause = races and writer.met_pause
         if len(operations) > 1:
             self.tally["(queue)", "done"] += 1
         if interruption:

@@ -12,7 +12,7 @@ from tests.model.counts import Counts
 from tests.model.disk_bytes import Content
 from tests.model.model import Disk, Model, State, Vm, differences
 from tests.model.operations.copies import Clone
-from tests.model.operations.disks import RemoveDisk, Resize
+from tests.model.operations.disks import MoveDisk, RemoveDisk, Resize
 from tests.model.operations.snapshots import Restore
 from tests.model.operations.vms import Delete, Migrate
 from tests.model.outcomes import Outcome, possible_copies, possible_states
@@ -97,3 +97,11 @@ def test_an_operation_counts_as_large_only_if_it_succeeded_on_a_large_disk() -> 
     rows = [row.split() for row in str(counts).splitlines()]
     assert ["Resize", "2", "1", "1", "0"] in rows
     assert ["Migrate", "0", "0", "0", "0"] in rows
+
+
+def test_a_move_may_refuse_to_switch_only_after_a_write_in_its_pause() -> None:
+    refusal = Outcome(MoveDisk("a", "vm", "data", "local"), "failed", "the guest was resumed")
+    with pytest.raises(AssertionError, match="has to succeed"):
+        possible_states(with_data_disk(), [refusal], "")
+    excused = replace(refusal, met_write_in_pause=True)
+    assert possible_states(with_data_disk(), [excused], "") == [with_data_disk()]
