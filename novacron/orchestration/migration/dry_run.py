@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from novacron.dwcp.pba.allocation import BandwidthClaim
 from novacron.dwcp.pba.flows import MIGRATION_WEIGHT
 from novacron.dwcp.pba.forecasts import Band
+from novacron.orchestration.migration.disk_copies import PastCopy, hosts_rate
 from novacron.orchestration.migration.files import files_to_send
 from novacron.orchestration.migration.forecast import (
     MigrationLoad,
@@ -46,6 +48,7 @@ async def dry_run(
     node: Node,
     offer: Offer,
     guest: Guest | None,
+    past_copies: Iterable[PastCopy],
     *,
     patient: bool,
 ) -> responses.MovePlan:
@@ -94,6 +97,7 @@ async def dry_run(
         if peers.pba is not None and part < FULL_LINK_SHARE
         else 0
     )
+    load = load._replace(disk_rate=hosts_rate(past_copies, link.median))
     behind = load._replace(files=load.files + backlog)
     _, likely, high = estimate_duration(behind, rate, written=written, limit=params.limit_bps)
     # At best, concurrent transfers finish immediately.

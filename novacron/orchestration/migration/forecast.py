@@ -126,6 +126,8 @@ class MigrationLoad(Record):
     packed: int
     """The size of that memory on the wire."""
     disks: tuple[DiskSurvey, ...] = ()
+    disk_rate: float | None = None
+    """The bytes of data that both hosts have copied in a second, if that is known."""
 
     @property
     def total_wire_bytes(self) -> int:
@@ -143,13 +145,24 @@ def estimate_duration(
       limit: Rate limit for memory, in bytes per second; 0 for none.
     """
     found = []
-    for case, per_second in zip(SCENARIOS, reversed(rate), strict=True):
+    for case, per_second in zip(_scenarios(load.disk_rate), reversed(rate), strict=True):
         shrunk = min(1.0, case.wire_ratio * max(load.packed, 1) / max(load.memory, 1))
         pages = min(min(per_second, limit or per_second) / shrunk, case.max_bytes_per_second)
         seconds = forecast(load.memory, 0, pages, written * case.dirty_ratio, 0.0).seconds
         before = case.overhead_seconds + _file_seconds(load, case, per_second)
         found.append(seconds and seconds - SETUP_SECONDS + before)
     return tuple(found)
+
+
+def _scenarios(disk_rate: float | None) -> tuple[Scenario, ...]:
+    """A measured rate of the disks replaces the likely one, and can only widen the range."""
+    if disk_rate is None:
+        return SCENARIOS
+    best, _, worst = (case.disk_bytes_per_second for case in SCENARIOS)
+    rates = max(best, disk_rate), disk_rate, min(worst, disk_rate / PROBE_ERROR_FACTOR)
+    return tuple(
+        case._replace(disk_bytes_per_second=one) for case, one in zip(SCENARIOS, rates, strict=True)
+    )
 
 
 def _file_seconds(load: MigrationLoad, case: Scenario, link_bytes_per_second: float) -> float:

@@ -92,14 +92,18 @@ async def mirrors_of(
 async def survey_offered_disks(
     pools: Pools, offer: Offer, response: OfferResponse
 ) -> tuple[DiskSurvey, ...]:
-    """Survey the disks that a migration would mirror, without the zeroes that it would skip."""
+    """Survey the disks that a migration would mirror."""
     disks = mirrored_disks(offer.machine, offer.same_storage or ())
     # A destination that lacks a disk's image counts it as part of the disk.
     lacks_image = response.disk_bytes > sum(offer.used_bytes.get(disk.id, 0) for disk in disks)
     found = []
     for disk in disks:
         whole = disk.id not in offer.above and (lacks_image or disk.id not in offer.stands_on)
-        content = await survey(pools, disk, whole=whole)
-        skips_zeroes = whole and content.is_mostly_zeroes
-        found.append(content._replace(zero_bytes=0) if skips_zeroes else content)
+        found.append(await survey_copy(pools, disk, whole=whole))
     return tuple(found)
+
+
+async def survey_copy(pools: Pools, disk: Disk, *, whole: bool) -> DiskSurvey:
+    """Survey a disk without the zeroes that a migration skips."""
+    content = await survey(pools, disk, whole=whole)
+    return content._replace(zero_bytes=0) if whole and content.is_mostly_zeroes else content

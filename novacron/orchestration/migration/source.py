@@ -26,6 +26,7 @@ from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
+from novacron.orchestration.migration.disk_copies import DiskCopies
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load, estimate_switchover
 from novacron.orchestration.migration.files import bytes_to_store, files_to_send, send_files
 from novacron.orchestration.migration.forecast import MigrationLoad
@@ -41,7 +42,7 @@ from novacron.orchestration.migration.messages import (
     PrepareRequest,
     TakeRequest,
 )
-from novacron.orchestration.migration.mirrors import carry_disk, mirrors_of
+from novacron.orchestration.migration.mirrors import carry_disk, mirrored_disks, mirrors_of
 from novacron.orchestration.migration.offer import Offer, OfferedCpu
 from novacron.orchestration.migration.records import Migrate, Settle, SiteTarget, Stay
 from novacron.orchestration.migration.requests import MigrateVm
@@ -112,6 +113,7 @@ class MigrationSource:
         self._restores = storage.restores
         self._memory = partial(MemorySource, host)
         self.bitmaps = BitmapTransfer(host, context.peers)
+        self._copies = DiskCopies(host.pools)
         self._history = history
         self._snapshots = storage.temporary_snapshots
         self._node_name = context.own.name
@@ -191,8 +193,9 @@ class MigrationSource:
         route = self.routes.to(site)
         vm, node, offer = await self._offer_for_request(route, params)
         guest = self._power.guests.get(vm.id) if offer.running else None
+        past = self._copies.past[node.id]
         return await dry_run(
-            route, self._hypervisor, self._pools, params, node, offer, guest, patient=patient
+            route, self._hypervisor, self._pools, params, node, offer, guest, past, patient=patient
         )
 
     async def estimate_load(self, params: MigrateVm) -> MigrationLoad:
@@ -407,16 +410,8 @@ class MigrationSource:
             WriteBack(self._pools, () if stopped else writable_disks(vm)).running(),
             contextlib.AsyncExitStack() as sending,
         ):
-            await mirroring.start_mirrors(guest, mirrors, socket)
-            copied = 0
-
-            def report_progress(done: int, total: int) -> None:
-                nonlocal copied
-                metrics.BYTES.inc("disks", by=max(0, done - copied))
-                copied = done
-                task.progress("copying disks", done, total, "bytes")
-
-            await mirroring.wait_ready(guest, mirrors, report_progress)
+            disks = mirrored_disks(vm, shared)
+            await self._copies.run(task, guest, node.id, mirrors, disks, socket)
             await route.before_handover(task.task.id, offer, guest, move, mirrors)
             held = not stopped and await overlays.mark_paused(guest, leaving=True)
             early = prepared.can_await_release and not stopped

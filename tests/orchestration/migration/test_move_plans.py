@@ -1,8 +1,11 @@
 """Before anything moves an operator sees whether it fits, part by part, and how long it takes."""
 
 import pytest
+import trio
 
 from novacron.dwcp.pba.forecasts import Band
+from novacron.orchestration.migration import disk_copies
+from novacron.orchestration.migration.disk_copies import PastCopy, hosts_rate
 from novacron.orchestration.migration.forecast import (
     SETUP_SECONDS,
     SWITCHOVER_SECONDS,
@@ -15,7 +18,15 @@ from novacron.orchestration.migration.requests import MigrateVm
 from novacron.units import GIB, TIB
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.disk_survey import DiskSurvey
-from tests.orchestration.qemu_host import MIB, boot_with_disk, create, ended, shell, state
+from tests.orchestration.qemu_host import (
+    MIB,
+    boot_with_disk,
+    create,
+    disk_path,
+    ended,
+    shell,
+    state,
+)
 
 
 def wrong(plan):
@@ -124,6 +135,36 @@ def test_an_estimate_follows_the_data_its_compression_and_its_tables():
     assert likely(dense, 100 * GIB) == pytest.approx(likely(dense, 10 * GIB))
     scattered = DiskSurvey(GIB, GIB, 0, 8 * TIB)
     assert likely(scattered) > 5 * likely(scattered._replace(mapped_bytes=GIB))
+
+
+def test_an_estimate_follows_the_fastest_copy_that_the_hosts_limited():
+    disk = DiskSurvey(10 * GIB, 5 * GIB, 0, 10 * GIB)
+    slow, slower = PastCopy((disk,), 200.0), PastCopy((disk,), 400.0)
+    rate = hosts_rate([slower, slow], GIB)
+    assert rate == pytest.approx(10 * GIB / 200, rel=0.01)
+    assert hosts_rate([slow], 30 * MIB) is None, "the link needed that long"
+    load, link = MigrationLoad(disk.packed_bytes, 0, 0, (disk,)), Band(GIB, GIB, GIB)
+    assumed = estimate_duration(load, link)
+    low, likely, high = estimate_duration(load._replace(disk_rate=rate), link)
+    assert low == assumed[0] < assumed[2] < likely < high
+    assert likely == pytest.approx(200, rel=0.02)
+
+
+@pytest.mark.slow
+async def test_a_dry_run_knows_the_earlier_copies_to_its_destination(hosts, monkeypatch):
+    monkeypatch.setattr(disk_copies, "MIN_DATA_BYTES", MIB)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        for name in ("first", "second"):
+            await create(a, name, disk_bytes=64 * MIB, start=False)
+            path = disk_path(a, a.inventory.find_vm(name).disks[0])
+            await trio.run_process(["qemu-io", "-c", "write -q -P 1 0 4M", path])
+        await ended(a, await a.migration.migrate(MigrateVm(vm="first", to="b"), "test"))
+        assert b.inventory.find_vm("first")
+        [copies] = a.migration._copies.past.values()
+        assert [disk.data_bytes // MIB for copy in copies for disk in copy.disks] == [4]
+        copies[0] = copies[0]._replace(seconds=1000.0)
+        plan = await a.migration.dry_run(MigrateVm(vm="second", to="b"))
+        assert plan["seconds"] > 800
 
 
 def test_the_switchover_counts_the_distance_and_stored_bitmaps():

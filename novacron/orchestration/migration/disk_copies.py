@@ -1,0 +1,95 @@
+"""Runs a migration's copy of the disks, and remembers how fast the hosts were, for dry runs."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Sequence
+
+import trio
+
+from novacron.orchestration.migration import metrics
+from novacron.orchestration.migration.forecast import table_seconds
+from novacron.orchestration.migration.mirrors import survey_copy
+from novacron.record import Record
+from novacron.tasks.queue import TaskContext
+from novacron.units import MIB
+from novacron.vm.errors import VmError
+from novacron.vm.live import mirroring
+from novacron.vm.live.mirroring import Mirror
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Disk
+from novacron.vm.storage.disk_survey import DiskSurvey
+from novacron.vm.storage.pools import Pools
+
+MIN_DATA_BYTES = 256 * MIB
+"""A smaller copy mostly times its own start."""
+REMEMBERED_COPIES = 3
+MAX_EXPLAINED_SHARE = 0.6
+"""If the link or the tables account for more of a copy's time, it says little of the hosts."""
+
+
+class PastCopy(Record):
+    disks: tuple[DiskSurvey, ...]
+    seconds: float
+
+
+def hosts_rate(copies: Iterable[PastCopy], link_bytes_per_second: float) -> float | None:
+    """Return the bytes of data that the hosts copy in a second, if one of *copies* shows it. Pure.
+
+    The fastest one counts, because other work can only slow a copy.
+    """
+    rates = []
+    for disks, seconds in copies:
+        on_tables = sum(map(table_seconds, disks))
+        on_link = sum(disk.packed_bytes for disk in disks) / link_bytes_per_second
+        if on_tables + on_link <= MAX_EXPLAINED_SHARE * seconds:
+            rates.append(sum(disk.data_bytes for disk in disks) / (seconds - on_tables))
+    return max(rates, default=None)
+
+
+class DiskCopies:
+    def __init__(self, pools: Pools) -> None:
+        self._pools = pools
+        self._active = self._begun = 0
+        self.past: dict[str, deque[PastCopy]] = defaultdict(lambda: deque(maxlen=REMEMBERED_COPIES))
+        """By the id of the destination, those that ran alone."""
+
+    async def run(
+        self,
+        task: TaskContext,
+        guest: Guest,
+        node: str,
+        mirrors: Sequence[Mirror],
+        disks: Collection[Disk],
+        socket: str,
+    ) -> None:
+        """Start *mirrors*, and wait until *disks* are in sync with their copies on *node*."""
+        copied = 0
+
+        def report_progress(done: int, total: int) -> None:
+            nonlocal copied
+            metrics.BYTES.inc("disks", by=max(0, done - copied))
+            copied = done
+            task.progress("copying disks", done, total, "bytes")
+
+        self._active += 1
+        self._begun += 1
+        began, number, began_alone = trio.current_time(), self._begun, self._active == 1
+        try:
+            await mirroring.start_mirrors(guest, mirrors, socket)
+            await mirroring.wait_ready(guest, mirrors, report_progress)
+        finally:
+            self._active -= 1
+        seconds = trio.current_time() - began
+        if began_alone and number == self._begun and copied >= MIN_DATA_BYTES:
+            with contextlib.suppress(VmError):  # No migration fails for the sake of an estimate.
+                await self._remember(node, mirrors, disks, seconds)
+
+    async def _remember(
+        self, node: str, mirrors: Sequence[Mirror], disks: Collection[Disk], seconds: float
+    ) -> None:
+        whole = {mirror.name for mirror in mirrors if mirror.target == "empty"}
+        found = [await survey_copy(self._pools, disk, whole=disk.name in whole) for disk in disks]
+        if sum(one.data_bytes for one in found) >= MIN_DATA_BYTES:
+            self.past[node].append(PastCopy(tuple(found), seconds))
