@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Sequence
 
 import trio
@@ -25,6 +24,10 @@ from novacron.vm.storage.pools import Pools
 MIN_DATA_BYTES = 256 * MIB
 """A smaller copy mostly times its own start."""
 REMEMBERED_COPIES = 3
+REMEMBERED_SECONDS = 24 * 3600
+"""A copy that other traffic has slowed must not decide the estimates for long."""
+SURVEY_SECONDS = 1.0
+"""The switch-over waits for it."""
 MAX_EXPLAINED_SHARE = 0.6
 """If the link or the tables account for more of a copy's time, it says little of the hosts."""
 
@@ -32,6 +35,7 @@ MAX_EXPLAINED_SHARE = 0.6
 class PastCopy(Record):
     disks: tuple[DiskSurvey, ...]
     seconds: float
+    ended_at: float = 0.0
 
 
 def hosts_rate(copies: Iterable[PastCopy], link_bytes_per_second: float) -> float | None:
@@ -40,7 +44,7 @@ def hosts_rate(copies: Iterable[PastCopy], link_bytes_per_second: float) -> floa
     The fastest one counts, because other work can only slow a copy.
     """
     rates = []
-    for disks, seconds in copies:
+    for disks, seconds, _ in copies:
         on_tables = sum(map(table_seconds, disks))
         on_link = sum(disk.packed_bytes for disk in disks) / link_bytes_per_second
         if on_tables + on_link <= MAX_EXPLAINED_SHARE * seconds:
@@ -52,8 +56,12 @@ class DiskCopies:
     def __init__(self, pools: Pools) -> None:
         self._pools = pools
         self._active = self._begun = 0
-        self.past: dict[str, deque[PastCopy]] = defaultdict(lambda: deque(maxlen=REMEMBERED_COPIES))
-        """By the id of the destination, those that ran alone."""
+        self._past: dict[str, list[PastCopy]] = {}
+
+    def past(self, node: str) -> list[PastCopy]:
+        """Return the recent copies to *node* that ran alone."""
+        since = trio.current_time() - REMEMBERED_SECONDS
+        return [one for one in self._past.get(node, ()) if one.ended_at > since]
 
     async def run(
         self,
@@ -83,7 +91,8 @@ class DiskCopies:
             self._active -= 1
         seconds = trio.current_time() - began
         if began_alone and number == self._begun and copied >= MIN_DATA_BYTES:
-            with contextlib.suppress(VmError):  # No migration fails for the sake of an estimate.
+            # No migration fails for the sake of an estimate.
+            with trio.move_on_after(SURVEY_SECONDS), contextlib.suppress(VmError):
                 await self._remember(node, mirrors, disks, seconds)
 
     async def _remember(
@@ -92,4 +101,5 @@ class DiskCopies:
         whole = {mirror.name for mirror in mirrors if mirror.target == "empty"}
         found = [await survey_copy(self._pools, disk, whole=disk.name in whole) for disk in disks]
         if sum(one.data_bytes for one in found) >= MIN_DATA_BYTES:
-            self.past[node].append(PastCopy(tuple(found), seconds))
+            copy = PastCopy(tuple(found), seconds, trio.current_time())
+            self._past[node] = [*self.past(node), copy][-REMEMBERED_COPIES:]

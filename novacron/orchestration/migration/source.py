@@ -193,7 +193,7 @@ class MigrationSource:
         route = self.routes.to(site)
         vm, node, offer = await self._offer_for_request(route, params)
         guest = self._power.guests.get(vm.id) if offer.running else None
-        past = self._copies.past[node.id]
+        past = self._copies.past(node.id)
         return await dry_run(
             route, self._hypervisor, self._pools, params, node, offer, guest, past, patient=patient
         )

@@ -1,5 +1,7 @@
 """Before anything moves an operator sees whether it fits, part by part, and how long it takes."""
 
+import math
+
 import pytest
 import trio
 
@@ -153,6 +155,7 @@ def test_an_estimate_follows_the_fastest_copy_that_the_hosts_limited():
 @pytest.mark.slow
 async def test_a_dry_run_knows_the_earlier_copies_to_its_destination(hosts, monkeypatch):
     monkeypatch.setattr(disk_copies, "MIN_DATA_BYTES", MIB)
+    monkeypatch.setattr(disk_copies, "SURVEY_SECONDS", math.inf)
     async with hosts[0].running() as a, hosts[1].running() as b:
         for name in ("first", "second"):
             await create(a, name, disk_bytes=64 * MIB, start=False)
@@ -160,11 +163,13 @@ async def test_a_dry_run_knows_the_earlier_copies_to_its_destination(hosts, monk
             await trio.run_process(["qemu-io", "-c", "write -q -P 1 0 4M", path])
         await ended(a, await a.migration.migrate(MigrateVm(vm="first", to="b"), "test"))
         assert b.inventory.find_vm("first")
-        [copies] = a.migration._copies.past.values()
+        [copies] = a.migration._copies._past.values()
         assert [disk.data_bytes // MIB for copy in copies for disk in copy.disks] == [4]
         copies[0] = copies[0]._replace(seconds=1000.0)
         plan = await a.migration.dry_run(MigrateVm(vm="second", to="b"))
         assert plan["seconds"] > 800
+        monkeypatch.setattr(disk_copies, "REMEMBERED_SECONDS", 0)
+        assert a.migration._copies.past(*a.migration._copies._past) == []
 
 
 def test_the_switchover_counts_the_distance_and_stored_bitmaps():
