@@ -43,14 +43,26 @@ class Monitor:
         """Raises TimeoutError, and can then be repeated."""
         self._socket.settimeout(seconds)
         while not self._said.endswith(end):
-            if not (more := self._socket.recv(65536)):
-                raise ConnectionError("QEMU closed its monitor")
-            self._said += more
+            self._receive()
         said, self._said = self._said, b""
         return said.removesuffix(end)
 
     def answer(self, seconds: float = DEADLINE) -> bytes:
         return self.read_until(_PROMPT, seconds).partition(b"\r\n")[2]
+
+    def wait_for_two_answers(self, seconds: float) -> None:
+        self._socket.settimeout(seconds)
+        while self._said.count(_PROMPT) < 2:
+            self._receive()
+
+    def two_answers(self) -> list[bytes]:
+        self.wait_for_two_answers(DEADLINE)
+        return [one.partition(b"\r\n")[2] for one in self.read_until(_PROMPT).split(_PROMPT)]
+
+    def _receive(self) -> None:
+        if not (more := self._socket.recv(65536)):
+            raise ConnectionError("QEMU closed its monitor")
+        self._said += more
 
 
 def _write_line(
@@ -59,11 +71,6 @@ def _write_line(
     command = ("" if blocking else "aio_") + write_command(index, value, blocks, flushed=True)
     device = f"/machine/peripheral/device-{disk}/virtio-backend"
     return f'qemu-io -d {device} "{command}"'
-
-
-def _acknowledge(monitor: Monitor, disk: str) -> None:
-    said = monitor.answer()
-    assert not said, f"cannot write to {disk}: {said!r}"
 
 
 def _completed_writes(monitor: Monitor) -> int:
@@ -75,7 +82,8 @@ def write_device(monitor_path: str, disk: str, index: int, value: int, blocks: i
     """Fill blocks with one write, and flush it."""
     with closing(Monitor(monitor_path)) as monitor:
         monitor.type(_write_line(disk, index, value, blocks) + "\n")
-        _acknowledge(monitor, disk)
+        said = monitor.answer()
+        assert not said, f"cannot write to {disk}: {said!r}"
 
 
 def enforced_limits(monitor_path: str) -> dict[str, Limits]:
@@ -143,11 +151,11 @@ class RacingWriter:
                     continue
             except ConnectionError:
                 return  # The VM has migrated; if not, the check finds that QEMU is gone.
-            _acknowledge(self._monitor, name)
+            said, status = self._monitor.two_answers()
+            assert not said, f"cannot write to {name}: {said!r}"
+            self.met_pause |= b"running" not in status
             # QEMU completes every request before it hands the VM over.
             with suppress(ConnectionError):
-                self._monitor.type("info status\n")
-                self.met_pause |= b"running" not in self._monitor.answer()
                 give_up = time.monotonic() + DEADLINE
                 while _completed_writes(self._monitor) == completed:
                     assert time.monotonic() < give_up, f"a write to {name} does not complete"
@@ -157,9 +165,10 @@ class RacingWriter:
             self.moments.append(dict(self._disks))
 
     def _begin(self, line: str) -> bool:
-        monitor = self._monitor
+        """Return whether the write is on its way, with a question for the VM's status behind it."""
+        monitor, ending = self._monitor, "\ninfo status\n"
         if self._source_pid is None:
-            monitor.type(line + "\n")
+            monitor.type(line + ending)
             return True
         keys_to_prompt = ""
         with _frozen(self._source_pid), suppress(TimeoutError):
@@ -170,7 +179,11 @@ class RacingWriter:
             keys_to_prompt = "\b" * len(line) + "\n"
             monitor.type(line)
             monitor.read_until(line.encode() + _END_OF_ECHO, FROZEN_SECONDS)
-            monitor.type("\n")
+            monitor.type(ending)
+            try:
+                monitor.wait_for_two_answers(FROZEN_SECONDS)
+            except TimeoutError:
+                self.met_pause = True  # The node may resume the VM before QEMU answers.
             return True
         monitor.type(keys_to_prompt)
         monitor.answer()
