@@ -1,7 +1,7 @@
 """A host with working KVM on a machine that has none: QEMU emulates an AMD CPU with SVM.
 
-Its clock counts instructions, so load outside causes no time-outs inside, and the node's KVM probe
-passes unforced. It has no NIC; commands go over a serial port.
+By default its clock counts instructions, so load outside causes no time-outs inside, and the node's
+KVM probe passes unforced. It has no NIC; commands go over a serial port.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import socket
 import subprocess
 from pathlib import Path
 
+from guest import qemu10
 from tests.host import builds
 from tests.host.builds import run
 from tests.host.hosts import OPERATOR, Host, Shell, Site, wait_for
@@ -49,17 +50,23 @@ After=novacron.service
 ExecStart=/lab/shell
 """,
 }
+_FACTOR = "NOVACRON_TIMEOUT_FACTOR=20"
+SLOW_HOST_FILES = {
+    "etc/systemd/system.conf.d/slow.conf": f"[Manager]\nDefaultEnvironment={_FACTOR}\n",
+    "etc/sudoers.d/slow": "Defaults env_file=/lab/environment\n",
+    "lab/environment": f"{_FACTOR}\n",
+}
 
 
 class EmulatedHost(Shell):
-    def __init__(self, site: Site, template: Host) -> None:
+    def __init__(self, site: Site, template: Host, *, real_time: bool = False) -> None:
         """Boot a copy of the file system of *template*, which is shut down."""
         self.name = template.name
         kernel = builds.cloud_kernel(site.suite)
         [modules] = kernel.glob("**/lib/modules/*")
         shutil.copytree(modules, template.path("/usr/lib/modules") / modules.name, symlinks=True)
         run("chroot", template.root, "depmod", modules.name)
-        for name, text in FILES.items():
+        for name, text in (FILES | SLOW_HOST_FILES if real_time else FILES).items():
             file = template.path(name)
             file.parent.mkdir(exist_ok=True)
             file.write_text(text)
@@ -67,16 +74,19 @@ class EmulatedHost(Shell):
         disk, port = site.directory / "host.raw", site.directory / "shell"
         run("mke2fs", "-q", "-t", "ext4", "-d", template.root, disk, "40G")
         self.console = site.directory / "host.console"
+        clock = () if real_time else ("-icount", "shift=0")
         qemu = subprocess.Popen(
             [
                 *("qemu-system-x86_64", "-nodefaults", "-display", "none", "-no-reboot"),
-                *("-accel", "tcg", "-icount", "shift=0", "-cpu", "EPYC,+svm,+npt", "-m", "4096"),
+                *("-accel", "tcg", *clock, "-cpu", "EPYC,+svm,+npt", "-m", "4096"),
                 *("-kernel", *kernel.glob("boot/vmlinuz-*"), "-append", KERNEL_OPTIONS),
                 *("-drive", f"file={disk},format=raw,if=none,id=root,cache=unsafe"),
                 *("-device", "nvme,drive=root,serial=1", "-serial", f"file:{self.console}"),
                 *("-serial", f"unix:{port},server=on"),
             ],
             stdin=subprocess.DEVNULL,
+            # QEMU 7.2 hides a guest's XSETBV from KVM, and Linux then turns XSAVE and AVX off.
+            env=qemu10.environment() if real_time else None,
         )
         site.cleanup.callback(qemu.wait)
         site.cleanup.callback(qemu.kill)

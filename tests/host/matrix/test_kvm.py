@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import re
-import shlex
-
 import pytest
 
-from guest.build import APPEND, build
 from novacron.vm.qemu.allowances import DISK_BYTES, memory_limit_bytes
-from tests.guest.hardware_report import SCRIPT, assert_guest_matches
 from tests.host import guests
 from tests.host.hosts import Site, wait_for
 from tests.host.matrix.emulated_host import EmulatedHost
@@ -33,8 +28,6 @@ def host(site: Site) -> EmulatedHost:
     template.install()
     guests.put_counter_image(template, "counter.qcow2")
     template.novacron("image import counter.qcow2")
-    for file, name in zip(build(print), ("kernel", "initrd"), strict=True):
-        template.put(file, name)
     template.follow("Pool locations")
     template.configure(
         api={"tls": "on"}, vm={"pools": {"team": "/srv/vms"}, "shared_pools": ["team"]}
@@ -75,28 +68,6 @@ def test_a_guest_runs_under_kvm_with_limits(host: EmulatedHost) -> None:
     wait_for(lambda: cgroup_value(host, pid, "memory.swap.max") == "0", "the limit for swap")
     # A single node gives the best model too, with the mitigation that the emulated CPU has.
     assert {"+avx2", "+virt-ssbd"} <= set(host.json("vm show web")["cpu_model"].split(","))
-
-
-@pytest.mark.parametrize(
-    "options",
-    [
-        "--cpu-model auto",
-        # Linux prefers KVM's own interface to Hyper-V's, unless that is hidden.
-        "--cpu-model x86-64-v2,kvm=off --hyperv on --chipset q35",
-    ],
-)
-def test_a_guest_finds_the_hardware_that_is_shown(host: EmulatedHost, options: str) -> None:
-    boot = f"--kernel kernel --initrd initrd --append {shlex.quote(APPEND)}"
-    host.novacron(f"vm create asked {boot} --memory 256M {options}")
-    try:
-        guests.wait_for_agent(host, "asked")
-        shown = host.json("vm show asked")
-        assert shown["accelerator"] == "kvm"
-        # The emulated host lacks Westmere's vme, so its KVM cannot pass that on.
-        assert re.fullmatch(r"(the guest runs without vme: [^;]*)?", shown["cpu_warning"])
-        assert_guest_matches(shown, guests.in_guest(host, "asked", SCRIPT))
-    finally:
-        host.novacron("vm delete asked --force")
 
 
 def test_the_doctor_finds_kvm(host: EmulatedHost) -> None:
