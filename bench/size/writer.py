@@ -47,11 +47,15 @@ _CODE = bytes.fromhex(
     "b80043"  # 7c42  mov ax, 0x4300      extended write
     "89ea"  # 7c45  mov dx, bp
     "cd13"  # 7c47  int 0x13
-    "72fe"  # 7c49  jc 0x7c49           an error ends the marks
+    "720a"  # 7c49  jc 0x7c55
     "baf803"  # 7c4b  mov dx, 0x3f8       the serial port
     f"b0{MARK.hex()}ee"  # 7c4e  out dx, MARK
     "6643"  # 7c51  inc ebx
     "ebbf"  # 7c53  jmp 0x7c14
+    # SCSI reports a resize by rejecting one command, which the BIOS does not repeat.
+    "c6064a7cfe"  # 7c55  mov [0x7c4a], -2    from now on, an error ends the marks
+    "c706827c0100"  # 7c5a  mov [0x7c82], 1     the BIOS has reset the number of sectors
+    "ebdd"  # 7c60  jmp 0x7c3f
 )
 _PACKET = bytes.fromhex("1000 0100 0080 0000")  # one sector, from 0000:8000
 
