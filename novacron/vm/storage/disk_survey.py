@@ -49,7 +49,7 @@ async def survey(pools: Pools, disk: Disk, *, whole: bool) -> DiskSurvey:
     top = BackingFile(str(driver.pool.path_of(disk.file)), "qcow2", False)
     below = await driver.backing_files(disk.file) if whole else []
     with files.translate_pool_os_errors(driver.pool):
-        found = await trio.to_thread.run_sync(_survey_files, [top, *below])
+        found = await trio.to_thread.run_sync(_survey_files, [top, *below], abandon_on_cancel=True)
     return found._replace(zero_bytes=disk.size_bytes) if below else found
 
 
