@@ -56,7 +56,13 @@ class Monitor:
             self._receive()
 
     def two_answers(self) -> list[bytes]:
-        self.wait_for_two_answers(DEADLINE)
+        """The second one is empty if QEMU has ended before it."""
+        try:
+            self.wait_for_two_answers(DEADLINE)
+        except ConnectionError:
+            if _PROMPT not in self._said:
+                raise
+            self._said += _PROMPT
         return [one.partition(b"\r\n")[2] for one in self.read_until(_PROMPT).split(_PROMPT)]
 
     def _receive(self) -> None:
