@@ -134,6 +134,7 @@ nav:
       - reference/data-directory.md
       - reference/figures.md
       - reference/figures-clusters.md
+      - reference/figures-large-disks.md
       - reference/figures-trials.md
       - reference/figures-gate.md
       - reference/environment.md
