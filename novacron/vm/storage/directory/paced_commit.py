@@ -28,7 +28,7 @@ TABLES_PER_STEP = 64
 MAX_PASSES = 4
 """After this many times the overlay's data, the guest outruns the steps, and the job runs free."""
 MAX_SYNCS = 4
-"""For each hold. A job that is ready goes on copying the guest's writes."""
+"""Per step. A mirror job that is ready continues to copy the guest's writes."""
 JOB_OPTIONS: Final = {"speed": block_jobs.HELD_SPEED, "on-error": "stop"}
 """The job must not end by itself while its target is exported."""
 
