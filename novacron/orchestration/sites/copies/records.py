@@ -67,6 +67,8 @@ class Primary(SharedRecord):
     seed_until: float = 0.0
     former: dict[str, Any] | None = None
     """The VM's settings on this site's hosts, which it gets back when it returns."""
+    has_arrived: bool = False
+    """Whether the VM was created here after it came. If it is missing then, it was deleted."""
 
     @property
     def is_here(self) -> bool:
@@ -86,6 +88,18 @@ class Policy(SharedRecord):
     """The receiver's pool for each of the sender's. Others go where the receiver chooses."""
     network_map: dict[str, str] = Field(default_factory=dict)
     """The receiver's network for each of the sender's. Others keep their name."""
+
+
+class Ending(SharedRecord):
+    """Why a site sends no more rounds of a VM, as it has said."""
+
+    reason: str = ""
+    """``deleted``, ``unprotected`` or ``moved``. Release b6d326f0 gives none."""
+    generation: int = 0
+    site_name: str = ""
+    """The sender's name for the site that the VM has moved to."""
+    authorities: tuple[str, ...] = ()
+    """The fingerprints of that site's CAs, by which this site recognises it."""
 
 
 class Copy(SharedRecord):
@@ -108,6 +122,10 @@ class Copy(SharedRecord):
     cpus: int = 0
     runs: bool = False
     """What the VM needs, and whether a promotion would start it, as of the latest offer."""
+    networks: dict[str, str] = Field(default_factory=dict)
+    """The sender's network for each NIC, by the NIC's id."""
+    other_holders: tuple[str, ...] = ()
+    """The fingerprints of the CAs of the other sites at which the sender protects the VM."""
     generation: int = 0
     """The greatest :attr:`Primary.generation` that a round has stated."""
     owner_generation: int = 0
@@ -118,6 +136,8 @@ class Copy(SharedRecord):
     """Why it takes no round and loses none, such as "the VM was promoted here"."""
     ended_at: float | None = None
     """When the other site stopped protecting the VM. The rounds then expire one by one."""
+    ending: Ending = Ending()
+    """Counts only while :attr:`ended_at` is set."""
     discarded: bool = False
     """Whether it only waits for its holder to delete the files; see :func:`live_copies`."""
     rounds: int = 0
@@ -134,6 +154,11 @@ class Copy(SharedRecord):
     @property
     def key(self) -> str:
         return copy_key(self.pairing, self.vm_id)
+
+    @property
+    def end_reason(self) -> str:
+        """:attr:`Ending.reason`, or empty if the copy has not ended."""
+        return "" if self.ended_at is None else self.ending.reason
 
     @property
     def place(self) -> str:
