@@ -1,0 +1,133 @@
+"""What became of a VM. Does no I/O.
+
+A VM keeps its id through a rename, a move to a project, a migration, a fail-over and a change of
+site. A restore, an import and a recovery from the trash make a VM with a new id, which names the
+original as its ancestor. A clone has no ancestors, and so inherits nothing.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
+from typing import Any, Final, Literal
+
+from novacron.parsing.project_names import project_of
+from novacron.record import Record
+
+FOREVER: Final = float(2**36)
+"""Stands for the time of a restore that an older release did not record."""
+
+
+def ancestors_of(
+    id: str, recorded: Mapping[str, float], instance_id: str | None
+) -> dict[str, float]:
+    """Return a VM's ancestors, from the fields ``ancestors`` and ``instance_id`` of its record."""
+    # An older release records no ancestors, but a VM that it restored has the original's instance
+    # id. A VM that has changed sites may have its own id there.
+    found = recorded or ({instance_id: FOREVER} if instance_id else {})
+    return {ancestor: until for ancestor, until in found.items() if ancestor != id}
+
+
+class KnownVm(Record):
+    """A VM of this cluster, under its present name and on its present node."""
+
+    id: str
+    name: str
+    tags: Sequence[str]
+    node: str
+    node_name: str
+    ancestors: Mapping[str, float]
+    instance_id: str | None = None
+    taken_from: str | None = None
+    """The name of the node that it last failed over from, even if it has migrated since."""
+
+    def stands_in_for(self, ancestor: str) -> bool:
+        """Return whether every restore since *ancestor* kept the guest's identity, as no drill does."""
+        return self.ancestors[ancestor] >= self.ancestors.get(self.instance_id or "", math.inf)
+
+
+class AwayVm(Record):
+    """A VM that another site has, under the name that it had here."""
+
+    id: str
+    name: str
+    pairing: str
+    site: str
+    is_paired: bool
+    """False once that site is revoked or removed; nothing is known of the VM then."""
+    former: Mapping[str, Any]
+    """Its settings when it left. Empty if it has never been here, or is only just leaving."""
+
+
+class Fate(Record):
+    state: Literal["here", "away", "restored", "deleted", "unknown"]
+    """restored: it is gone, and :attr:`vm` took its place. unknown: this node's records may be old."""
+    name: str
+    """The present name, or else the last known one."""
+    vm: KnownVm | None = None
+    site: str = ""
+
+
+def locate(
+    confirmed: Iterable[KnownVm], recorded: Mapping[str, KnownVm], remembered: Iterable[KnownVm]
+) -> dict[str, KnownVm]:
+    """Return each VM once, by id.
+
+    The word of a node that responds (*confirmed*) beats the catalog (*recorded*), which beats a
+    silent node's last report (*remembered*). The catalog decides between two nodes that respond.
+    """
+    found: dict[str, KnownVm] = {}
+    for vm in confirmed:
+        if vm.id not in found or (vm.id in recorded and recorded[vm.id].node == vm.node):
+            found[vm.id] = vm
+    for vm in (*recorded.values(), *remembered):
+        found.setdefault(vm.id, vm)
+    return found
+
+
+class Census:
+    """The VMs at one moment, by id. One that has just left is in both *vms* and *away*."""
+
+    def __init__(
+        self, vms: Mapping[str, KnownVm], away: Mapping[str, AwayVm], *, is_complete: bool = True
+    ) -> None:
+        self.vms, self.away, self.is_complete = vms, away, is_complete
+
+    def fate(self, id: str, name: str) -> Fate:
+        """Return what became of the VM *id*, which the caller last knew as *name*."""
+        away = self.away.get(id)
+        if away and away.is_paired:
+            return Fate("away", away.name, site=away.site)
+        if vm := self.vms.get(id):
+            return Fate("here", vm.name, vm)
+        if not self.is_complete:
+            return Fate("unknown", name)
+        if successor := self._successor(id, name):
+            return Fate("restored", successor.name, successor)
+        return Fate("away", away.name, site=away.site) if away else Fate("deleted", name)
+
+    def follow(self, names: Mapping[str, str]) -> dict[str, str]:
+        """Return a stored choice of VMs, names by id, after their renames and restores."""
+        fates = ((id, self.fate(id, name)) for id, name in names.items())
+        return {fate.vm.id if fate.vm else id: fate.name for id, fate in fates}
+
+    def descendants(self, id: str) -> Sequence[KnownVm]:
+        """Return the VMs that claim to be restored from *id*, in any project."""
+        return self._descendants.get(id, ())
+
+    @cached_property
+    def _descendants(self) -> Mapping[str, Sequence[KnownVm]]:
+        found = defaultdict(list)
+        for vm in self.vms.values():
+            for ancestor in vm.ancestors:
+                found[ancestor].append(vm)
+        return found
+
+    def _successor(self, id: str, name: str) -> KnownVm | None:
+        # Only within the project, because an imported archive may claim any ancestors.
+        heirs = [vm for vm in self.descendants(id) if project_of(vm.name) == project_of(name)]
+        named = [vm for vm in heirs if vm.name.lower() == name.lower()]
+        found = named or [vm for vm in heirs if vm.stands_in_for(id)]
+        return found[0] if len(found) == 1 else None
