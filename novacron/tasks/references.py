@@ -2,11 +2,13 @@
 
 An id may have a project in front, like a name: ``shop_1f0c`` matches only in shop, and
 ``default_1f0c`` only in default. A bare id matches in all projects.
+
+A whole id comes first, then a name, and an id prefix last: ``db01`` can be both of the latter.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TypeVar
 
 from novacron.errors import VmInvalidError, VmNotFoundError
@@ -28,6 +30,17 @@ def may_be_id(text: str) -> bool:
     return not text.lower().strip("0123456789abcdef-")
 
 
+def may_be_prefix(reference: str) -> bool:
+    """Return whether *reference* may be a shortened id, as the names db01 and 1001 may."""
+    text = short_name(reference)
+    return MIN_ID_PREFIX_LENGTH <= len(text) < ID_LENGTH and may_be_id(text)
+
+
+def is_name(reference: str, name: str) -> bool:
+    """Return whether *reference* is exactly the full *name*, in any case."""
+    return as_name(reference).lower() == name.lower()
+
+
 def pinned(name: str) -> str:
     """Return a reference for a full *name* that is no id in any other project."""
     return f"{DEFAULT_PROJECT}{SEPARATOR}{name}" if may_be_id(name) else name
@@ -43,6 +56,21 @@ def is_within(reference: str, name: str) -> bool:
     return SEPARATOR not in reference or project_of(reference) == project_of(name)
 
 
+def best_matches(reference: str, names: Mapping[str, str], taken: Iterable[str] = ()) -> list[str]:
+    """Return the ids that *reference* means, of those that *names* maps to full names.
+
+    *taken* has the names of things that are no candidates, such as the VMs of other nodes. Whoever
+    types one of those does not mean an id.
+    """
+    text, name = short_name(reference).lower(), as_name(reference).lower()
+    if text in names and is_within(reference, names[text]):
+        return [text]
+    named = [id for id, other in names.items() if other.lower() == name]
+    if named or any(other.lower() == name for other in taken):
+        return named
+    return [id for id in matching_ids(text, names) if is_within(reference, names[id])]
+
+
 def find(
     reference: str, known: Mapping[str, T], name_of: Callable[[T], str], what: str, listing: str
 ) -> T:
@@ -52,22 +80,16 @@ def find(
     """
     if reference in known:
         return known[reference]
-    if SEPARATOR in reference:
-        known = {id: one for id, one in known.items() if is_within(reference, name_of(one))}
-        reference = as_name(reference)
-    lowered = reference.lower()
-    named = [id for id, value in known.items() if name_of(value).lower() == lowered]
-    if len(named) == 1:
-        return known[named[0]]
-    if named:
-        raise VmInvalidError(
-            f"the name {reference} is ambiguous",
-            why=f"it matches {len(named)} ids: {', '.join(sorted(named))}",
-            remedy=f"use an id or id prefix; `{listing}` lists them",
-        )
-    matching = matching_ids(short_name(reference), known)
+    matching = best_matches(reference, {id: name_of(one) for id, one in known.items()})
     if len(matching) == 1:
         return known[matching[0]]
+    reference = as_name(reference)
+    if matching and is_name(reference, name_of(known[matching[0]])):
+        raise VmInvalidError(
+            f"the name {reference} is ambiguous",
+            why=f"it matches {len(matching)} ids: {', '.join(sorted(matching))}",
+            remedy=f"use an id or id prefix; `{listing}` lists them",
+        )
     if matching:
         raise VmInvalidError(
             f"ambiguous id prefix {reference}",
@@ -81,7 +103,7 @@ def find(
         for name in map(name_of, known.values())
         if project_of(name) == project_of(reference)
     }
-    near = difflib.get_close_matches(short_name(lowered), names, 1)
+    near = difflib.get_close_matches(short_name(reference).lower(), names, 1)
     raise unknown_error(what, reference, listing, names[near[0]] if near else "")
 
 
