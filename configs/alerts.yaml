@@ -310,7 +310,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the rounds of {{ $labels.vm }} to site {{ $labels.site }} fail"
-          description: Earlier rounds are unchanged. `novacron site status` shows the cause.
+          description: Rounds fail, or that site does not confirm the copy. `novacron site status` shows the cause.
           runbook: docs/runbook/site-copies.md#a-copy-is-late-or-failing
 
       - alert: NovaCronSiteHeldCopiesLate

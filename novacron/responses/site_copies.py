@@ -14,7 +14,7 @@ class SiteProtection(TypedDict):
     name: Annotated[str, "Unique among the protections of one site."]
     site: Annotated[str, "The site that holds the copies."]
     vms: Annotated[list[str], "The VMs that it names, also while another site runs them."]
-    deleted_vms: Annotated[list[str], "It names these too, in case they leave the trash."]
+    deleted_vms: Annotated[list[str], "It names these too, in case they are restored."]
     tags: Annotated[list[str], "It also covers the VMs that have one of these."]
     project: Annotated[str | None, "The only project in which the tags count; null for all."]
     every_seconds: Annotated[int, "Seconds between rounds."]
@@ -36,6 +36,17 @@ class SiteProtection(TypedDict):
     problem: Annotated[str, "Why the interval cannot be kept, and what to do."]
 
 
+class RequestedRound(TypedDict):
+    """A round before it is due. It has arrived once the copy's began_at has reached requested_at."""
+
+    name: Annotated[str, "The VM's full name."]
+    id: Annotated[str, "The VM's id."]
+    requested_at: Annotated[
+        float | None, "When the VM's node took the request; null if it did not."
+    ]
+    why: Annotated[str, "Why the round is not sent."]
+
+
 class SiteProtected(TypedDict):
     """A protection that was saved or checked."""
 
@@ -44,6 +55,7 @@ class SiteProtected(TypedDict):
     min_history_seconds: Annotated[int, "The least history that the other site keeps."]
     warnings: Annotated[list[str], "What would hinder a round, or a start at the other site."]
     dry_run: Annotated[bool, "Whether nothing was saved."]
+    rounds: Annotated[list[RequestedRound], "The rounds that `now` has requested."]
 
 
 class SiteUnprotected(TypedDict):
@@ -73,12 +85,15 @@ class CopyAge(TypedDict):
     name: Annotated[str, "The VM's full name at its primary site."]
     id: Annotated[str, "The VM's id."]
     site: Annotated[str, "The other site."]
-    why: Annotated[str, "Why the state is not ok."]
+    why: Annotated[str, "Why the state is not ok, and which grant is lacking."]
     every_seconds: Annotated[int, "Seconds between rounds."]
     copied_at: Annotated[
         float | None, "The time that the latest round holds, by this site's clock."
     ]
     age_seconds: Annotated[float | None, "What a disaster would lose; null before the first round."]
+    lacks_grant: Annotated[
+        bool, "Whether the receiving site has not granted the VM's project or a network."
+    ]
 
 
 class SentCopy(CopyAge):
@@ -86,7 +101,7 @@ class SentCopy(CopyAge):
 
     state: Annotated[
         SentCopyState,
-        "first: no round is complete yet. late: older than two intervals and 30 s. standby: the VM runs at another site.",
+        "first: no round is complete yet. failing: a round failed, or the other site does not confirm the copy. late: older than two intervals and 30 s. standby: the VM runs at another site.",
     ]
     node: Annotated[str, "The VM's node."]
     protection: Annotated[str, "The protection that applies."]
@@ -94,6 +109,10 @@ class SentCopy(CopyAge):
     sent_bytes: Annotated[int, "What the latest round took on the link."]
     round_seconds: Annotated[float, "How long it took."]
     change_bytes_per_second: Annotated[float | None, "What the VM's changes take on the link."]
+    began_at: Annotated[float | None, "When the latest complete round began."]
+    failed_at: Annotated[
+        float | None, "When a round last failed; now, if the VM's node is unreachable."
+    ]
 
 
 class HeldCopy(CopyAge):
@@ -101,7 +120,7 @@ class HeldCopy(CopyAge):
 
     state: Annotated[
         HeldCopyState,
-        "first: no round is complete yet. late: older than two intervals and 30 s. ended: no longer protected. locked: it neither gains nor loses a round.",
+        "first: no round is complete yet. late: older than two intervals and 30 s. ended: that site sends no more rounds. locked: it neither gains nor loses a round.",
     ]
     tags: Annotated[list[str], "The VM's tags."]
     holder: Annotated[str, "The node that holds it."]
@@ -110,6 +129,9 @@ class HeldCopy(CopyAge):
     oldest_at: Annotated[float | None, "When the oldest arrived."]
     used_bytes: Annotated[int, "The space that it takes."]
     expires_at: Annotated[float | None, "When a copy that has ended is deleted."]
+    end_reason: Annotated[
+        str | None, "Why it has ended, if that site has said so: deleted, unprotected or moved."
+    ]
 
 
 class AwayVm(TypedDict):
@@ -125,7 +147,9 @@ class AwayVm(TypedDict):
 class SiteOverview(TypedDict):
     """The copies that this site sends and holds."""
 
-    ok: Annotated[bool, "False if a copy is late or failing, or a link cannot keep up."]
+    ok: Annotated[
+        bool, "False if a copy is late, failing or lacks a grant, or a link cannot keep up."
+    ]
     checked_at: Timestamp
     sites: Annotated[list[SiteSummary], "The other sites, by name."]
     protections: Annotated[list[SiteProtection], "This site's protections."]

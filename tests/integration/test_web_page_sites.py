@@ -159,6 +159,12 @@ def protect(browser: Browser, main: LocalNode) -> None:
     browser.wait_for_text("% load", "#site-protections")
     browser.wait_for_text("Every copy is current")
 
+    press_in_row(browser, "sent", "shop_db", "shop_db")
+    browser.click("Send now")
+    submit(browser, "Send")
+    wait_until(lambda: len(main.ask("site-copies/shop_db/rounds")["rounds"]) > 1, every=0.2)
+    visit(browser, "Sites")
+
 
 def migrate(browser: Browser, main: LocalNode, dr: LocalNode) -> None:
     go(browser, main, "machines/spare")

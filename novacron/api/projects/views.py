@@ -208,7 +208,9 @@ def _site_status(response: Json, scope: ProjectScope) -> Json:
     def without_cause(copy: Json) -> Json:
         return {**copy, "why": copy["why"] and "an administrator can see why", "holder": None}
 
-    is_ok = all(one["state"] not in ("late", "failing") for one in shown["sent"])
+    is_ok = not any(
+        one["state"] in ("late", "failing") or one.get("lacks_grant") for one in shown["sent"]
+    )
     hidden: Json = {key: [] for key in ("sites", "protections", "held", "problems")}
     return {**_each(shown, "sent", without_cause), **hidden, "ok": is_ok}
 

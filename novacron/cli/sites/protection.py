@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import argparse
 import math
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from typing import TYPE_CHECKING, Final
 
 from novacron.cli.calls import Call, quote_segment
-from novacron.cli.client import client_for
+from novacron.cli.client import NodeClient, client_for
 from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.options import QUIET, Option, argument, flag, option, together
 from novacron.cli.output.progress import format_seconds, format_size
-from novacron.cli.output.result import can_ask, confirmed, print_result
+from novacron.cli.output.result import can_ask, confirmed, print_note, print_result
 from novacron.cli.output.tables import cell, table
 from novacron.cli.sites.arguments import DAY, parse_every, parse_keep
 from novacron.cli.stored import ArgumentError
@@ -24,6 +27,8 @@ from novacron.system import exits
 
 if TYPE_CHECKING:
     from novacron import responses
+
+POLL_SECONDS: Final = 0.5
 
 
 def _selected(args: argparse.Namespace) -> dict[str, object]:
@@ -44,6 +49,7 @@ def _protection_request(args: argparse.Namespace) -> dict[str, object]:
         "pool_map": as_map(args.map_pool, "--map-pool"),
         "network_map": as_map(args.map_network, "--map-network"),
         "limit_bits_per_second": args.limit,
+        "now": args.now or None,
     }
     return _selected(args) | {name: one for name, one in settings.items() if one is not None}
 
@@ -67,7 +73,7 @@ def _age(seconds: float | None) -> str | None:
     return None if seconds is None else format_seconds(max(1.0, seconds)).replace(".0 s", " s")
 
 
-def _format_protected(args: argparse.Namespace, response: responses.SiteProtected) -> str:
+def _format_protected(response: responses.SiteProtected) -> str:
     one = response["protection"]
     keep = _duration(max(one["keep_seconds"], response["min_history_seconds"]))
     if response["min_history_seconds"] > one["keep_seconds"]:
@@ -79,6 +85,47 @@ def _format_protected(args: argparse.Namespace, response: responses.SiteProtecte
         *(f"warning: {text}" for text in response["warnings"]),
     ]
     return "\n".join(map(cell, lines))
+
+
+def _protect(args: argparse.Namespace) -> int:
+    request, client = _protection_request(args), client_for(args)
+    response: responses.SiteProtected = client.post("site-protections", request)
+    print_note(args, _format_protected(response))
+    rounds = response["rounds"] if args.now else []
+    if not args.no_wait:
+        _wait_for_rounds(client, response["protection"]["site"], rounds)
+    verb = "requested" if args.no_wait else "sent"
+    if done := [one["name"] for one in rounds if not one["why"]]:
+        print_note(args, cell(f"{verb} a round of {', '.join(done)}"))
+    failed = [cell(f"no round of {one['name']}: {one['why']}") for one in rounds if one["why"]]
+    print_result(args, response, lambda: failed, despite_quiet=True)
+    return exits.FAILED if failed else exits.OK
+
+
+def _wait_for_rounds(
+    client: NodeClient, site: str, rounds: Sequence[responses.RequestedRound]
+) -> None:
+    """Wait until each round has arrived, or has got its ``why``."""
+    pending = {one["id"]: (one, at) for one in rounds if (at := one["requested_at"])}
+    while pending:
+        time.sleep(POLL_SECONDS)
+        status: responses.SiteOverview = client.get(f"site-status?site={quote_segment(site)}")
+        sent = {copy["id"]: copy for copy in status["sent"]}
+        for id, (requested, at) in [*pending.items()]:
+            if (why := _outcome(sent.get(id), at)) is not None:
+                requested["why"] = why
+                del pending[id]
+
+
+def _outcome(copy: responses.SentCopy | None, requested_at: float) -> str | None:
+    """Return "" if a requested round has arrived, why it has failed, or None if neither."""
+    if copy is None:
+        return "the VM is deleted, unprotected or at another site"
+    if (copy["began_at"] or 0.0) >= requested_at:
+        return ""
+    if copy["state"] == "standby" or (copy["failed_at"] or 0.0) >= requested_at:
+        return copy["why"] or None
+    return None
 
 
 def _format_unprotected(args: argparse.Namespace, response: responses.SiteUnprotected) -> str:
@@ -166,7 +213,25 @@ def _remarks(response: responses.SiteOverview) -> Iterator[str]:
     yield from response["problems"]
 
 
+def _with_distinct_names(response: responses.SiteOverview) -> responses.SiteOverview:
+    """Add the id to each name that several VMs have."""
+    shown = deepcopy(response)
+    rows: list[responses.CopyAge | responses.AwayVm] = [
+        *shown["sent"],
+        *shown["held"],
+        *shown["away"],
+    ]
+    ids = defaultdict(set)
+    for row in rows:
+        ids[row["name"].lower()].add(row["id"])
+    for row in rows:
+        if len(ids[row["name"].lower()]) > 1:
+            row["name"] += f" ({row['id'][:8]})"
+    return shown
+
+
 def format_status(response: responses.SiteOverview) -> str:
+    response = _with_distinct_names(response)
     sections = [
         (
             "protection to covers every keep limit changes link keeps_up",
@@ -255,8 +320,9 @@ COMMANDS = [
             "novacron site protect --tag prod --to dr --every 1m --keep 24h --limit 50Mbit": "",
             "novacron site protect db --to dr --map-pool fast=local --map-network lan=dr-lan": "",
             "novacron site protect --name prod --to dr --limit 20Mbit --dry-run": "would the link keep up?",
+            "novacron site protect db --to dr --now": "sends a round",
         },
-        Call("POST /site-protections", _format_protected, _protection_request),
+        _protect,
         _selection(
             "--to", "the protection to create or change (default: named after the first tag or VM)"
         ),
@@ -277,6 +343,8 @@ COMMANDS = [
             "rate limit for all its VMs together: 50Mbit, or none",
             type=parse_bits_per_second,
         ),
+        flag("--now", "send a round of these VMs now, and wait until it has arrived"),
+        flag("--no-wait", "with --now, only request the round"),
         reach=CONNECTED_NODE,
     ),
     Command(
@@ -297,7 +365,8 @@ COMMANDS = [
         _show_status,
         argument("SITE", "only this site", dest="site", nargs="?"),
         flag(
-            "--check", "exit with status 1 if a copy is late or failing, or a link cannot keep up"
+            "--check",
+            "exit with status 1 if a copy is late, failing or lacks a grant, or a link cannot keep up",
         ),
         reach=CONNECTED_NODE,
     ),
@@ -315,7 +384,7 @@ COMMANDS = [
     ),
     Command(
         "discard - Delete a copy that this site holds",
-        "Delete the copy of another site's VM with all its rounds, whatever the minimum history. If the VM\nis still protected, its next round begins a new copy, on any node.",
+        "Delete the copy of another site's VM with all its rounds, whatever the minimum history. If the VM\nis still protected, a new copy begins within a minute, on any node.",
         {"novacron site discard db --site main --yes": "after its holder is lost for good"},
         _discard,
         _COPY,

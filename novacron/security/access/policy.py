@@ -289,7 +289,10 @@ RULES: dict[str, Rule] = {
     # Where another site's copy fits, its rounds, and the end of the one that it is receiving.
     "copies.room": Rule(None, node=True),
     "copies.rounds": Rule(None, node=True),
+    "copies.latest": Rule(None, node=True),
     "copies.settle": Rule(None, node=True),
+    # A round before it is due. The node that got the request audits it.
+    "copies.send": Rule(None, node=True),
     # A node's share of a test, switch or promotion, which the node that got the request audits.
     "site.inspect": Rule(None, node=True),
     "site.labels": Rule(None, node=True),

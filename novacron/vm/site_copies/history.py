@@ -106,6 +106,15 @@ class History:
     def exists(self) -> bool:
         return self._db is not None or self._path.exists()
 
+    def is_on_disk(self) -> bool:
+        """Unlike :meth:`exists`, it notices a file that was deleted while open, and closes it."""
+        if self._path.exists():
+            return True
+        with self._lock:
+            if not (is_created := self._path.exists()):
+                self._disconnect()
+            return is_created
+
     def close(self, move_to: Path | None = None) -> None:
         """Close the files, and move their directory if asked to."""
         with self._lock:

@@ -17,11 +17,11 @@ import trio
 
 from bench.processes import free_port
 from novacron.network import Network
-from novacron.orchestration.sites.copies import directory, placement
+from novacron.orchestration.sites.copies import directory, inquiries, placement
 from novacron.orchestration.sites.migration import reception
 from novacron.orchestration.sites.pairing import channel, connections, routes
 from novacron.orchestration.sites.pairing.component import SitePairing
-from novacron.orchestration.sites.protection import administration
+from novacron.orchestration.sites.protection import administration, confirmations
 from novacron.orchestration.sites.recovery import hearing, steps
 from novacron.pacing.retry import RetryPolicy
 from novacron.security import Security
@@ -41,6 +41,8 @@ PATIENT = {
     channel: ("_NOTICE_SECONDS",),
     connections: ("_START_SECONDS",),
     directory: ("HOLDER_SECONDS",),
+    inquiries: ("HOLDER_SECONDS",),
+    confirmations: ("ANSWER_SECONDS",),
     placement: ("QUERY_SECONDS",),
     administration: ("CALL_SECONDS",),
     reception: ("FIT_SECONDS",),

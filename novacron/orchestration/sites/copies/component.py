@@ -15,7 +15,12 @@ if TYPE_CHECKING:
 
 class SiteCopies(Feature["CopyServices"]):
     name: ClassVar[str] = "site_copies"
-    peer_calls: ClassVar[tuple[str, ...]] = ("copies.room", "copies.settle", "copies.rounds")
+    peer_calls: ClassVar[tuple[str, ...]] = (
+        "copies.room",
+        "copies.settle",
+        "copies.rounds",
+        "copies.latest",
+    )
 
     def __init__(self, orchestration: Orchestration, pairing: SitePairing, nodes: Nodes) -> None:
         super().__init__(orchestration, pairing, nodes)

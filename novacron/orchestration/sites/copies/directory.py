@@ -35,6 +35,7 @@ from novacron.orchestration.sites.copies.records import (
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.parsing.project_names import project_of
 from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError
+from novacron.vm.networks.drivers import driver_of
 from novacron.vm.site_copies.copy import SiteCopy
 from novacron.vm.spec import Vm
 
@@ -50,7 +51,7 @@ def holder_lost_error(copy: Copy) -> VmUnavailableError:
     )
 
 
-def offer_of(vm: Vm, policy: Policy, generation: int) -> Offer:
+def offer_of(vm: Vm, policy: Policy, generation: int, other_holders: tuple[str, ...] = ()) -> Offer:
     return Offer(
         vm_id=vm.id,
         generation=generation,
@@ -62,6 +63,8 @@ def offer_of(vm: Vm, policy: Policy, generation: int) -> Offer:
         memory_bytes=vm.memory_bytes,
         cpus=vm.cpus,
         runs=vm.wanted == "running",
+        networks={nic.id: driver_of(nic).network_name for nic in vm.nics},
+        other_holders=other_holders,
         policy=OfferedPolicy.of(policy),
         clock=time.time(),
     )

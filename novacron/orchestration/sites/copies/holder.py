@@ -118,6 +118,21 @@ class Holder:
             )
         )
 
+    async def latest_round(self, key: str, expected: str) -> str:
+        """Return the id of a copy's latest round, or "". Raises VmError.
+
+        It is asked often, so it opens no history that is in place and recorded as *expected*.
+        """
+        if (copy := self._held.get(key)) is None:
+            return ""
+        stored = self.stored(copy)
+        if await stored.run(stored.history.is_on_disk) and copy.latest_round == expected:
+            return expected
+        rounds = (await self.rounds(key)).rounds
+        if (latest := rounds[-1].id if rounds else "") != copy.latest_round:
+            self.controller.enqueue(key)
+        return latest
+
     def receiving(self, pairing: str) -> set[str]:
         """Return the keys of the partner's copies that are receiving a round."""
         return {key for key, some in self._rounds.items() if some and key.startswith(f"{pairing}/")}

@@ -16,9 +16,12 @@ from novacron.orchestration.sites.copies.bounds import (
     POOL_PATTERN,
 )
 from novacron.orchestration.sites.copies.records import Policy
+from novacron.orchestration.sites.pairing.messages import MAX_ROOTS
 from novacron.vm.settings import TAG_PATTERN
 
 VM_ID_BYTES: Final = 36
+MAX_TEXT_CHARACTERS: Final = 2000
+MAX_OTHER_HOLDERS: Final = 32
 ROUND_SERVICE: Final = "site.round"
 """The stream of a round. It begins with the id of a VM that has just been offered."""
 
@@ -29,7 +32,8 @@ Generation = Annotated[int, Field(ge=0, lt=2**52)]
 Seconds = Annotated[float, Field(ge=0, lt=2**37)]
 """Since the epoch."""
 Size = Annotated[int, Field(ge=0, lt=2**63)]
-Text = Annotated[str, Field(max_length=2000)]
+Text = Annotated[str, Field(max_length=MAX_TEXT_CHARACTERS)]
+Word = Annotated[str, Field(max_length=128)]
 
 
 class OfferedPolicy(PeerMessage):
@@ -57,6 +61,14 @@ class OfCopy(Sender):
     vm_id: VmId
 
 
+class EndNotice(OfCopy):
+    """Its fields are those of ``Ending``."""
+
+    reason: Word = ""
+    site_name: Annotated[str, Field(pattern=r"^[a-z0-9-]{0,63}$")] = ""
+    authorities: tuple[Word, ...] = Field((), max_length=MAX_ROOTS)
+
+
 class Offer(OfCopy):
     name: FullName
     tags: tuple[Tag, ...] = Field((), max_length=32)
@@ -65,6 +77,8 @@ class Offer(OfCopy):
     memory_bytes: Size = 0
     cpus: Size = 0
     runs: bool = False
+    networks: dict[Word, Word] = Field(default_factory=dict, max_length=MAX_MAPPINGS)
+    other_holders: tuple[Word, ...] = Field((), max_length=MAX_OTHER_HOLDERS)
     policy: OfferedPolicy
     clock: Seconds
 
@@ -79,6 +93,7 @@ class Acceptance(PeerMessage):
     """If set, the round is refused: that site has become the VM's primary at this generation."""
     shortage: Text = ""
     """Why the site could not start all the VMs that the sender protects there."""
+    missing_grant: Text = ""
 
 
 class RoundNotes(Sender):
@@ -132,6 +147,28 @@ class KeptRounds(PeerMessage):
     rounds: tuple[KeptRound, ...] = Field((), max_length=10_000)
 
 
+class Inquiry(PeerMessage):
+    rounds: dict[VmId, Word] = Field(max_length=1000)
+    """The id of the latest round that the caller has sent of each VM."""
+
+
+class HolderInquiry(Inquiry):
+    pairing: str
+
+
+class CopyFinding(PeerMessage):
+    fault: Text = ""
+    """Why the copy could not be checked."""
+    round: Word = ""
+    """The id of its latest round; empty if there is none, or no copy."""
+    has_ended: bool = False
+    missing_grant: Text = ""
+
+
+class CopyFindings(PeerMessage):
+    copies: dict[VmId, CopyFinding] = Field(max_length=1000)
+
+
 class CopyRef(PeerMessage):
     key: str
 
@@ -149,9 +186,11 @@ class Room(PeerMessage):
 
 CHECK: Final = PeerCall("site.copy.check", Proposal, Verdict)
 OFFER: Final = PeerCall("site.copy.offer", Offer, Acceptance)
-END: Final = PeerCall("site.copy.end", OfCopy, Empty)
+END: Final = PeerCall("site.copy.end", EndNotice, Empty)
+CONFIRM: Final = PeerCall("site.copy.confirm", Inquiry, CopyFindings)
 LIST: Final = PeerCall("site.copy.rounds", OfCopy, KeptRounds)
 
 ROOM: Final = PeerCall("copies.room", Empty, Room)
+LATEST: Final = PeerCall("copies.latest", HolderInquiry, CopyFindings)
 SETTLE: Final = PeerCall("copies.settle", CopyRef, Empty)
 ROUNDS: Final = PeerCall("copies.rounds", CopyRef, KeptRounds)

@@ -25,6 +25,7 @@ from novacron.orchestration.sites.copies.directory import CopyDirectory, holder_
 from novacron.orchestration.sites.copies.holder import Holder
 from novacron.orchestration.sites.copies.messages import (
     Acceptance,
+    EndNotice,
     KeptRounds,
     OfCopy,
     Offer,
@@ -37,6 +38,7 @@ from novacron.orchestration.sites.copies.records import (
     COPIES,
     PRIMARIES,
     Copy,
+    Ending,
     Primary,
     copy_key,
     live_copies,
@@ -69,6 +71,8 @@ STATED: Final = {
     "memory_bytes",
     "cpus",
     "runs",
+    "networks",
+    "other_holders",
 }
 """What a copy's record takes from each offer."""
 
@@ -132,7 +136,9 @@ class Reception:
         if is_known and primary and primary.is_here and primary.generation > offer.generation:
             return Acceptance(primary_generation=primary.generation, clock=time.time())
         self._check_not_own(pairing, offer.vm_id, offer.name, primary)
-        rules.check_uncontested(pairing, offer.vm_id, primary, self._cluster.view(COPIES))
+        rules.check_uncontested(
+            pairing, offer.vm_id, primary, self._cluster.view(COPIES), offer.generation
+        )
         rules.check_generation(offer.generation, primary, time.time())
         if primary is not None and primary.awaits_seed(time.time()):
             raise VmUnresponsiveError(
@@ -149,7 +155,8 @@ class Reception:
             if abs(offset - old.clock_offset_seconds) > CLOCK_STEP_SECONDS:
                 stated["clock_offset_seconds"] = offset
             return old.model_copy(
-                update=stated | {"policy": offer.policy.stored(), "ended_at": None}
+                update=stated
+                | {"policy": offer.policy.stored(), "ended_at": None, "ending": Ending()}
             )
 
         copy = await (await self._cluster.start()).update(COPIES, copy.key, accept) or copy
@@ -163,6 +170,7 @@ class Reception:
             is_holder=is_holder,
             clock=time.time(),
             shortage=self._capacity.recent_shortage(pairing.id),
+            missing_grant=rules.missing_grant(pairing, copy, primary),
         )
 
     async def _check_room(self, pairing: Pairing, copy: Copy) -> None:
@@ -185,13 +193,16 @@ class Reception:
                 remedy="wait for the next round",
             )
 
-    async def _end(self, caller: SiteCaller, request: OfCopy) -> Empty:
+    async def _end(self, caller: SiteCaller, request: EndNotice) -> Empty:
         """It deletes nothing: the history then runs out by this site's clock."""
+        ending = Ending(**request.model_dump(include=set(Ending.model_fields)))
 
         def end(old: Copy | None) -> Copy | None:
-            if old is None or old.ended_at is not None or request.generation < old.generation:
+            if old is None or request.generation < old.generation:
                 return old
-            return old.model_copy(update={"ended_at": time.time()})
+            return old.model_copy(
+                update={"ended_at": old.ended_at or time.time(), "ending": ending}
+            )
 
         key = copy_key(caller.pairing.id, request.vm_id)
         await (await self._cluster.start()).update(COPIES, key, end)

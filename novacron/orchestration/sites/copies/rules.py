@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from novacron.orchestration.sites.copies.messages import Proposal, Sender
+from novacron.orchestration.sites.copies import succession
+from novacron.orchestration.sites.copies.messages import MAX_TEXT_CHARACTERS, Proposal, Sender
 from novacron.orchestration.sites.copies.records import (
     Copy,
     Primary,
@@ -13,6 +14,7 @@ from novacron.orchestration.sites.copies.records import (
     live_copies,
 )
 from novacron.orchestration.sites.pairing.records import Grants, Pairing
+from novacron.parsing.project_names import project_of
 from novacron.parsing.text import format_size
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
 from novacron.vm.networks.drivers import USER_NETWORK
@@ -90,6 +92,33 @@ def review(pairing: Pairing, proposal: Proposal, networks: Collection[str], used
     return warnings
 
 
+def missing_grant(pairing: Pairing, copy: Copy, primary: Primary | None) -> str:
+    """Return which grant a promotion of *copy* lacks, and how to give it, or ""."""
+    former = primary.former if primary else None
+    if not former or former.get("pairing") != pairing.id:
+        former = {}
+    # A VM that comes back needs no grant for what it had here.
+    projects = {project_of(copy.name)} - ({project_of(former["name"])} if former else set())
+    own_nics = {nic["id"] for nic in former.get("nics", ())}
+    networks = {
+        copy.policy.network_map.get(name, name).lower()
+        for id, name in copy.networks.items()
+        if id not in own_nics
+    }
+    lacking, options = [], []
+    for kind, needed, granted in (
+        ("project", projects, pairing.grants.projects),
+        ("network", networks, pairing.grants.networks),
+    ):
+        if names := sorted(needed.difference(granted)):
+            lacking += [f"{kind} {name}" for name in names]
+            options.append(f"--{kind}s {','.join((*granted, *names))}")
+    if not lacking:
+        return ""
+    why = f"the copy cannot be promoted without a grant of {' and '.join(lacking)}"
+    return f"{why}; {grant_hint(pairing, ' '.join(options))}"[:MAX_TEXT_CHARACTERS]
+
+
 def check_not_own(pairing: Pairing, name: str, primary: Primary | None, *, is_own: bool) -> None:
     """Refuse a copy under the id of a VM that this site has, unless it was handed to the partner."""
     if primary.is_here or (is_own and primary.pairing != pairing.id) if primary else is_own:
@@ -101,16 +130,21 @@ def check_not_own(pairing: Pairing, name: str, primary: Primary | None, *, is_ow
 
 
 def check_uncontested(
-    pairing: Pairing, vm_id: str, primary: Primary | None, copies: Mapping[str, Copy]
+    pairing: Pairing,
+    vm_id: str,
+    primary: Primary | None,
+    copies: Mapping[str, Copy],
+    generation: int = 0,
 ) -> None:
     """Refuse a VM of which another partner has a copy here: knowing its id gives no rights."""
     if primary is not None and primary.pairing in ("", pairing.id):
         return
-    if any(one.vm_id == vm_id and one.pairing != pairing.id for one in live_copies(copies)):
+    same = [copy for copy in live_copies(copies) if copy.vm_id == vm_id]
+    if not succession.may_send(pairing, generation, same):
         raise VmConflictError(
             f"the receiving site does not accept VM {vm_id[:8]} from this site",
-            why="it holds a copy with the same id from a third site",
-            remedy="if the VM has changed sites, remove that copy with `novacron site discard` at the receiving site",
+            why="it holds a copy with the same id from a third site, which has not reported giving the VM to this one",
+            remedy="if the VM has changed sites, restore the link between those two, or remove that copy with `novacron site discard` at the receiving site",
         )
 
 
@@ -150,7 +184,8 @@ def check_sender(copy: Copy, sender: Sender, primary: Primary | None) -> None:
         )
     # What a third site has claimed must not end this partner's copy.
     known = primary.generation if primary and primary.pairing in ("", copy.pairing) else 0
-    if sender.generation < max(copy.generation, known):
+    moved = copy.ending.generation if copy.end_reason == "moved" else 0
+    if sender.generation < max(copy.generation, known, moved):
         raise VmConflictError(
             what,
             why="the VM has changed sites since the sender's records were saved",

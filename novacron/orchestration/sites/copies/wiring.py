@@ -12,6 +12,7 @@ from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.sites.copies.capacity import Capacity
 from novacron.orchestration.sites.copies.directory import CopyDirectory
 from novacron.orchestration.sites.copies.holder import Holder
+from novacron.orchestration.sites.copies.inquiries import Inquiries
 from novacron.orchestration.sites.copies.placement import RoomSurvey
 from novacron.orchestration.sites.copies.reception import Reception
 from novacron.orchestration.sites.pairing.site_peers import Sites
@@ -27,6 +28,7 @@ class CopyServices(FeatureServices):
         self.holder = Holder(host, context)
         self.copies = CopyDirectory(context, self.holder, survey, self.capacity)
         self._reception = Reception(host, context, sites, self.holder, self.copies, survey)
+        self._inquiries = Inquiries(context, sites, self.holder, self.copies)
 
     async def open(self) -> None:
         await self.holder.open()

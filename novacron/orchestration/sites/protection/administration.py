@@ -10,6 +10,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.identity.core import KnownVm
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, UnknownRequestError
 from novacron.orchestration.sites.copies.messages import (
@@ -21,24 +22,25 @@ from novacron.orchestration.sites.copies.messages import (
     Proposal,
     Verdict,
 )
-from novacron.orchestration.sites.copies.records import COPIES, copy_key, live_copies
+from novacron.orchestration.sites.copies.records import COPIES, Copy, copy_key, live_copies
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE
 from novacron.orchestration.sites.protection import selection
-from novacron.orchestration.sites.protection.known_vms import KnownVm, KnownVms
-from novacron.orchestration.sites.protection.records import PROTECTIONS, Protection, protections_of
+from novacron.orchestration.sites.protection.known_vms import KnownVms
+from novacron.orchestration.sites.protection.records import PROTECTIONS, Progress, Protection
 from novacron.orchestration.sites.protection.requests import (
     OfSiteCopy,
     ProtectVms,
     SelectForSite,
     UnprotectVms,
 )
-from novacron.orchestration.sites.protection.selection import Selection
+from novacron.orchestration.sites.protection.round_requests import RoundRequests
+from novacron.orchestration.sites.protection.selection import Selection, applying
 from novacron.orchestration.sites.protection.status import SiteReport
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
-from novacron.tasks.references import find
+from novacron.tasks.references import best_matches, find
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.spec import Vm
@@ -67,7 +69,9 @@ class Administration:
         copies: CopyServices,
         vms: KnownVms,
         report: SiteReport,
+        requests: RoundRequests,
     ) -> None:
+        self._requests = requests
         self._cluster, self._sites, self._copies = context.cluster, copies.sites, copies.copies
         self._vms, self._report, self._peers = vms, report, context.peers
         self._lock = trio.Lock()
@@ -89,15 +93,22 @@ class Administration:
             is_preview = request.replace and request.dry_run and request.protection
             if not (chosen.vms or chosen.tags or is_preview):
                 _named(existing, None if request.replace else request.protection, "protect")
-            own, others = selection.protect(existing, pairing.id, chosen, request, time.time())
-            changes = {own.key: own} | others
-            after = [*filter(None, ({one.key: one for one in existing} | changes).values())]
-            _check_saveable(own, after, chosen)
-            covered = [vm for vm in self._vms.all().values() if _applying(after, vm) == own]
+            own, changes, after = self._plan(existing, pairing, chosen, request)
+            covered = [vm for vm in self._vms.all().values() if applying(after, vm) == own]
             specs = [self._vms.spec(vm.id) for vm in covered]
             verdict = await self._ask(pairing, own, specs)
             if not request.dry_run:
                 await self._save(existing, changes)
+        rounds = []
+        if request.now and not request.dry_run:
+            selected = [*filter(chosen.includes, self._vms.all().values())]
+            wanted = selected if chosen.vms or chosen.tags else covered
+            rounds = await self._requests.request(pairing.id, own.key, wanted)
+            rounds += [
+                {"name": vm.name, "id": id, "requested_at": None, "why": "another site runs it"}
+                for id, vm in self._vms.away().items()
+                if id in chosen.vms and all(one.id != id for one in wanted)
+            ]
         view = self._report.predicted(pairing, own, after)
         warnings = [*_warnings(own, specs), *verdict.warnings, *await self._idle_nodes(covered)]
         if not pairing.grants.storage_bytes:
@@ -111,7 +122,27 @@ class Administration:
             "min_history_seconds": verdict.min_history_seconds,
             "warnings": [*warnings, *filter(None, [view["problem"]])],
             "dry_run": request.dry_run,
+            "rounds": rounds,
         }
+
+    def _plan(
+        self,
+        existing: Sequence[Protection],
+        pairing: Pairing,
+        chosen: Selection,
+        request: ProtectVms,
+    ) -> tuple[Protection, Mapping[str, Protection | None], Sequence[Protection]]:
+        """Return the protection that *request* means, the changes by key, and all that then exist."""
+        if request.only_sends:
+            # Or asking for a round of one VM would take it out of its protection.
+            chosen, covering = selection.uncovered(existing, chosen, self._vms.all())
+            if covering and not (chosen.vms or chosen.tags):
+                return covering, {}, existing
+        own, others = selection.protect(existing, pairing.id, chosen, request, time.time())
+        changes = {own.key: own} | others
+        after = [*filter(None, ({one.key: one for one in existing} | changes).values())]
+        _check_saveable(own, after, chosen)
+        return own, changes, after
 
     async def _ask(self, pairing: Pairing, own: Protection, vms: Sequence[Vm]) -> Verdict:
         copied = {key for key, one in self._report.progress().items() if one.copied_at}
@@ -165,9 +196,7 @@ class Administration:
             _check_removed(pairing, existing, after, chosen, known)
             if not request.dry_run:
                 await self._save(existing, changes)
-        ended = [
-            vm for vm in known.values() if _applying(existing, vm) and not _applying(after, vm)
-        ]
+        ended = [vm for vm in known.values() if applying(existing, vm) and not applying(after, vm)]
         return {
             "site": pairing.name,
             "vms": sorted(vm.name for vm in ended),
@@ -244,19 +273,31 @@ class Administration:
     async def _find(self, request: OfSiteCopy, *, held_only: bool) -> _Found:
         await self._cluster.load()
         pairings = [self._sites.pairing(request.site)] if request.site else self._sites.pairings()
-        matches = []
-        for pairing in pairings:
-            held = live_copies(self._cluster.view(COPIES), pairing.id)
-            sent = [one for one in self._report.progress().values() if one.pairing == pairing.id]
-            known = {
-                one.vm_id: _Found(pairing, one.vm_id, one.name, False)
-                for one in (() if held_only else sent)
-            } | {one.vm_id: _Found(pairing, one.vm_id, one.name, True) for one in held}
-            try:
-                listing = "novacron site status --json"
-                matches.append(find(request.source, known, lambda one: one.name, "copy", listing))
-            except VmNotFoundError:
-                continue
+        by_id, held = {one.id: one for one in pairings}, live_copies(self._cluster.view(COPIES))
+        sent = () if held_only else self._report.progress().values()
+        copies: list[Progress | Copy] = [*sent, *held]
+        known = {
+            (one.pairing, one.vm_id): _Found(
+                by_id[one.pairing], one.vm_id, one.name, isinstance(one, Copy)
+            )
+            for one in copies
+            if one.pairing in by_id
+        }
+        taken = {
+            *self._vms.names().values(),
+            *(one.name for one in held),
+            *(one.name for one in sent),
+        }
+        matches: list[_Found] = []
+        for pairing in by_id:
+            names = {id: one.name for (site, id), one in known.items() if site == pairing}
+            matches += (known[pairing, id] for id in best_matches(request.source, names, taken))
+        if len(ids := sorted({one.vm_id for one in matches})) > 1:
+            raise VmInvalidError(
+                f"the name {request.source} is ambiguous",
+                why=f"it matches the copies of {len(ids)} VMs: {', '.join(ids)}",
+                remedy="use an id; `novacron site status` shows which is which",
+            )
         if len(matches) > 1:
             raise VmInvalidError(
                 f"the name {request.source} is ambiguous",
@@ -269,11 +310,6 @@ class Administration:
                 remedy="list the copies with `novacron site status`",
             )
         return matches[0]
-
-
-def _applying(protections: Sequence[Protection], vm: KnownVm) -> Protection | None:
-    """Return which of one site's *protections* applies to *vm*."""
-    return next(iter(protections_of(protections, vm.id, vm.name, vm.tags).values()), None)
 
 
 def _named(existing: Sequence[Protection], name: str | None, verb: str) -> Protection:
@@ -318,14 +354,14 @@ def _check_removed(
     for id, name in chosen.vms.items():
         if any(id in one.vms for one in before) and id not in known:
             continue
-        if id in known and (still := _applying(after, known[id])):
+        if id in known and (still := applying(after, known[id])):
             tags = ", ".join(tag for tag in still.tags if tag in known[id].tags)
             raise VmConflictError(
                 f"cannot unprotect {name}",
                 why=f"protection {still.name} covers it by the tag {tags}",
                 remedy=f"remove the tag with `novacron vm edit {name} --tag`, or add --tag {tags}",
             )
-        if id not in known or not _applying(before, known[id]):
+        if id not in known or not applying(before, known[id]):
             raise VmNotFoundError(
                 f"{name} is not protected at site {pairing.name}",
                 remedy="see `novacron site status`",

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 class SiteProtection(Feature["ProtectionServices"]):
     name: ClassVar[str] = "site_protection"
+    peer_calls: ClassVar[tuple[str, ...]] = ("copies.send",)
 
     def __init__(
         self,

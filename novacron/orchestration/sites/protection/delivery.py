@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 import trio
@@ -20,15 +20,18 @@ from novacron.orchestration.replication.blocks import ROUND_ERRORS
 from novacron.orchestration.sites.copies.directory import offer_of
 from novacron.orchestration.sites.copies.messages import (
     END,
+    MAX_OTHER_HOLDERS,
     OFFER,
     ROUND_SERVICE,
     Acceptance,
-    OfCopy,
+    EndNotice,
     Offer,
 )
-from novacron.orchestration.sites.copies.records import PRIMARIES, copy_key
+from novacron.orchestration.sites.copies.records import PRIMARIES, Primary, copy_key
+from novacron.orchestration.sites.pairing.messages import MAX_ROOTS
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SitePeers, Sites
-from novacron.orchestration.sites.protection.records import Protection
+from novacron.orchestration.sites.pairing.trust import root_hashes
+from novacron.orchestration.sites.protection.records import PROTECTIONS, Protection, protections_of
 from novacron.orchestration.sites.rounds.sender import Progress as Counters
 from novacron.orchestration.sites.rounds.sender import RoundSender, SentRound
 from novacron.orchestration.spec_versions import check_spec_supported
@@ -50,6 +53,7 @@ class Delivered(Record):
     holder_name: str
     clock_offset_seconds: float
     shortage: str
+    missing_grant: str
 
 
 class Delivery:
@@ -65,6 +69,10 @@ class Delivery:
         primary = self._cluster.view(PRIMARIES).get(vm_id)
         return primary.generation if primary else 0
 
+    def _authorities(self, pairings: Collection[str]) -> tuple[str, ...]:
+        paired = (one for one in self._sites.pairings() if one.state == "paired")
+        return tuple(key for one in paired if one.id in pairings for key in root_hashes(one.trust))
+
     async def send(
         self, protection: Protection, vm: Vm, limit: Bucket, counters: Counters
     ) -> Delivered:
@@ -72,7 +80,9 @@ class Delivery:
         await self._fence.confirm_lease(vm.id, vm.name)
         await self._fence.confirm_owner(vm.id)
         pairing, peers = protection.pairing, self._sites.peers(protection.pairing)
-        offer = offer_of(vm, protection.policy, self._generation(vm.id))
+        holders = protections_of(self._cluster.view(PROTECTIONS).values(), vm.id, vm.name, vm.tags)
+        others = self._authorities(holders.keys() - {pairing})[:MAX_OTHER_HOLDERS]
+        offer = offer_of(vm, protection.policy, self._generation(vm.id), others)
         async with contextlib.AsyncExitStack() as stack:
             accepted, stream = await self._offer_and_open(peers, pairing, offer, stack)
             offset = accepted.clock - time.time()
@@ -101,7 +111,9 @@ class Delivery:
                 progress=counters,
                 urgent=handover is not None,
             )
-        return Delivered(sent, accepted.holder_name, offset, accepted.shortage)
+        return Delivered(
+            sent, accepted.holder_name, offset, accepted.shortage, accepted.missing_grant
+        )
 
     async def _check_release(self, peers: SitePeers, accepted: Acceptance, vm: Vm) -> None:
         """Raise VmError if the holder is too old for *vm*: it would keep rounds that it cannot run."""
@@ -167,10 +179,26 @@ class Delivery:
     async def untrack(self, pairing: str, vm_id: str) -> None:
         await self._rounds.untrack(vm_id, pairing)
 
-    async def end(self, pairing: str, vm_id: str) -> None:
-        """Tell the other site that no more rounds come. Raises NovaCronError."""
+    async def end(self, pairing: str, vm_id: str, primary: Primary | None, *, exists: bool) -> None:
+        """Tell the other site that no more rounds come, and why. Raises NovaCronError."""
         self._holders.pop(copy_key(pairing, vm_id), None)
-        request = OfCopy(vm_id=vm_id, generation=self._generation(vm_id))
+        if primary is None or primary.is_here:
+            request = EndNotice(
+                vm_id=vm_id,
+                generation=primary.generation if primary else 0,
+                reason="unprotected" if exists else "deleted",
+            )
+        elif primary.pairing == pairing:
+            return  # It has taken the VM itself.
+        else:
+            names = {one.id: one.name for one in self._sites.pairings()}
+            request = EndNotice(
+                vm_id=vm_id,
+                generation=primary.generation,
+                reason="moved",
+                site_name=names.get(primary.pairing, ""),
+                authorities=self._authorities([primary.pairing])[:MAX_ROOTS],
+            )
         await END.call(self._sites.peers(pairing), ANY_NODE, request, timeout_seconds=CALL_SECONDS)
 
     async def predicted_rate(self, pairing: str, size_bytes: float) -> float | None:

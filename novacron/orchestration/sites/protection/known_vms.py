@@ -2,22 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.sites.copies.records import PRIMARIES
+from novacron.orchestration.identity.census import away_vms, take_census
+from novacron.orchestration.identity.core import KnownVm
 from novacron.record import Record
 from novacron.vm.spec import Vm
-
-
-class KnownVm(Record):
-    id: str
-    name: str
-    tags: Sequence[str]
-    node: str
-    node_name: str
 
 
 class AwayVm(Record):
@@ -34,28 +27,19 @@ class KnownVms:
     def __init__(self, host: Host, context: NodeContext) -> None:
         self._local, self._own, self._cluster = host.inventory.vms, context.own, context.cluster
 
-    def all(self) -> dict[str, KnownVm]:
+    def all(self) -> Mapping[str, KnownVm]:
         """Return the VMs by id, also those of nodes that are down."""
-        own = self._own
-        found = {
-            id: KnownVm(id, one.name, one.spec.get("tags", ()), one.node, one.node_name)
-            for id, one in self._cluster.view(VMS).items()
-            if one.node != own.id or one.destination or one.missing
-        }
-        local = self._local.items()
-        return found | {id: KnownVm(id, vm.name, vm.tags, own.id, own.name) for id, vm in local}
+        return take_census(self._cluster, self._own, self._local).vms
 
     def away(self) -> dict[str, AwayVm]:
         """Return the VMs of other sites by id, except those whose name a new VM has taken."""
         taken = {vm.name.lower(): id for id, vm in self.all().items()}
         found = {}
-        for id, primary in self._cluster.view(PRIMARIES).items():
-            former = primary.former or {}
-            name = former.get("name", primary.name)
-            if not primary.is_here and taken.get(name.lower(), id) == id:
-                networks = [nic["network"] for nic in former.get("nics", ()) if nic.get("network")]
-                mark = former.get("managed_by", {}).get(id)
-                found[id] = AwayVm(id, name, primary.pairing, networks, mark)
+        for id, vm in away_vms(self._cluster).items():
+            if taken.get(vm.name.lower(), id) == id:
+                nics, mark = vm.former.get("nics", ()), vm.former.get("managed_by", {}).get(id)
+                networks = [nic["network"] for nic in nics if nic.get("network")]
+                found[id] = AwayVm(id, vm.name, vm.pairing, networks, mark)
         return found
 
     def names(self) -> dict[str, str]:

@@ -25,7 +25,7 @@ INTERVAL = Gauge(
 )
 FAILING = Gauge(
     "novacron_site_copy_failing",
-    "1 if the last round of a VM of this node to another site failed.",
+    "1 if the last round of a VM of this node to another site failed, or that site does not confirm the copy.",
     ("vm", "site"),
 )
 LOAD = Gauge(
@@ -69,7 +69,11 @@ class SiteMetrics:
 
     def _values(self) -> dict[Series, float]:
         overview = self._report.overview(self._sites.pairings())
-        failed = {(one.vm_id, one.pairing) for one in self._report.progress().values() if one.error}
+        failed = {
+            (one.vm_id, one.pairing)
+            for one in self._report.progress().values()
+            if one.error or one.confirmed.fault
+        }
         values: dict[Series, float] = {}
         sending = set()
         for one in overview["sent"]:

@@ -60,6 +60,16 @@ def protections_of(
     return {one.pairing: one for one in reversed(covering)}
 
 
+class Confirmation(SharedRecord):
+    """What came of asking the other site about a copy."""
+
+    round: str = ""
+    """The latest round at that time."""
+    fault: str = ""
+    """Why the copy cannot be relied on."""
+    missing_grant: str = ""
+
+
 class Progress(SharedRecord):
     """The state of a VM's copy, as the VM's node knows it. The key is ``copy_key``.
 
@@ -77,6 +87,13 @@ class Progress(SharedRecord):
     """The point in time that the latest complete round holds."""
     round: str = ""
     """That round's id."""
+    began_at: float = 0.0
+    """When that round began."""
+    requested_at: float = 0.0
+    """A round is due at once, until one that began at this time or later is complete."""
+    pairings: tuple[str, ...] = ()
+    """The other sites at which the VM is protected."""
+    confirmation: Confirmation = Confirmation()
     holder_name: str = ""
     shortage: str = ""
     """Why the other site could then not have started all the VMs that are protected there."""
@@ -90,11 +107,17 @@ class Progress(SharedRecord):
     """How far the other site's clock was ahead."""
     error: str = ""
     """Why the last round failed."""
+    failed_at: float | None = None
     sending_for: str = ""
     """The key of the protection whose limit a round is using now."""
     read_bytes: int = 0
     total_bytes: int = 0
     """How far that round has come."""
+
+    @property
+    def confirmed(self) -> Confirmation:
+        """The confirmation, unless a node of release b6d326f0 has sent a round since."""
+        return self.confirmation if self.confirmation.round == self.round else Confirmation()
 
 
 PROTECTIONS: Final = Collection("site-protections", Protection)

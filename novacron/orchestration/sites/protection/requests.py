@@ -62,6 +62,16 @@ class ProtectVms(SelectForSite):
         False, description="Whether it loses the VMs and tags that this request does not give."
     )
     managed_by: ManagedBy = None
+    now: bool = Field(
+        False,
+        description="Also request a round of the selected VMs. Without a name or a setting, those that have a protection keep it.",
+    )
+
+    @property
+    def only_sends(self) -> bool:
+        """Whether it asks for a round, and says nothing of how the VMs are to be protected."""
+        given = self.model_dump(exclude_defaults=True).keys() - SelectForSite.model_fields.keys()
+        return given == {"now"}
 
 
 class UnprotectVms(SelectForSite):

@@ -5,13 +5,15 @@ A VM's name and a tag each belong to one protection, so repeating a command chan
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import count
 from typing import Final
 
+from novacron.orchestration.identity.core import Census, KnownVm
 from novacron.orchestration.sites.copies.records import Policy
-from novacron.orchestration.sites.protection.records import Protection
+from novacron.orchestration.sites.protection.records import Protection, protections_of
 from novacron.orchestration.sites.protection.requests import ProtectVms
+from novacron.parsing.project_names import project_of
 from novacron.record import Record
 
 DEFAULT_POLICY: Final = Policy(every_seconds=300, keep_seconds=86_400)
@@ -22,6 +24,53 @@ class Selection(Record):
     """Names by id."""
     tags: Sequence[str]
     project: str
+
+    def includes(self, vm: KnownVm) -> bool:
+        has_tag = any(tag in self.tags for tag in vm.tags)
+        return vm.id in self.vms or (has_tag and self.project in ("", project_of(vm.name)))
+
+
+def applying(protections: Sequence[Protection], vm: KnownVm) -> Protection | None:
+    """Return which of one site's *protections* applies to *vm*."""
+    return next(iter(protections_of(protections, vm.id, vm.name, vm.tags).values()), None)
+
+
+def followed(
+    protection: Protection, existing: Iterable[Protection], census: Census, node: str
+) -> Protection:
+    """Return *protection* after the renames and restores of the VMs that are on *node*."""
+    rivals = (one for one in existing if one.pairing == protection.pairing)
+    taken = {id for one in rivals if one.name != protection.name for id in one.vms}
+    vms = {}
+    for id, name in protection.vms.items():
+        [present] = census.follow({id: name})
+        vm = census.vms.get(present)
+        # A restored VM that was given a protection of its own keeps that one.
+        if vm is not None and vm.node == node and (vm.id == id or vm.id not in taken):
+            vms[vm.id] = vm.name
+        else:
+            vms[id] = name
+    return protection.model_copy(update={"vms": vms})
+
+
+def uncovered(
+    existing: Sequence[Protection], selection: Selection, known: Mapping[str, KnownVm]
+) -> tuple[Selection, Protection | None]:
+    """Return the part of *selection* that has no protection, and the first one of the rest."""
+
+    def of_vm(id: str) -> Protection | None:
+        if id in known:
+            return applying(existing, known[id])
+        return next((one for one in existing if id in one.vms), None)
+
+    def of_tag(tag: str) -> Protection | None:
+        within = (one for one in existing if one.project in ("", selection.project))
+        return next((one for one in within if tag in one.tags), None)
+
+    vms = {id: name for id, name in selection.vms.items() if not of_vm(id)}
+    tags = [tag for tag in selection.tags if not of_tag(tag)]
+    covering = filter(None, (*map(of_vm, selection.vms), *map(of_tag, selection.tags)))
+    return Selection(vms, tags, selection.project if tags else ""), next(covering, None)
 
 
 def without(protection: Protection, selection: Selection) -> Protection | None:

@@ -7,7 +7,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from functools import partial
-from math import inf
+from math import inf, nextafter
 from typing import Final
 
 import trio
@@ -20,6 +20,7 @@ from novacron.orchestration.controller import UNLIMITED, Controller, report_erro
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.replication.blocks import ROUND_ERRORS, describe_failure
+from novacron.orchestration.sites.copies.messages import CopyFinding
 from novacron.orchestration.sites.copies.records import PRIMARIES, copy_key
 from novacron.orchestration.sites.pairing.records import PAIRINGS, Pairing
 from novacron.orchestration.sites.protection.delivery import Delivered, Delivery
@@ -28,6 +29,7 @@ from novacron.orchestration.sites.protection.limits import RateLimits
 from novacron.orchestration.sites.protection.records import (
     PROGRESS,
     PROTECTIONS,
+    Confirmation,
     Progress,
     Protection,
     protections_of,
@@ -50,6 +52,8 @@ RETRY_SECONDS: Final = 2.0
 MAX_RETRY_SECONDS: Final = 60.0
 SUPERVISE_SECONDS: Final = 0.5
 REPORT_SECONDS: Final = 10.0
+UNCONFIRMED_SECONDS: Final = 25.0
+"""How long a copy stays ok while the other site cannot check it, as during a restart."""
 MAX_ERROR_CHARACTERS: Final = 1000
 
 ROUNDS = Counter(
@@ -74,13 +78,17 @@ class _Schedule:
         """When the last complete round began; before the first, when the protection did."""
         self.not_before = -inf
         self.failures = 0
+        self.confirmed_at = trio.current_time()
         self.protection: Protection | None = None
         self.lock = trio.Lock()
         self.scope = trio.CancelScope()
         """Of the scheduled round that is waiting for its turn, or running."""
 
     def due(self, protection: Protection) -> float:
-        return self.began + (protection.policy.every_seconds if self.progress.copied_at else 0)
+        progress = self.progress
+        is_urgent = progress.error or progress.requested_at > progress.began_at
+        waits = progress.copied_at and not is_urgent
+        return self.began + (protection.policy.every_seconds if waits else 0)
 
 
 class Sender:
@@ -122,6 +130,67 @@ class Sender:
             if schedule.failures and schedule.progress.pairing == pairing:
                 schedule.not_before, schedule.failures = -inf, 0
                 self.controller.enqueue(key)
+
+    def request_round(self, pairing: str, vm_id: str) -> float | None:
+        """Make a round due, and return :attr:`Progress.requested_at`. None: this node sends none."""
+        key = copy_key(pairing, vm_id)
+        if (duty := self._duty(key)) is None:
+            return None
+        schedule = self._schedule(key, *duty)
+        schedule.not_before = -inf
+        self._make_due(schedule)
+        return schedule.progress.requested_at
+
+    def _make_due(self, schedule: _Schedule, **changes: object) -> None:
+        progress = schedule.progress
+        # Later than both, even if the clock was set back or the VM has changed nodes.
+        least = nextafter(max(progress.began_at, progress.requested_at), inf)
+        self._record(schedule, requested_at=max(time.time(), least), **changes)
+        self.controller.enqueue(copy_key(progress.pairing, progress.vm_id))
+
+    def latest_rounds(self, pairing: str) -> dict[str, str]:
+        """Return the round that a site should have of each local VM, by the VM's id."""
+        known = (schedule.progress for schedule in self._schedules.values())
+        return {one.vm_id: one.round for one in known if one.pairing == pairing and one.round}
+
+    def note_finding(self, pairing: Pairing, vm_id: str, asked: str, finding: CopyFinding) -> None:
+        """Record what the site has said about the round *asked*, and send what it lacks."""
+        key, site = copy_key(pairing.id, vm_id), pairing.name
+        schedule, duty = self._schedules.get(key), self._duty(key)
+        if schedule is None or duty is None or schedule.progress.round != asked:
+            return
+        before, fault = schedule.progress.confirmed, ""
+        if finding.fault:
+            if trio.current_time() < schedule.confirmed_at + UNCONFIRMED_SECONDS:
+                return
+            fault = f"site {site} does not confirm the copy: {finding.fault}"
+        elif not finding.round:
+            fault = f"site {site} has lost the copy, which is sent again"
+            self._make_due(schedule, copied_at=None, round="", holder_name="")
+        elif finding.round == asked and not finding.has_ended:
+            schedule.confirmed_at = trio.current_time()
+        elif schedule.lock.locked():
+            return  # The site may have committed the round that is under way.
+        else:
+            fault = f"the copy at site {site} is not as it was sent, so another round follows"
+            self._make_due(schedule)
+        after = Confirmation(
+            round=schedule.progress.round,
+            fault=fault[:MAX_ERROR_CHARACTERS],
+            missing_grant=finding.missing_grant,
+        )
+        if after != before:
+            self._record(schedule, confirmation=after)
+        if bool(fault) != bool(before.fault) and not schedule.progress.error:
+            self._announce(site, duty[1], after.fault)
+
+    def _announce(self, site: str, vm: Vm, fault: str = "") -> None:
+        if fault:
+            log.warning("%s", fault, extra={"vm": vm.name})
+            self._events.publish("vm", vm.id, vm.name, site=site, copy="failing", why=fault)
+        else:
+            log.info("the copy at site %s is up to date", site, extra={"vm": vm.name})
+            self._events.publish("vm", vm.id, vm.name, site=site, copy="current")
 
     def _all_keys(self) -> Iterable[str]:
         recorded = {one.vm_id for one in self.progress().values() if one.node == self._own.id}
@@ -168,6 +237,10 @@ class Sender:
             self._record(schedule)
         if schedule.protection != protection:
             schedule.protection, schedule.not_before, schedule.failures = protection, -inf, 0
+        # The other site selects a copy by its name, and admits a later sender by these pairings.
+        others = tuple(sorted(self._protections(vm).keys() - {protection.pairing}))
+        if (vm.name, others) != (schedule.progress.name, schedule.progress.pairings):
+            self._make_due(schedule, name=vm.name, pairings=others)
         return schedule
 
     def _record(self, schedule: _Schedule, **changes: object) -> None:
@@ -217,6 +290,8 @@ class Sender:
             raise VmUnavailableError(
                 f"cannot copy {duty[1].name}", why=describe_failure(exc), remedy="try again"
             ) from exc
+        finally:
+            self.controller.enqueue(key)  # After a failure, the next round is due sooner.
         return schedule.progress
 
     def _no_duty_error(self, vm_id: str) -> RoundDisplacedError:
@@ -238,6 +313,7 @@ class Sender:
             trio.current_time(),
         )
         assert pairing is not None
+        began_at = max(time.time(), schedule.progress.requested_at)
         try:
             if pairing.state != "paired":
                 raise VmConflictError(
@@ -255,6 +331,7 @@ class Sender:
             raise
         else:
             self._note_success(schedule, pairing.name, vm, delivered, began)
+            self._record(schedule, began_at=began_at)
         finally:
             SENT.inc(pairing.name, by=counters.wire_bytes)
             self._record(schedule, sending_for="")
@@ -318,10 +395,12 @@ class Sender:
         if before.copied_at is not None and not sent.compared:
             rate = smoothed_rate(rate, sent.wire_bytes, began - schedule.began)
         schedule.began, schedule.failures, schedule.not_before = began, 0, -inf
+        schedule.confirmed_at = trio.current_time()
         self._record(
             schedule,
             copied_at=sent.taken_at,
             round=sent.id,
+            confirmation=Confirmation(round=sent.id, missing_grant=delivered.missing_grant),
             holder_name=delivered.holder_name,
             shortage=delivered.shortage,
             sent_bytes=sent.wire_bytes,
@@ -331,9 +410,8 @@ class Sender:
             error="",
         )
         ROUNDS.inc(site, "done")
-        if before.error or before.copied_at is None:
-            log.info("the copy at site %s is up to date", site, extra={"vm": vm.name})
-            self._events.publish("vm", vm.id, vm.name, site=site, copy="current")
+        if before.error or before.confirmed.fault or before.copied_at is None:
+            self._announce(site, vm)
 
     def _note_failure(self, schedule: _Schedule, site: str, vm: Vm, exc: Exception) -> None:
         why = describe_failure(exc)
@@ -347,10 +425,12 @@ class Sender:
             log.warning("cannot copy VM to site %s: %s", site, why, extra={"vm": vm.name})
             if vm.id in self._vms:
                 self._events.publish("vm", vm.id, vm.name, site=site, copy="failing", why=why)
-        self._record(schedule, error=why)
+        self._record(
+            schedule, error=why, failed_at=max(time.time(), schedule.progress.requested_at)
+        )
 
     async def _wind_up(self, key: str) -> float | None:
-        """End a copy whose VM is deleted or no longer protected. One that has migrated keeps it."""
+        """End a copy whose VM is deleted, unprotected or at a third site; not if on another node."""
         if (schedule := self._schedules.get(key)) and schedule.lock.locked():
             return RETRY_SECONDS
         self._schedules.pop(key, None)
@@ -361,14 +441,22 @@ class Sender:
         progress, _ = await collections.read(PROGRESS, key)
         if progress is None and schedule is None:
             return None
+        primary, _ = await collections.read(PRIMARIES, vm_id)
+        is_paired = pairing is not None and pairing.state == "paired"
         if vm := self._vms.get(vm_id):
             if pairing is not None and pairing_id in self._protections(vm):
-                return RETRY_SECONDS if vm.move and self._is_primary(vm_id) else None
+                if primary is None or primary.is_here:
+                    return RETRY_SECONDS if vm.move else None
+                if is_paired:  # Not only once the old disks have gone, which may take hours.
+                    await self._delivery.end(pairing_id, vm_id, primary, exists=True)
+                return None
             await self._delivery.untrack(pairing_id, vm_id)
         elif (await collections.read(VMS, vm_id))[0] is not None:
             return None
-        if pairing is not None and pairing.state == "paired" and self._is_primary(vm_id):
-            await self._delivery.end(pairing_id, vm_id)
+        elif primary is not None and primary.handover is not None:
+            return None  # It may have migrated to another site. The outcome enqueues the key.
+        if is_paired:
+            await self._delivery.end(pairing_id, vm_id, primary, exists=vm is not None)
         # It also replaces a report that is still pending.
         self._cluster.publish(PROGRESS, key, lambda old: old if key in self._schedules else None)
         if (vm := self._vms.get(vm_id)) and pairing is not None:

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.sites.copies import retention, rules
+from novacron.orchestration.identity.core import KnownVm
+from novacron.orchestration.sites.copies import retention, rules, succession
 from novacron.orchestration.sites.copies.directory import holder_lost_error
 from novacron.orchestration.sites.copies.records import (
     COPIES,
@@ -21,7 +22,7 @@ from novacron.orchestration.sites.copies.storage_limit import used_bytes
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.protection.forecast import forecast
-from novacron.orchestration.sites.protection.known_vms import AwayVm, KnownVm, KnownVms
+from novacron.orchestration.sites.protection.known_vms import AwayVm, KnownVms
 from novacron.orchestration.sites.protection.records import (
     PROTECTIONS,
     Progress,
@@ -89,6 +90,7 @@ class SiteReport:
             if text := rules.clock_problem(pairing.name, site["clock_offset_seconds"] or 0.0):
                 found["problems"].append(text)
             found["problems"] += self._shortages(pairing, progress)
+            found["problems"] += _namesakes(pairing, own, covered, names, away)
         if not self._cluster.is_complete:
             found["problems"].append(
                 "this node has had no quorum since it started, so its records may be old"
@@ -100,6 +102,7 @@ class SiteReport:
         found["ok"] = (
             self._cluster.is_complete
             and {"late", "failing"}.isdisjoint(states)
+            and not any(one["lacks_grant"] for one in (*found["sent"], *found["held"]))
             and all(one["keeps_up"] is not False for one in found["protections"])
         )
         return found
@@ -186,6 +189,7 @@ class SiteReport:
         )
         age = None if known.copied_at is None else max(0.0, now - known.copied_at)
         state, why = self._judge_sent(view, vm, known, age)
+        grant = "" if state == "standby" else known.confirmed.missing_grant
         return {
             "name": vm.name,
             "id": vm.id,
@@ -193,7 +197,8 @@ class SiteReport:
             "site": view["site"],
             "protection": protection.name,
             "state": state,
-            "why": why,
+            "why": "; ".join(filter(None, (why, grant))),
+            "lacks_grant": bool(grant),
             "every_seconds": view["every_seconds"],
             "copied_at": known.copied_at,
             "age_seconds": age,
@@ -201,7 +206,12 @@ class SiteReport:
             "sent_bytes": known.sent_bytes,
             "round_seconds": known.round_seconds,
             "change_bytes_per_second": known.change_bytes_per_second,
+            "began_at": known.began_at if known.copied_at and known.began_at else None,
+            "failed_at": known.failed_at if self._is_node_up(vm) else now,
         }
+
+    def _is_node_up(self, vm: KnownVm) -> bool:
+        return vm.node == self._own.id or vm.node in self._peers.round_trips()
 
     def _judge_sent(
         self, view: responses.SiteProtection, vm: KnownVm, known: Progress, age: float | None
@@ -214,8 +224,8 @@ class SiteReport:
                 "standby",
                 "a switch has offered the VM to the other site, which has not answered",
             )
-        fault = known.error
-        if vm.node != self._own.id and vm.node not in self._peers.round_trips():
+        fault = known.error or known.confirmed.fault
+        if not self._is_node_up(vm):
             fault = f"its node {vm.node_name} is unreachable"
         is_late = age is not None and rules.is_late(age, view["every_seconds"])
         if fault:
@@ -239,6 +249,8 @@ class SiteReport:
     def _held(self, pairing: Pairing, copy: Copy, now: float) -> responses.HeldCopy:
         age = None if copy.latest_at is None else max(0.0, now - copy.latest_at)
         state, why = self._judge_held(pairing, copy, age)
+        primary = self._cluster.view(PRIMARIES).get(copy.vm_id)
+        grant = "" if state in ("ended", "locked") else rules.missing_grant(pairing, copy, primary)
         horizon = retention.horizon_seconds(
             copy.policy.keep_seconds, pairing.grants.min_history_seconds
         )
@@ -248,7 +260,8 @@ class SiteReport:
             "tags": list(copy.tags),
             "site": pairing.name,
             "state": state,
-            "why": why,
+            "why": "; ".join(filter(None, (why, grant))),
+            "lacks_grant": bool(grant),
             "every_seconds": copy.policy.every_seconds,
             "copied_at": copy.latest_at,
             "age_seconds": age,
@@ -258,7 +271,18 @@ class SiteReport:
             "oldest_at": copy.oldest_at,
             "used_bytes": copy.used_bytes,
             "expires_at": copy.ended_at + horizon if copy.ended_at and state == "ended" else None,
+            "end_reason": copy.end_reason or None,
         }
+
+    def _later_sender(self, copy: Copy) -> str:
+        """Return the name of a site that has sent a round of the VM since it changed sites."""
+        for pairing in self._sites.pairings() if copy.other_holders else ():
+            other = self._cluster.view(COPIES).get(copy_key(pairing.id, copy.vm_id))
+            if other is None or other.ended_at or other.generation <= copy.generation:
+                continue
+            if (other.latest_at or 0.0) > (copy.latest_at or 0.0):
+                return pairing.name
+        return ""
 
     def _judge_held(
         self, pairing: Pairing, copy: Copy, age: float | None
@@ -271,7 +295,12 @@ class SiteReport:
                 f"the pairing is {pairing.state}; the history stays until it is discarded",
             )
         if copy.ended_at is not None:
-            return "ended", f"site {pairing.name} no longer protects the VM"
+            return "ended", succession.why_ended(copy, self._sites.pairings())
+        if site := self._later_sender(copy):
+            return (
+                "ended",
+                f"site {site} has taken the VM over, and sends its own copy; this one stays until site {pairing.name} returns or it is discarded",
+            )
         fault = copy.error if self._copies.is_holder_up(copy) else str(holder_lost_error(copy))
         is_late = age is not None and rules.is_late(age, copy.policy.every_seconds)
         if fault:
@@ -282,6 +311,26 @@ class SiteReport:
         if not status.is_reachable:
             return "late", f"site {pairing.name} is unreachable: {status.problem}"
         return "late", "no round has arrived; `novacron site status` at that site says why"
+
+
+def _namesakes(
+    pairing: Pairing,
+    protections: Iterable[Protection],
+    covered: Covered,
+    names: Mapping[str, str],
+    away: Iterable[AwayVm],
+) -> Iterator[str]:
+    """A VM that was created under the name of a deleted one looks protected, but is not."""
+    others = {vm.id for vms in covered.values() for vm in vms} | {vm.id for vm in away}
+    uncovered = {name for id, name in names.items() if id not in others}
+    for protection in protections:
+        for name in sorted(
+            uncovered & {protection.vms[id] for id in protection.vms if id not in names}
+        ):
+            yield (
+                f"protection {protection.name} names a deleted {name}, and not the VM that has the name now; "
+                f"to copy that one, run `novacron site protect {name} --to {pairing.name} --name {protection.name}`"
+            )
 
 
 def _away(pairing: Pairing, vm: AwayVm) -> responses.AwayVm:

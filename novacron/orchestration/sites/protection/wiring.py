@@ -12,9 +12,12 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.replication.wiring import ReplicationServices
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.protection.administration import Administration
+from novacron.orchestration.sites.protection.confirmations import Confirmations
 from novacron.orchestration.sites.protection.delivery import Delivery
 from novacron.orchestration.sites.protection.known_vms import KnownVms
 from novacron.orchestration.sites.protection.metrics import SiteMetrics
+from novacron.orchestration.sites.protection.named_vms import NamedVms
+from novacron.orchestration.sites.protection.round_requests import RoundRequests
 from novacron.orchestration.sites.protection.selection import DEFAULT_POLICY
 from novacron.orchestration.sites.protection.sender import Sender
 from novacron.orchestration.sites.protection.status import SiteReport
@@ -43,7 +46,10 @@ class ProtectionServices(FeatureServices):
         self.sender = Sender(host, context, Delivery(context, copies.sites, self.rounds))
         vms = KnownVms(host, context)
         self.report = SiteReport(context, copies, vms, self.sender.progress)
-        self.administration = Administration(context, copies, vms, self.report)
+        requests = RoundRequests(context, self.sender)
+        self.administration = Administration(context, copies, vms, self.report, requests)
+        self.confirmations = Confirmations(context.cluster, copies.sites, self.sender)
+        self._named_vms = NamedVms(host, context)
         self._metrics = SiteMetrics(context, copies.sites, self.report)
 
     async def seed(self, pairing: str, vm: Vm, round_id: str) -> None:
@@ -59,4 +65,9 @@ class ProtectionServices(FeatureServices):
                 await self.rounds.seed(vm.id, partner.id, stored, round_id, limit_bytes=limit_bytes)
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.sender.controller, self._metrics.controller
+        return (
+            self.sender.controller,
+            self.confirmations.controller,
+            self._named_vms.controller,
+            self._metrics.controller,
+        )

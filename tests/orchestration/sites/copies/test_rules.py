@@ -8,7 +8,7 @@ import pytest
 from pydantic import ValidationError
 
 from novacron.orchestration.peers import Node
-from novacron.orchestration.sites.copies import rules
+from novacron.orchestration.sites.copies import rules, succession
 from novacron.orchestration.sites.copies.capacity import Amount, shortage
 from novacron.orchestration.sites.copies.messages import (
     Offer,
@@ -19,8 +19,8 @@ from novacron.orchestration.sites.copies.messages import (
     Sender,
 )
 from novacron.orchestration.sites.copies.placement import choose_place
-from novacron.orchestration.sites.copies.records import Copy, Policy, Primary, StorageUse
-from novacron.orchestration.sites.pairing.records import Grants, Pairing
+from novacron.orchestration.sites.copies.records import Copy, Ending, Policy, Primary, StorageUse
+from novacron.orchestration.sites.pairing.records import Grants, Pairing, PartnerTrust
 from novacron.orchestration.sites.recovery import core
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError
 
@@ -120,6 +120,41 @@ def test_only_the_latest_owner_at_the_latest_site_sends_rounds():
     ):
         with pytest.raises(VmConflictError, match=text):
             rules.check_sender(record, sender, site)
+
+
+def test_only_a_site_that_the_sender_has_named_follows_it(monkeypatch):
+    monkeypatch.setattr(succession, "root_hashes", lambda trust: trust.roots)
+
+    def admits(roots, generation, *copies):
+        caller = Pairing(name="dr", id="dr", trust=PartnerTrust(roots=roots))
+        return succession.may_send(caller, generation, copies)
+
+    moved = copy(ended_at=1, ending=Ending(reason="moved", generation=5, authorities=("ca",)))
+    assert admits(("ca",), 5, moved)
+    assert not any(admits(roots, 5, moved) for roots in ((), ("other",), ("other", "ca")))
+    assert not admits(("ca",), 5, copy(ended_at=1, ending=Ending(reason="deleted")))
+    assert not admits(("ca",), 9, moved, copy(pairing="later", generation=7))
+    with pytest.raises(VmConflictError, match="has changed sites"):
+        rules.check_sender(moved, Sender(), None)
+
+    of_lost_site = copy(other_holders=("ca",))
+    assert admits(("ca",), 5, of_lost_site)
+    assert not admits(("ca",), 0, of_lost_site)
+    assert not admits(("other",), 5, of_lost_site)
+    # No newcomer shuts out a site that still sends, and one that has ended displaces nobody.
+    assert admits((), 0, copy(pairing="dr"), copy(generation=5))
+    assert not admits((), 9, copy(pairing="dr", ended_at=1), copy(generation=5))
+
+
+def test_a_copy_needs_grants_except_for_what_its_vm_had_here():
+    held, partner = copy(name="shop_db", networks={"nic": "lan"}), pairing(projects=["default"])
+    assert "--projects default,shop --networks lan`" in rules.missing_grant(partner, held, None)
+    mapped = held.model_copy(update={"policy": Policy(**POLICY, network_map={"lan": "dr-lan"})})
+    assert not rules.missing_grant(pairing(projects=["shop"], networks=["dr-lan"]), mapped, None)
+    for site, lacks in (("p", False), ("third", True)):
+        former = {"pairing": site, "name": "shop_old", "nics": [{"id": "nic"}]}
+        record = primary(site).model_copy(update={"former": former})
+        assert bool(rules.missing_grant(partner, held, record)) == lacks
 
 
 def test_a_third_site_cannot_claim_a_vm_whose_id_it_knows():

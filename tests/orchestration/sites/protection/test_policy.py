@@ -7,6 +7,7 @@ import trio
 import trio.testing
 
 from novacron.api.projects.views import VIEWS
+from novacron.orchestration.identity.core import Census, KnownVm
 from novacron.orchestration.sites.protection import selection
 from novacron.orchestration.sites.protection.forecast import forecast, smoothed_rate
 from novacron.orchestration.sites.protection.limits import share_of_limit
@@ -46,6 +47,14 @@ def test_a_name_wins_over_a_tag_and_a_project_confines_its_tags():
         return [one.name for one in protections_of(known, f"id-{name}", name, ["prod"]).values()]
 
     assert [*map(applying, ("shop_db", "shop_web", "blog_web"))] == [["shop-db"], ["shop-prod"], []]
+
+
+def test_a_restored_vm_is_followed_by_its_own_node_unless_it_has_another_protection():
+    census = Census({"id-new": KnownVm("id-new", "db", (), "a", "a", {"id-db": 1.0})}, {})
+    old, own = protect(protect([], ["db"]), ["new"])
+    assert selection.followed(old, [old], census, "a").vms == {"id-new": "db"}
+    assert selection.followed(old, [old], census, "b") == old
+    assert selection.followed(old, [old, own], census, "a") == old
 
 
 def copy(change, link=None):

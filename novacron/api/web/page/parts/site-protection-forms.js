@@ -2,8 +2,9 @@
 
 import { get, post } from "./api.js";
 import { openCheckedForm } from "./checked-form.js";
+import { h } from "./dom.js";
 import { bitRate, duration, exactInterval, parseBitRate, parseInterval, parseList } from "./format.js";
-import { confirm, field, pair, select, tagsField } from "./forms.js";
+import { confirm, field, openForm, pair, select, tagsField } from "./forms.js";
 import { projectNames, projectOf } from "./projects.js";
 import { keepsUp } from "./site-status.js";
 import { facts, warning } from "./widgets.js";
@@ -20,7 +21,7 @@ function parseMap(text) {
   const map = new Map();
   for (const word of /^none$/i.test(text) ? [] : parseList(text.replace(/\s*=\s*/g, "="))) {
     const [, here, there] = /^([^=]+)=([^=]+)$/.exec(word) ?? [];
-    if (!here) throw new Error(`invalid mapping ${word}: write this site's name, =, and the other site's`);
+    if (!here) throw new Error(`invalid mapping ${word}: write the sending site's name, =, and the receiving site's`);
     if (map.has(here) && map.get(here) !== there) throw new Error(`${here} is mapped twice: keep one of the two`);
     map.set(here, there);
   }
@@ -101,6 +102,14 @@ export function editProtection(status, old) {
   openCheckedForm(old ? `Edit protection ${old.name}` : "Protect VMs", "Save", fields, {
     check: async (values) => ({ content: renderPlan(await send(values, true), status), isReady: true }),
     submit: (values) => send(values, false),
+  });
+}
+
+export function sendRound({ id, name, site }) {
+  openForm(`Send a round of ${name}`, "Send", h("p", {}, `Site ${site} gets the VM as it is now. The copy's age shows when the round has arrived.`), async () => {
+    const { rounds } = await post("/site-protections", { site, vms: [id], now: true });
+    const refused = rounds.find((round) => round.why);
+    if (refused) throw new Error(`No round of ${name}: ${refused.why}`);
   });
 }
 

@@ -6,6 +6,7 @@ import { bytes, dateTime, duration } from "../parts/format.js";
 import { openOnce } from "../parts/forms.js";
 import { adminButton } from "../parts/network-forms.js";
 import { addSite, editSite, joinSite, revokeSite, sitePath } from "../parts/site-pairing-forms.js";
+import { sendRound } from "../parts/site-protection-forms.js";
 import { discardCopy, promoteCopies, switchVms, testCopies } from "../parts/site-recovery-forms.js";
 import { copyAge, copyBadge, copyRemark, copyRoute, formatClock, lastRound, linkRate, pairingBadge, siteLink } from "../parts/site-status.js";
 import { Listing, table } from "../parts/table.js";
@@ -119,7 +120,7 @@ function copyView(site, side, id) {
       if (!copy) return [heading("Copy"), empty(`There is no such copy with site ${site}. See `, link("Sites", "sites"), ".")];
       const buttons = isHeld
         ? [copy.rounds > 0 && recoveryButtons({ copy }), adminButton("Discard", () => discardCopy(copy))]
-        : copy.state !== "standby" && adminButton("Switch", () => switchVms({ copy }));
+        : copy.state !== "standby" && [adminButton("Send now", () => sendRound(copy)), adminButton("Switch", () => switchVms({ copy }))];
       return [
         heading([`Copy of ${copy.name}`, copyBadge(copy)], buttons),
         copy.why && warning(copyRemark(copy)),

@@ -57,12 +57,17 @@ const protectionColumns = (status) => [
 ];
 
 // A VM has a row for each site.
-const copyRows = (copies) => copies.map((copy) => ({ id: `${copy.site} ${copy.id}`, copy }));
+function copyRows(copies) {
+  const ids = new Map();
+  for (const { name, id } of copies) ids.set(name, (ids.get(name) ?? new Set()).add(id));
+  return copies.map((copy) => ({ id: `${copy.site} ${copy.id}`, copy: { ...copy, hasNamesake: ids.get(copy.name).size > 1 } }));
+}
+
 const ofCopy = ({ value, cell, ...column }) => ({ ...column, value: value && (({ copy }) => value(copy)), cell: cell && (({ copy }) => cell(copy)) });
 
 const copyColumns = (side, ...more) =>
   [
-    { title: "VM", value: (copy) => copy.name, cell: (copy) => copyLink(copy.name, copy, side) },
+    { title: "VM", value: (copy) => copy.name, cell: (copy) => [copyLink(copy.name, copy, side), note(copy.hasNamesake && copy.id.slice(0, 8))] },
     { title: side === "sent" ? "To" : "From", value: (copy) => copy.site },
     { title: "State", long: true, value: copyState, cell: (copy) => [copyBadge(copy), note(copyRemark(copy))] },
     { title: "Age", value: (copy) => copy.age_seconds ?? Infinity, cell: copyAge },
@@ -121,6 +126,7 @@ function summary({ ok, problems, protections, sent, held }) {
   return [
     tally("late", "overdue"),
     tally("failing", "failing"),
+    copies.some((copy) => copy.lacks_grant) && warning("Not every copy can be promoted, because a grant is lacking."),
     protections.map((one) => one.problem && warning(`Protection ${one.name} cannot keep its interval: ${one.problem}`)),
     problems.map((text) => warning(text)),
     ok && copies.length > 0 && copies.every((copy) => copy.state === "ok") && h("p", { class: "banner good" }, "Every copy is current."),

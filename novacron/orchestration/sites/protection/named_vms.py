@@ -1,0 +1,50 @@
+"""Has the protections that name a VM follow it through renames and restores.
+
+Only the node of the VM writes, since any other may know an older name.
+"""
+
+from __future__ import annotations
+
+from novacron.cluster.state.errors import StateUnavailableError
+from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.controller import WHOLE, Controller
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.identity.census import take_census
+from novacron.orchestration.sites.pairing.records import PAIRINGS
+from novacron.orchestration.sites.protection import selection
+from novacron.orchestration.sites.protection.records import PROTECTIONS, Protection
+
+
+class NamedVms:
+    def __init__(self, host: Host, context: NodeContext) -> None:
+        self._local, self._own, self._cluster = host.inventory.vms, context.own, context.cluster
+        self.controller = Controller(
+            "follow the VMs that protections name",
+            self._reconcile,
+            watches=[
+                context.cluster.watch(collection, lambda key: [WHOLE])
+                for collection in (PROTECTIONS, PAIRINGS, VMS)
+            ],
+            after=context.cluster.wait_synchronized,
+            expected=(StateUnavailableError,),
+        )
+
+    async def _reconcile(self, key: str) -> None:
+        for protection in self._candidates():
+            if self._followed(protection) != protection:
+                await self._cluster.refresh()  # The original may only seem to be gone.
+                collections = await self._cluster.start()
+                await collections.update(PROTECTIONS, protection.key, self._followed)
+
+    def _candidates(self) -> list[Protection]:
+        """Return those that may need a change. It spares most events a census of all VMs."""
+        if not (naming := [one for one in self._cluster.view(PROTECTIONS).values() if one.vms]):
+            return []
+        local = take_census(self._cluster, self._own, self._local, records={})
+        return [one for one in naming if local.follow(one.vms) != one.vms]
+
+    def _followed(self, protection: Protection | None) -> Protection | None:
+        census = take_census(self._cluster, self._own, self._local)
+        existing = self._cluster.view(PROTECTIONS).values()
+        return protection and selection.followed(protection, existing, census, self._own.id)
