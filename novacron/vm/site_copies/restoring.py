@@ -35,6 +35,7 @@ async def restore_round(
     adapt: Callable[[Vm], Awaitable[Vm]],
     *,
     pool_map: Mapping[str, str],
+    disk_pools: Mapping[str, str] | None = None,
     default_pool: str = LOCAL,
     tracker: str = "",
     media_id: str = "",
@@ -42,6 +43,7 @@ async def restore_round(
 ) -> archive.UnpackedVm:
     """Create the files of the VM *id*, as :func:`novacron.vm.archive.unpack` does.
 
+    *disk_pools* has pools by a disk's id, and overrides *pool_map*.
     A disk in the copy's own pool is an overlay of the copy's base, until the VM's overlays are next
     merged. With *tracker*, the disks track their changes since the round. After a failure, call
     :func:`novacron.vm.archive.remove_unpacked` for each pool. Raises VmError.
@@ -51,7 +53,9 @@ async def restore_round(
         readers = {one.part.member: one for one in round.parts}
         home = pools.get(pool_map.get(vm.pool, default_pool))
         disks = {
-            archive.disk_member_name(disk): pools.get(pool_map.get(disk.pool, default_pool))
+            archive.disk_member_name(disk): pools.get(
+                (disk_pools or {}).get(disk.id) or pool_map.get(disk.pool, default_pool)
+            )
             for disk in writable_disks(vm)
         }
         # Computed here, because other nodes rely on an image's SHA-256.

@@ -75,7 +75,8 @@ class SiteAdmission:
             offers.check_guest_unchanged(theirs, adapted.vm)
         present, chosen = self.host.pools.all(), offered.chosen.pools
         pools = target_pools(theirs, pairing, terms, chosen, present, self._own.name)
-        offer = offers.local_offer(offered.offer, adapted.vm, pools, node_name)
+        disk_pools = adaptation.former_disk_pools(theirs, terms, chosen)
+        offer = offers.local_offer(offered.offer, adapted.vm, pools, disk_pools, node_name)
         missing, admission = adapted.missing_networks, self.host.admission
         for request in missing.values():
             await self._networks.check_new(request)

@@ -89,10 +89,13 @@ def _check_images(vm: Vm, images: Sequence[Image]) -> None:
         raise ValueError("it lacks the image of a kernel, initrd or ISO")
 
 
-def local_offer(offer: Offer, vm: Vm, pools: Mapping[str, str], node_name: str) -> Offer:
+def local_offer(
+    offer: Offer, vm: Vm, pools: Mapping[str, str], disk_pools: Mapping[str, str], node_name: str
+) -> Offer:
     """Return the offer of the adapted *vm* in this site's *pools*, which are by the partner's.
 
-    Its NICs in guest networks are left out until they are reserved.
+    *disk_pools* has the exceptions, by a disk's id. The NICs in guest networks are left out until
+    they are reserved.
     """
     project, home = project_of(vm.name), pools[vm.pool]
     images = tuple(
@@ -101,7 +104,10 @@ def local_offer(offer: Offer, vm: Vm, pools: Mapping[str, str], node_name: str) 
         )
         for one in offer.images
     )
-    disks = tuple(_local_disk(vm.id, disk, pools[disk.pool], home) for disk in vm.disks)
+    disks = tuple(
+        _local_disk(vm.id, disk, disk_pools.get(disk.id, pools[disk.pool]), home)
+        for disk in vm.disks
+    )
     nics = tuple(nic for nic in vm.nics if nic.network is None)
     vm = vm.model_copy(update={"pool": home, "disks": disks, "nics": nics})
     bases = {image.id for image in images if image.kind == "disk"}

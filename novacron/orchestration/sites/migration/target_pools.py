@@ -25,7 +25,8 @@ def target_pools(
     """Return this node's pool for each of the partner's that *vm* uses. Raises VmError.
 
     A disk goes where a switch would put it, or where the operator has *chosen*, and never to a
-    substitute: there it might lose its fail-over without a word.
+    substitute: there it might lose its fail-over without a word. The pools that single disks
+    return to are checked too.
     """
     usable = [one.name for one in present if one.capabilities.qcow2_files]
     granted = rules.granted_pools(pairing.grants)
@@ -37,6 +38,10 @@ def target_pools(
             rules.check_pool(pairing, pool := chosen[theirs])
         elif pool not in usable and theirs not in with_data:
             pool = fallback
+        found[theirs] = pool
+    former = adaptation.former_disk_pools(vm, terms, chosen)
+    returning = [(disk.pool, former[disk.id]) for disk in vm.disks if disk.id in former]
+    for theirs, pool in sorted([*found.items(), *returning]):
         if pool not in usable:
             option = f"--map-pool {theirs}={fallback if fallback in usable else 'POOL'}"
             if all(one.name != pool for one in present):
@@ -54,5 +59,4 @@ def target_pools(
                 )
             what = f"cannot accept {vm.name} in pool {pool}"
             raise VmUnavailableError(what, why=why, remedy=remedy)
-        found[theirs] = pool
     return found

@@ -7,7 +7,7 @@ is unrestricted for this site's own administrators, and not for those of another
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Any
 
@@ -42,6 +42,8 @@ class Former(Stored):
     pci_devices: tuple[str, ...]
     cpu_model: str
     managed_by: dict[str, str] = Field(default_factory=dict)
+    ancestors: dict[str, float] = Field(default_factory=dict)
+    tags: tuple[str, ...] = ()
     pairing: str = ""
     """The site that it went to. Any other could claim the VM's id, and so these rights."""
 
@@ -56,6 +58,8 @@ def former_of(vm: Vm, pairing: str = "") -> Former:
         pci_devices=vm.pci_devices,
         cpu_model=vm.cpu_model,
         managed_by=vm.managed_by,
+        ancestors=vm.ancestors,
+        tags=vm.tags,
     )
 
 
@@ -86,10 +90,36 @@ def pool_map(vm: Vm, terms: Terms, fallback: str) -> dict[str, str]:
         wanted = terms.policy.pool_map.get(pool, pool)
         found[pool] = wanted if wanted in granted else fallback
     if former := terms.former:
-        found[vm.pool] = former.pool
+        # A disk that was added at the partner joins those with which it shares a pool there.
         for disk in reversed(writable_disks(vm)):
             found[disk.pool] = former.disk_pools.get(disk.id, found[disk.pool])
+        found[vm.pool] = former.pool
     return found
+
+
+def former_disk_pools(vm: Vm, terms: Terms, chosen: Collection[str] = ()) -> dict[str, str]:
+    """Return, by id, the pool that each disk has left, which overrides :func:`pool_map`.
+
+    The disks in those of the partner's pools for which the operator has *chosen* one are left out.
+    """
+    left = terms.former.disk_pools if terms.former else {}
+    return {
+        disk.id: left[disk.id]
+        for disk in writable_disks(vm)
+        if disk.id in left and disk.pool not in chosen
+    }
+
+
+def without_lost_pools(
+    vm: Vm, terms: Terms, present: Collection[str], fallback: str
+) -> tuple[Terms, set[str]]:
+    """Replace the former pools that are not *present* with *fallback*, and also return those."""
+    if (former := terms.former) is None:
+        return terms, set()
+    lost = {former.pool, *former_disk_pools(vm, terms).values()}.difference(present)
+    disks = {id: fallback if pool in lost else pool for id, pool in former.disk_pools.items()}
+    changes = {"pool": fallback if former.pool in lost else former.pool, "disk_pools": disks}
+    return terms._replace(former=former.model_copy(update=changes)), lost
 
 
 def adapt(vm: Vm, terms: Terms, definitions: Iterable[Mapping[str, Any]]) -> Adapted:
@@ -102,7 +132,8 @@ def adapt(vm: Vm, terms: Terms, definitions: Iterable[Mapping[str, Any]]) -> Ada
     known = {str(one.get("name")): one for one in definitions}
     adapted = Adapted(vm, {}, [])
     nics = tuple(
-        _own_nic(nic, terms) or _partners_nic(nic, terms, known, adapted) for nic in vm.nics
+        _own_nic(nic, terms, adapted.notes) or _partners_nic(nic, terms, known, adapted)
+        for nic in vm.nics
     )
     if len({driver_of(nic).network_name for nic in nics if nic.kind != "bridge"}) < sum(
         nic.kind != "bridge" for nic in nics
@@ -119,18 +150,44 @@ def adapt(vm: Vm, terms: Terms, definitions: Iterable[Mapping[str, Any]]) -> Ada
         "pci_devices": _pci_devices(vm, terms, adapted.notes),
         "cpu_model": _cpu_model(vm, terms, adapted.notes),
         "managed_by": former.managed_by if former else {},
-        "ancestors": {},  # They would give it the backups of other VMs.
+        # The partner's would give it the backups of other VMs.
+        "ancestors": former.ancestors if former else {},
     }
     return adapted._replace(vm=renamed(vm.model_copy(update=changes), vm.name))
 
 
-def _own_nic(nic: Nic, terms: Terms) -> Nic | None:
+def former_nic(nic: Nic, terms: Terms) -> Nic | None:
     """Return the NIC as it was when the VM left this site, if its network still exists."""
     for old in terms.former.nics if terms.former else ():
         is_same = (old.id, old.mac.lower(), old.slot) == (nic.id, nic.mac.lower(), nic.slot)
         if is_same and (old.network is None or old.network in terms.networks):
             return old
     return None
+
+
+def _own_nic(nic: Nic, terms: Terms, notes: list[str]) -> Nic | None:
+    """Return the former NIC with the partner's model and rate limit, which need no grant."""
+    if (own := former_nic(nic, terms)) is None:
+        return None
+    if nic.model != own.model:
+        own = own.model_copy(update={"model": nic.model, "queues": 1})
+    if nic.network and own.network:  # No other NIC can have a limit.
+        own = own.model_copy(update={"limit_bits_per_second": nic.limit_bits_per_second})
+    undone = {
+        "addresses": not set(addresses_of(nic)) <= set(addresses_of(own)),
+        "published ports": any(port not in own.publish for port in nic.publish),
+        "rate limit": nic.limit_bits_per_second not in (0, own.limit_bits_per_second),
+        "trunk": nic.trunk not in ((), own.trunk),
+        "exemption from anti-spoofing": own.network and own.anti_spoofing and not nic.anti_spoofing,
+        "access to the host's loopback": (
+            nic.kind == "user" and nic.host_loopback and not own.host_loopback
+        ),
+    }
+    if titles := " and ".join(title for title, is_undone in undone.items() if is_undone):
+        notes.append(
+            f"its NIC {own.mac} has its former settings again, without the {titles} from site {terms.site}"
+        )
+    return own
 
 
 def _partners_nic(

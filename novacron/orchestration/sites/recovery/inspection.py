@@ -141,6 +141,18 @@ class Source(Record):
     terms: Terms
     definitions: Sequence[dict[str, Any]]
     pool_map: dict[str, str]
+    disk_pools: dict[str, str]
+    """The exceptions from the map, by a disk's id."""
+    notes: Sequence[str]
+
+    def in_pools(self) -> Vm:
+        """Return the original with this site's pools."""
+        vm, pools = self.original, self.pool_map
+        disks = tuple(
+            disk.model_copy(update={"pool": self.disk_pools.get(disk.id, pools[disk.pool])})
+            for disk in vm.disks
+        )
+        return vm.model_copy(update={"pool": pools[vm.pool], "disks": disks})
 
     def adapt(self, vm: Vm) -> Adapted:
         return adaptation.adapt(vm, self.terms, self.definitions)
@@ -257,7 +269,8 @@ class Inspector:
         """Adds the VM to *quota*, and to *running* if it is to start: the next finds less room."""
         round, copied_at = await self._choose_round(copy, request)
         source, admission = await self.source(copy.key, round), self._host.admission
-        vm, missing, notes = source.adapt(_in_pools(source.original, source.pool_map))
+        vm, missing, notes = source.adapt(source.in_pools())
+        notes += source.notes
         self.check_absent(vm.id, vm.name)
         connected = tuple(
             self._with_free_identity(vm, nic, source, request, notes)
@@ -314,7 +327,7 @@ class Inspector:
                 vm.model_copy(update={"nics": (nic,)}), ""
             )
         except VmConflictError as exc:
-            if request.is_partners and source.terms.former and nic in source.terms.former.nics:
+            if request.is_partners and adaptation.former_nic(nic, source.terms):
                 raise VmConflictError(
                     f"cannot give {vm.name} its former address",
                     why=exc.why,
@@ -366,8 +379,15 @@ class Inspector:
         terms = self.terms(pairing, vm, copy.policy)
         notes = parse_notes(manifest)
         definitions = [one.model_dump(mode="json") for one in notes.networks]
+        present = {pool.name for pool in self._host.pools.all()}
+        terms, lost = adaptation.without_lost_pools(vm, terms, present, copy.pool)
+        remarks = [
+            f"{copy.holder_name} lacks its former pool {pool}, so pool {copy.pool} takes that place"
+            for pool in sorted(lost)
+        ]
         pools = adaptation.pool_map(vm, terms, copy.pool)
-        return Source(copy, stored, vm, notes.running, terms, definitions, pools)
+        disks = adaptation.former_disk_pools(vm, terms)
+        return Source(copy, stored, vm, notes.running, terms, definitions, pools, disks, remarks)
 
     def terms(self, pairing: Pairing, vm: Vm, policy: Policy) -> Terms:
         project = self._cluster.view(PROJECTS).get(project_of(vm.name))
@@ -392,8 +412,3 @@ def _finding(copy: Copy) -> Finding:
 
 def refused(copy: Copy, error: NovaCronError) -> Finding:
     return _finding(copy).model_copy(update={"refusal": str(error)})
-
-
-def _in_pools(vm: Vm, pools: dict[str, str]) -> Vm:
-    disks = tuple(disk.model_copy(update={"pool": pools[disk.pool]}) for disk in vm.disks)
-    return vm.model_copy(update={"pool": pools[vm.pool], "disks": disks})

@@ -72,7 +72,9 @@ class Unpacker:
         tracker: str = "",
     ) -> tuple[archive.UnpackedVm, RemoveUnpacked]:
         pools = self._host.pools
-        names = tuple(sorted({source.copy.pool, *source.pool_map.values()}))
+        names = tuple(
+            sorted({source.copy.pool, *source.pool_map.values(), *source.disk_pools.values()})
+        )
         for name in names:
             await pools.require_present([name])
             # Of the same VM, from before a node was declared lost.
@@ -89,6 +91,7 @@ class Unpacker:
                 id,
                 adapt,
                 pool_map=source.pool_map,
+                disk_pools=source.disk_pools,
                 default_pool=source.copy.pool,
                 tracker=tracker,
                 media_id=undo.media_id,

@@ -28,7 +28,7 @@ def offer(images=(), **settings):
 
 
 def mapped(theirs, images=()):
-    local = offers.local_offer(theirs, offers.checked_vm(theirs), {"local": "local"}, "")
+    local = offers.local_offer(theirs, offers.checked_vm(theirs), {"local": "local"}, {}, "")
     return offers.ProjectMapping(local, images, ())
 
 

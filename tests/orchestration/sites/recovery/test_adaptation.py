@@ -9,7 +9,14 @@ from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.projects.core import needs_of
 from novacron.orchestration.sites.copies.records import Policy
 from novacron.orchestration.sites.pairing.records import Grants
-from novacron.orchestration.sites.recovery.adaptation import Terms, adapt, former_of, pool_map
+from novacron.orchestration.sites.recovery.adaptation import (
+    Terms,
+    adapt,
+    former_disk_pools,
+    former_of,
+    pool_map,
+    without_lost_pools,
+)
 from novacron.orchestration.sites.recovery.requests import SiteSelection
 from novacron.orchestration.sites.recovery.selection import Candidate, prerequisites, select
 from novacron.orchestration.sites.recovery.trial_boots import isolated
@@ -130,6 +137,49 @@ def test_disks_go_only_to_granted_pools():
     granted = terms(grants=Grants(pools=("ssd", "hdd")), policy=policy)
     found = pool_map(vm(disks=disks), granted, "hdd")
     assert found == {"fast": "ssd", "ceph": "hdd", "local": "hdd"}
+
+
+def in_pools(**pools):
+    disks = [
+        Disk(id=name, name=name, pool=pool, file="", size_bytes=1, slot=10)
+        for name, pool in pools.items()
+    ]
+    return vm(disks=disks)
+
+
+def test_each_disk_returns_to_its_own_pool_and_the_vm_to_its_home():
+    back = terms(former=former_of(in_pools(root="fast", data="bulk", detached="gone")))
+    away = in_pools(root="local", data="local", added="local")
+    assert pool_map(away, back, "other") == {"local": "local"}
+    assert former_disk_pools(away, back) == {"root": "fast", "data": "bulk"}
+    assert former_disk_pools(away, back, chosen={"local"}) == {}
+    smaller, lost = without_lost_pools(away, back, {"local", "fast"}, "other")
+    assert (former_disk_pools(away, smaller), lost) == ({"root": "fast", "data": "other"}, {"bulk"})
+
+
+def test_a_returning_vm_has_its_own_ancestors_and_not_the_partners():
+    back = terms(former=former_of(vm(ancestors={"own": 1.0})))
+    assert adapt(vm(ancestors={"other": 2.0}), back, []).vm.ancestors == {"own": 1.0}
+
+
+@pytest.mark.parametrize(
+    ("there", "kept", "undone"),
+    [
+        ({"limit_bits_per_second": 0}, {"limit_bits_per_second": 0}, ""),
+        ({"model": "e1000e", "queues": 1}, {"model": "e1000e", "queues": 1}, ""),
+        ({"kind": "user", "network": None, "limit_bits_per_second": 0}, {}, ""),
+        ({"ipv4": "10.1.0.6"}, {}, "addresses"),
+        ({"publish": (PORT,)}, {}, "published ports"),
+        ({"anti_spoofing": False, "trunk": ((2, 3),)}, {}, "trunk and exemption"),
+    ],
+)
+def test_a_change_of_a_nic_comes_back_or_is_named(there, kept, undone):
+    settings = {"anti_spoofing": True, "queues": 2, "limit_bits_per_second": 10**6}
+    own = LAN.model_copy(update={"network": "dr-lan", **settings})
+    back = terms(former=former_of(vm(nics=(own,))))
+    new, _, notes = adapt(vm(nics=(own.model_copy(update=there),)), back, [])
+    assert new.nics == (own.model_copy(update=kept),)
+    assert [undone in note for note in notes] == [True] * bool(undone)
 
 
 def test_a_tested_vm_has_only_the_tests_networks():
