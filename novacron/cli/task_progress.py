@@ -219,6 +219,12 @@ def task_still_running_hint(task: responses.Task) -> str:
 def task_error(task: responses.Task) -> TaskFailedError:
     """Return the error that explains why *task* did not succeed."""
     if undone := _failed_migrations(task):
+        if (task.get("result") or {}).get("dry_run"):
+            return TaskFailedError(
+                f"the dry run shows that `novacron {task['kind'].replace('.', ' ')}` would fail",
+                why="\n".join(map(cell, undone)),
+                remedy="nothing was changed; fix the cause, and check again",
+            )
         return TaskFailedError(
             f"{task_title(task)} is incomplete",
             why="\n".join(map(cell, undone)),
