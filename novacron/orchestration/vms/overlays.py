@@ -66,6 +66,8 @@ class _Retry(Record):
     due: float
     delay_seconds: float
     discarded: frozenset[Volume]
+    cause: str = ""
+    """What postponed the merge. The log warns only when that changes."""
 
 
 class Overlays:
@@ -229,7 +231,9 @@ class Overlays:
             self.controller.enqueue(id)
             if not isinstance(exc, VmCapacityError | VmConflictError | PoolUnavailableError):
                 raise
-            log.warning("overlay merge postponed: %s: %s", exc.what, exc.why, extra={"vm": id})
+            self._retries[id] = self._retries[id]._replace(cause=exc.what)
+            if exc.what != earlier.cause:
+                log.warning("overlay merge postponed: %s: %s", exc.what, exc.why, extra={"vm": id})
             # Resume a guest that was paused for the merge.
             await self.reconciled_guest(id)
             return f"{exc.what}: {exc.why}"

@@ -436,6 +436,13 @@ class History:
         with self._locked() as db:
             return [one for (one,) in db.execute(query, [part, within.start, within.stop, seq])]
 
+    def base_bytes(self, part: int) -> int:
+        """Return the space that a part's base takes."""
+        try:
+            return self._base_path(part).stat().st_blocks * 512
+        except FileNotFoundError:
+            return 0
+
     def link_base(self, part: int, target: Path, size_bytes: int) -> bool:
         """Make *target* a qcow2 file with a part's base; False if the file system cannot."""
         query = "SELECT DISTINCT place FROM sums WHERE part = ? AND place >= ? AND place < ?"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from hashlib import sha256
@@ -92,6 +93,21 @@ async def restore_round(
                 bitmap = site_bitmap(tracker, round_id)
                 await driver_for(pools, disk.pool).add_bitmap(disk.file, bitmap)
         return unpacked
+
+
+async def estimate_space(copy: SiteCopy, round_id: str, vm: Vm) -> Counter[str]:
+    """Return, by pool, about how many bytes the disks of *vm* take once they are merged.
+
+    It goes by the bases, since counting a round's clusters would delay the start of a large VM.
+    """
+    needed: Counter[str] = Counter()
+    async with copy.reading(round_id) as round:
+        readers = {one.part.member: one for one in round.parts}
+        for disk in writable_disks(vm):
+            reader = readers[archive.disk_member_name(disk)]
+            base_bytes = await copy.run(partial(copy.history.base_bytes, reader.id))
+            needed[disk.pool] += min(base_bytes, reader.part.size_bytes)
+    return needed
 
 
 async def _make_overlay(copy: SiteCopy, reader: PartReader, disk: Disk, progress: Progress) -> None:

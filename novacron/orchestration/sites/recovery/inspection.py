@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -29,10 +29,12 @@ from novacron.orchestration.sites.recovery.selection import Candidate
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Step, for_each
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.parsing.project_names import project_of
+from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.site_copies.copy import SiteCopy
+from novacron.vm.site_copies.restoring import estimate_space
 from novacron.vm.spec import Nic, Vm
 
 INSPECT_SECONDS: Final = 300.0
@@ -254,19 +256,25 @@ class Inspector:
                 await self._steps.cancel_test(trial.parent)
         await self._cluster.refresh()
         found, running = [], [*self._host.power.running()]
+        space: Counter[str] = Counter()
         async with contextlib.AsyncExitStack() as quota:
             for key in request.keys:
                 copy = await self._copies.holder.read(key)
                 try:
-                    found.append(await self._examine(copy, request, running, quota))
+                    found.append(await self._examine(copy, request, running, quota, space))
                 except NovaCronError as exc:
                     found.append(refused(copy, exc))
         return Findings(found=tuple(found))
 
     async def _examine(
-        self, copy: Copy, request: Inspect, running: list[Vm], quota: contextlib.AsyncExitStack
+        self,
+        copy: Copy,
+        request: Inspect,
+        running: list[Vm],
+        quota: contextlib.AsyncExitStack,
+        space: Counter[str],
     ) -> Finding:
-        """Adds the VM to *quota*, and to *running* if it is to start: the next finds less room."""
+        """Adds the VM to *quota*, *space* and, if it is to start, *running*: the next finds less."""
         round, copied_at = await self._choose_round(copy, request)
         source, admission = await self.source(copy.key, round), self._host.admission
         vm, missing, notes = source.adapt(source.in_pools())
@@ -282,6 +290,7 @@ class Inspector:
         await quota.enter_async_context(
             admission.projects.reserving(present, f"cannot accept {vm.name}")
         )
+        notes += await self._notes_on_space(source, round, vm, space)
         runs = source.ran if request.running is None else vm.id in request.running
         # Without its size: another node can make up for that.
         obstacles = await admission.before_start(
@@ -314,6 +323,25 @@ class Inspector:
                 "notes": tuple(dict.fromkeys(notes)),
             }
         )
+
+    async def _notes_on_space(
+        self, source: Source, round: str, vm: Vm, taken: Counter[str]
+    ) -> list[str]:
+        """An estimate refuses no VM. Raises VmError for a pool that is missing or unavailable."""
+        pools, notes = self._host.pools, []
+        for pool, needed in (await estimate_space(source.stored, round, vm)).items():
+            left = max(0, (await pools.space(pools.get(pool))).free_bytes - taken[pool])
+            taken[pool] += needed
+            if needed > left:
+                effect = (
+                    "it can run, but its disks are merged with the copy's data only once there is room"
+                    if pool == source.copy.pool
+                    else "they may not fit"
+                )
+                notes.append(
+                    f"its disks need about {format_size(needed)} in pool {pool}, which has {format_size(left)} left for them: {effect}"
+                )
+        return notes
 
     def _with_free_identity(
         self, vm: Vm, nic: Nic, source: Source, request: Inspect, notes: list[str]
