@@ -345,6 +345,9 @@ class MovePlan(TypedDict):
     live: Annotated[bool, "Whether the migration would be live."]
     fits: Annotated[bool, "Whether the VM can migrate to the destination."]
     checks: list[MoveCheck]
+    warning: NotRequired[
+        Annotated[str, "The copies and backups that end if the VM leaves the site."]
+    ]
     memory_bytes: int
     """Upper bound of the RAM to send, not counting resent dirty pages; 0 if the VM is not running."""
     disk_bytes: Annotated[int, "Space that the VM's disks use on the source."]

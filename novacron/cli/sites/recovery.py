@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from novacron.cli.calls import Start
@@ -12,6 +13,7 @@ from novacron.cli.output.tables import cell, table
 from novacron.cli.stored import ArgumentError, parse_duration
 from novacron.cli.times import format_time, parse_time
 from novacron.cli.vm.arguments import drop_unset, parse_tags
+from novacron.cli.vm.site_maps import as_map, parse_pairs
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -26,7 +28,11 @@ def _body(args: argparse.Namespace) -> dict[str, object]:
     given = vars(args)
     options = {name: given.get(name) for name in ("at", "force", "timeout_seconds", "dry_run")}
     selection = {"vms": args.vms, "tags": tags, "all": args.all, "site": given.get("source_site")}
-    return drop_unset(selection | options)
+    maps = {
+        "pool_map": as_map(given.get("map_pool"), "--map-pool"),
+        "network_map": as_map(given.get("map_network"), "--map-network"),
+    }
+    return drop_unset(selection | options | maps)
 
 
 def _describe(args: argparse.Namespace, task: responses.Task) -> str:
@@ -42,6 +48,9 @@ def _describe(args: argparse.Namespace, task: responses.Task) -> str:
         for vm in result["vms"]
     ]
     lines = [table(["vm", "node", "copy of", "result"], rows)]
+    lines += [
+        cell(f"{vm['name']}: {vm['why']}") for vm in result["vms"] if vm["state"] == "skipped"
+    ]
     lines += [cell(f"{vm['name']}: {note}") for vm in result["vms"] for note in vm["notes"]]
     lines += map(cell, result["notes"])
     return "\n".join([*lines, "dry run: nothing was changed"] if is_plan else lines)
@@ -51,9 +60,7 @@ def _state(vm: responses.SiteVmOutcome, task: responses.Task, is_plan: bool) -> 
     state = vm["state"]
     if state == "passed":
         return f"answered after {vm['seconds']} s"
-    if state == "skipped":
-        return f"skipped: {vm['why']}"
-    if not is_plan:
+    if state == "skipped" or not is_plan:
         return state
     started = "would boot" if task["kind"] == "site.test" else "would run"
     return {"running": started, "stopped": "would stay stopped", "failed": "would fail"}[state]
@@ -75,6 +82,15 @@ _OF_COPIES = together(
     option("--from SITE", "only the copies that this site has sent", dest="source_site"),
     option(
         "--at TIME", "the last round up to then: 08:00, 2h (default: the latest)", type=parse_time
+    ),
+    *(
+        option(
+            f"--map-{kind} THERE=HERE",
+            f"this site's {kind} for one of the other site's; repeatable",
+            action="extend",
+            type=partial(parse_pairs, form="THERE=HERE"),
+        )
+        for kind in ("pool", "network")
     ),
 )
 
@@ -122,14 +138,16 @@ COMMANDS = (
         "promote - Run a lost site's VMs here",
         "Run it at the site that holds the copies, once the other site is off or cut off from its "
         "clients. What the VMs wrote after their last round is missing. When the other site hears "
-        "of the promotion, it powers its VMs off and moves them to the trash.",
+        "of the promotion, it powers its VMs off and moves them to the trash. A VM that was "
+        "deleted, is no longer protected, or is at a third site is left out unless you name it.",
         {
             "novacron site promote --tag prod": "",
             "novacron site promote db --at 03:00 --force": "goes back to before an attack",
+            "novacron site promote web --map-network lan=dr-lan": "",
         },
         Start("POST /site-copies/promote", _describe, _body),
         _SELECTION,
         _OF_COPIES,
-        flag("--force", "promote although the other site answers"),
+        flag("--force", "promote although the other site answers, or a third has a named VM"),
     ),
 )

@@ -16,7 +16,7 @@ from novacron.cli.output.progress import format_estimate, format_seconds, format
 from novacron.cli.output.result import print_note, print_result, prints_json
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
-from novacron.cli.task_progress import ENDED, EXIT_FAILED, TaskRunner
+from novacron.cli.task_progress import ENDED, EXIT_FAILED, TaskRunner, with_notes
 from novacron.cli.times import parse_future_time
 from novacron.cli.vm.arguments import VMS, drop_unset, fetch_vm
 from novacron.cli.vm.site_maps import as_map, parse_pairs
@@ -95,7 +95,7 @@ def format_migration(task: responses.Task) -> str:
         text += f"; downtime {result['downtime_seconds'] * 1000:.0f} ms"
     if "promise" in result:
         text += f"\n  {_format_migration_deadline_result(result['promise'])}"
-    return text
+    return with_notes(text, task)
 
 
 def _format_migration_deadline_result(promise: responses.MigrationPromise) -> str:
@@ -157,6 +157,8 @@ def _format_migration_plan(plan: responses.MovePlan) -> str:
             "yes, even if the link is slow" if plan["promised"] else "NO, link may be too slow"
         )
         rows.append(("guaranteed", verdict))
+    if warning := plan.get("warning"):
+        rows.append(("warning", warning))
     return "\n".join([text, *(f"  {cell(name):<10} {cell(detail)}" for name, detail in rows)])
 
 

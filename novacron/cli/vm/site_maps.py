@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from novacron.cli.stored import ArgumentError
 
 
-def parse_pairs(text: str) -> list[tuple[str, str]]:
+def parse_pairs(text: str, form: str = "HERE=THERE") -> list[tuple[str, str]]:
     if text.strip().lower() == "none":
         return []
     pairs = [tuple(map(str.strip, part.split("="))) for part in text.split(",")]
     if not all(len(pair) == 2 and all(pair) for pair in pairs):
-        raise argparse.ArgumentTypeError(f"{text!r}: expected HERE=THERE, or none")
+        raise argparse.ArgumentTypeError(f"{text!r}: expected {form}, or none")
     return [(pair[0], pair[1]) for pair in pairs]
 
 

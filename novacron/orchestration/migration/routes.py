@@ -53,6 +53,9 @@ class Route(Protocol):
 
 
 class SiteRoute(Route, Protocol):
+    def warning(self, vm: Vm) -> str:
+        """Return which of the copies and backups of *vm* end when it leaves, or an empty string."""
+
     async def record_departure(self, vm_id: str, move: Move) -> None:
         """Record that the other site runs the VM, which sends it to the trash here."""
 

@@ -453,6 +453,8 @@ class MigrationSource:
                 guest.migrated_to = move.node_name
             await self._power.stop(vm, force=True, timeout_seconds=0)
             if move.site:
+                if warning := self.routes.of_site(move).warning(vm):
+                    result["warning"] = warning
                 # The site's record keeps it from starting, and has it moved to the trash.
                 await self.routes.of_site(move).record_departure(vm.id, move)
                 gone, store = (

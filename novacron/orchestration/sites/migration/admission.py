@@ -30,7 +30,6 @@ from novacron.orchestration.sites.recovery.inspection import Inspector
 from novacron.orchestration.sites.recovery.offers import check_may_start_here
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError
-from novacron.vm.networks.drivers import driver_of
 from novacron.vm.spec import Vm
 
 
@@ -110,14 +109,10 @@ class SiteAdmission:
             every_seconds=0,
             keep_seconds=0,
             pool_map=defaults.pools,
-            network_map=defaults.networks | chosen.networks,
+            network_map=defaults.networks,
         )
         terms = self._inspector.terms(pairing, vm, policy)
-        if terms.former is None:
-            return terms
-        mapped = {nic.id for nic in vm.nics if driver_of(nic).network_name in chosen.networks}
-        nics = tuple(nic for nic in terms.former.nics if nic.id not in mapped)
-        return terms._replace(former=terms.former.model_copy(update={"nics": nics}))
+        return adaptation.with_chosen_networks(vm, terms, chosen.networks)
 
     def mapping(self, offer: Offer) -> StorageMapping:
         images = self.host.inventory.images.values()

@@ -59,7 +59,9 @@ class ArrivalRecords:
 
     async def _record(self, vm: Vm, move: Move) -> None:
         primaries = self._hearing.primaries
-        new = Primary(generation=0, name=vm.name, since=time.time(), token=move.id)
+        new = Primary(
+            generation=0, name=vm.name, since=time.time(), token=move.id, has_arrived=True
+        )
         record = await primaries.change(
             vm.id, lambda old: core.taken(old, new, move.site, vm.generation) or old
         )

@@ -21,12 +21,14 @@ from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.copies.messages import RoundNotes
 from novacron.orchestration.sites.copies.records import Handover, Primary
 from novacron.orchestration.sites.migration import messages
-from novacron.orchestration.sites.migration.messages import Maps, SiteOffer
+from novacron.orchestration.sites.migration.messages import SiteOffer
 from novacron.orchestration.sites.migration.requests import MigrateVmToSite
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SitePeers, Sites
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.orchestration.sites.recovery import core
+from novacron.orchestration.sites.recovery.departure_notes import what_ends
 from novacron.orchestration.sites.recovery.hearing import Hearing
+from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.recovery.primaries import check_may_start
 from novacron.tasks.queue import Task
 from novacron.vm.devices.registry import writable_disks
@@ -56,7 +58,11 @@ class Departures:
 
     async def plan(self, request: MigrateVmToSite) -> responses.MovePlan:
         params, target = await self._resolve(request)
-        return await self.source.dry_run(params, site=target)
+        warning = RouteToSite(self, target).warning(self.host.inventory.find_vm(params.vm))
+        plan = await self.source.dry_run(params, site=target)
+        if warning:
+            plan["warning"] = warning
+        return plan
 
     async def _resolve(self, request: MigrateVmToSite) -> tuple[MigrateVm, SiteTarget]:
         vm = self.host.inventory.find_vm(request.vm)
@@ -197,6 +203,9 @@ class RouteToSite:
             raise VmConflictError(f"site {self.peers.name} has not decided")
         vm = self._departures.host.inventory.find_vm(vm_id)
         return core.is_left_over(record, vm.current_generation())
+
+    def warning(self, vm: Vm) -> str:
+        return "; ".join(what_ends(self._primaries.cluster, [vm], self._target.pairing))
 
     async def record_departure(self, vm_id: str, move: Move) -> None:
         record = await self._primaries.read(vm_id)

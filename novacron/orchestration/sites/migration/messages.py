@@ -9,14 +9,8 @@ from pydantic import Field
 from novacron.orchestration.migration.messages import OfferResponse, Refusal
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.requests import FullName
-from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
-from novacron.orchestration.sites.copies.messages import PoolName, RoundNotes, Text
-
-
-class Maps(PeerMessage):
-    pools: dict[PoolName, PoolName] = Field(default_factory=dict, max_length=MAX_MAPPINGS)
-    networks: dict[FullName, FullName] = Field(default_factory=dict, max_length=MAX_MAPPINGS)
+from novacron.orchestration.sites.copies.messages import RoundNotes, Text
+from novacron.orchestration.sites.recovery.messages import Maps
 
 
 class SiteOffer(PeerMessage):

@@ -82,6 +82,16 @@ class Adapted(Record):
     notes: list[str]
 
 
+def with_chosen_networks(vm: Vm, terms: Terms, chosen: Mapping[str, str]) -> Terms:
+    """The operator's map overrides the protection's, and the NICs that a returning VM had."""
+    policy = terms.policy.model_copy(update={"network_map": {**terms.policy.network_map, **chosen}})
+    if terms.former is None:
+        return terms._replace(policy=policy)
+    mapped = {nic.id for nic in vm.nics if driver_of(nic).network_name in chosen}
+    nics = tuple(nic for nic in terms.former.nics if nic.id not in mapped)
+    return terms._replace(policy=policy, former=terms.former.model_copy(update={"nics": nics}))
+
+
 def pool_map(vm: Vm, terms: Terms, fallback: str) -> dict[str, str]:
     """Return this site's pool for each of the partner's. *fallback* is that of the copy."""
     granted = terms.grants.pools or (LOCAL,)
@@ -141,7 +151,7 @@ def adapt(vm: Vm, terms: Terms, definitions: Iterable[Mapping[str, Any]]) -> Ada
         raise VmInvalidError(
             f"cannot connect {vm.name}",
             why="two of its NICs would be in the same network",
-            remedy=f"map each to another with `novacron site protect --map-network` at {terms.site}",
+            remedy=f"map each to another with --map-network; for a switch, give that to `novacron site protect` at {terms.site}",
         )
     renames = {old.network: new.network for old, new in zip(vm.nics, nics, strict=True)}
     changes = {
@@ -304,10 +314,11 @@ def _not_granted_error(
     vm: Vm, terms: Terms, kind: str, name: str, granted: tuple[str, ...]
 ) -> ProjectRuleError:
     wider = ",".join((*granted, name))
+    other = "; or choose a granted one with --map-network" if kind == "network" and granted else ""
     return ProjectRuleError(
         f"cannot accept {vm.name}",
         why=f"the {kind} {name} is not granted to site {terms.site}",
-        remedy=f"at the receiving site, run: novacron site edit {terms.site} --{kind}s {wider}",
+        remedy=f"at the receiving site, run: novacron site edit {terms.site} --{kind}s {wider}{other}",
     )
 
 

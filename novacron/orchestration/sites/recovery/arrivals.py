@@ -9,6 +9,7 @@ from typing import Final
 
 import trio
 
+from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.networks.service import NetworkAdministration
@@ -16,7 +17,7 @@ from novacron.orchestration.sites.copies.directory import CopyDirectory
 from novacron.orchestration.sites.copies.records import Copy, Primary
 from novacron.orchestration.sites.recovery.inspection import Finding, Inspect, Inspector, refused
 from novacron.orchestration.sites.recovery.installation import InstallStep
-from novacron.orchestration.sites.recovery.messages import Outcome
+from novacron.orchestration.sites.recovery.messages import MAX_SWITCHED_VMS, Maps, Outcome
 from novacron.orchestration.sites.recovery.primaries import Primaries
 from novacron.orchestration.sites.recovery.selection import prerequisites
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Running, for_each
@@ -48,6 +49,7 @@ class Order(Record):
     rounds: dict[str, str] | None = None
     protects_back: bool = True
     """A protection lets the other site stop the VM, so none is added if that may be hostile."""
+    maps: Maps = Maps()
 
 
 class Arrived(Record):
@@ -85,6 +87,7 @@ class Arrivals:
             ends_tests=ends_tests,
             is_partners=order.is_whole,
             rounds=order.rounds or {},
+            maps=order.maps,
         )
         return await self._inspector.inspect(copies, request)
 
@@ -126,7 +129,9 @@ class Arrivals:
         if not order.is_whole or len(coming) == len(found):
             await self._install(task, order, coming, outcomes)
         await self._unlock(UnlockCopies(keys=keys))
+        created = [id for id, one in outcomes.items() if one.state != "failed"]
         await self._wait_started(task, order.token, outcomes)
+        await self._record_arrival(created, order.token)
         return Arrived([*outcomes.values()], notes)
 
     async def _lock(self, order: Order) -> list[Finding]:
@@ -154,6 +159,7 @@ class Arrivals:
                 token=order.token,
                 runs=one.runs,
                 protects_back=order.protects_back,
+                maps=order.maps,
             )
             try:
                 running = await self._steps.begin(task, one.holder, step)
@@ -162,7 +168,7 @@ class Arrivals:
                 outcomes[one.id] = one.outcome(str(exc))
             else:
                 paused[one.id] = running
-                outcomes[one.id] = _noting(outcomes[one.id], report["notes"])
+                outcomes[one.id] = outcomes[one.id].noting(report["notes"])
                 task.progress("creating the disks", len(paused), len(coming), "VMs")
 
         async def release(one: Finding) -> None:
@@ -171,7 +177,7 @@ class Arrivals:
             except NovaCronError as exc:
                 outcomes[one.id] = one.outcome(str(exc))
             else:
-                outcomes[one.id] = _noting(outcomes[one.id], [result.get("warning", "")])
+                outcomes[one.id] = outcomes[one.id].noting([result.get("warning", "")])
 
         async def is_missing(one: Finding) -> bool:
             if outcomes[one.id].state == "failed":
@@ -206,6 +212,18 @@ class Arrivals:
                 await self._primaries.change(
                     one.id, lambda old: old and old.model_copy(update={"start_after": None})
                 )
+
+    async def _record_arrival(self, ids: list[str], token: str) -> None:
+        """Without it, a later promotion would take a deleted VM for one that has failed to come."""
+
+        def arrived(id: str, old: Primary | None) -> Primary:
+            assert old is not None
+            return old.model_copy(update={"has_arrived": True}) if old.token == token else old
+
+        ids = [id for id in ids if (one := self._primaries.of(id)) and one.token == token]
+        with contextlib.suppress(StateError):  # The VMs are here nevertheless.
+            for first in range(0, len(ids), MAX_SWITCHED_VMS):
+                await self._primaries.change_all(ids[first : first + MAX_SWITCHED_VMS], arrived)
 
     async def _wait_started(
         self, task: TaskContext, token: str, outcomes: dict[str, Outcome]
@@ -248,10 +266,6 @@ class Arrivals:
             if record is None or not record.is_here:
                 with contextlib.suppress(VmNotFoundError):
                     await self._copies.unlock(key)
-
-
-def _noting(outcome: Outcome, notes: Sequence[str]) -> Outcome:
-    return outcome.model_copy(update={"notes": (*outcome.notes, *filter(None, notes))})
 
 
 def _record(one: Finding, token: str, before: dict[str, tuple[str, ...]]) -> Primary:

@@ -7,6 +7,8 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
+from pydantic import Field
+
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
@@ -16,6 +18,7 @@ from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node
 from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.sites.copies import rules
 from novacron.orchestration.sites.copies.directory import holder_lost_error
 from novacron.orchestration.sites.copies.reception import parse_notes
 from novacron.orchestration.sites.copies.records import PRIMARIES, Copy, Policy
@@ -23,7 +26,7 @@ from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.recovery import adaptation
 from novacron.orchestration.sites.recovery.adaptation import Adapted, Former, Terms
-from novacron.orchestration.sites.recovery.messages import Outcome
+from novacron.orchestration.sites.recovery.messages import Maps, Outcome
 from novacron.orchestration.sites.recovery.overflow import Overflow, Staying
 from novacron.orchestration.sites.recovery.selection import Candidate
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Step, for_each
@@ -47,6 +50,7 @@ class TrialStep(Step):
     networks: dict[str, str]
     """The isolated network for each that the VM would join. A NIC without one is left out."""
     timeout_seconds: float
+    maps: Maps = Field(default_factory=Maps)
 
 
 class Inspect(PeerMessage):
@@ -60,6 +64,7 @@ class Inspect(PeerMessage):
     """Whether the other site asks, which may end only the tests of its own copies."""
     rounds: dict[str, str] = {}  # noqa: RUF012
     """By the VM's id, the only round that will do."""
+    maps: Maps = Field(default_factory=Maps)
 
 
 class Finding(PeerMessage):
@@ -123,6 +128,9 @@ class Findings(PeerMessage):
 class Label(PeerMessage):
     name: str
     tags: tuple[str, ...]
+    pools: tuple[str, ...] = ()
+    """Empty from a holder of release b6d326f0, which ignores a request's maps."""
+    networks: tuple[str, ...] = ()
 
 
 class Labels(PeerMessage):
@@ -174,8 +182,8 @@ class Inspector:
         INSPECT.serve(context.peers, self._inspect_here)
         LABELS.serve(context.peers, self._labels_here)
 
-    async def as_of(self, copies: Sequence[Copy], at: float) -> list[Copy]:
-        """Return *copies* with the names and tags of that time; the partner sets today's."""
+    async def labels(self, copies: Sequence[Copy], at: float | None) -> dict[str, Label]:
+        """Return, by key, what the VMs were called and used in the last round up to *at*."""
         labels: dict[str, Label] = {}
 
         async def ask(holder: str) -> None:
@@ -187,10 +195,7 @@ class Inspector:
                 labels.update(found.by_key)
 
         await for_each({one.holder for one in copies}, ask)
-        return [
-            one.model_copy(update=dict(labels[one.key])) if one.key in labels else one
-            for one in copies
-        ]
+        return labels
 
     async def _labels_here(self, node: str, request: Inspect) -> Labels:
         found = {}
@@ -199,7 +204,7 @@ class Inspector:
                 copy = await self._copies.holder.read(key)
                 round, _ = await self._choose_round(copy, request)
                 vm = (await self._copies.holder.stored(copy).manifest(round)).vm
-                found[key] = Label(name=vm.name, tags=vm.tags)
+                found[key] = _label(vm)
         return Labels(by_key=found)
 
     async def inspect(self, copies: Sequence[Copy], request: Inspect) -> list[Finding]:
@@ -276,7 +281,7 @@ class Inspector:
     ) -> Finding:
         """Adds the VM to *quota*, *space* and, if it is to start, *running*: the next finds less."""
         round, copied_at = await self._choose_round(copy, request)
-        source, admission = await self.source(copy.key, round), self._host.admission
+        source, admission = await self.source(copy.key, round, request.maps), self._host.admission
         vm, missing, notes = source.adapt(source.in_pools())
         notes += source.notes
         self.check_absent(vm.id, vm.name)
@@ -396,7 +401,7 @@ class Inspector:
                 remedy=f"wait until that node has moved it to the trash; if the node is lost for good, see `novacron vm recover {name} --forget`",
             )
 
-    async def source(self, key: str, round: str) -> Source:
+    async def source(self, key: str, round: str, chosen: Maps) -> Source:
         """Call on the holder. Raises NovaCronError."""
         copy = await self._copies.holder.read(key)
         stored = self._copies.holder.stored(copy)
@@ -404,17 +409,23 @@ class Inspector:
         vm, pairing = manifest.vm, self._copies.sites.pairing(copy.pairing)
         if (sent := parse_notes(manifest).policy) is not None:
             copy = copy.model_copy(update={"policy": sent.stored()})
-        terms = self.terms(pairing, vm, copy.policy)
+        terms = adaptation.with_chosen_networks(
+            vm, self.terms(pairing, vm, copy.policy), chosen.networks
+        )
         notes = parse_notes(manifest)
         definitions = [one.model_dump(mode="json") for one in notes.networks]
         present = {pool.name for pool in self._host.pools.all()}
         terms, lost = adaptation.without_lost_pools(vm, terms, present, copy.pool)
+        pools = adaptation.pool_map(vm, terms, copy.pool)
+        for theirs in pools.keys() & chosen.pools.keys():
+            rules.check_pool(pairing, chosen.pools[theirs])
+            pools[theirs] = chosen.pools[theirs]
+        disks = adaptation.former_disk_pools(vm, terms, chosen.pools)
         remarks = [
             f"{copy.holder_name} lacks its former pool {pool}, so pool {copy.pool} takes that place"
             for pool in sorted(lost)
+            if copy.pool in (*pools.values(), *disks.values())
         ]
-        pools = adaptation.pool_map(vm, terms, copy.pool)
-        disks = adaptation.former_disk_pools(vm, terms)
         return Source(copy, stored, vm, notes.running, terms, definitions, pools, disks, remarks)
 
     def terms(self, pairing: Pairing, vm: Vm, policy: Policy) -> Terms:
@@ -430,6 +441,13 @@ class Inspector:
             networks=dict(self._cluster.view(NETWORKS)),
             former=Former.model_validate(record.former) if record and is_back else None,
         )
+
+
+def _label(vm: Vm) -> Label:
+    peers = [rule.peer_network for rule in vm.firewall.rules] if vm.firewall else []
+    networks = {*(driver_of(nic).network_name for nic in vm.nics), *filter(None, peers)}
+    pools = {vm.pool, *(disk.pool for disk in vm.disks)}
+    return Label(name=vm.name, tags=vm.tags, pools=tuple(pools), networks=tuple(networks))
 
 
 def _finding(copy: Copy) -> Finding:

@@ -6,6 +6,7 @@ import contextlib
 from typing import Final
 
 import trio
+from pydantic import Field
 
 from novacron.files.stored import new_id
 from novacron.orchestration.catalog.records import VMS
@@ -16,6 +17,7 @@ from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.sites.recovery import return_protection
 from novacron.orchestration.sites.recovery.inspection import Inspector, Source
+from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.recovery.primaries import Primaries
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Step
 from novacron.orchestration.sites.recovery.verification import Verifier
@@ -41,6 +43,7 @@ class InstallStep(Step):
     token: str
     runs: bool
     protects_back: bool = True
+    maps: Maps = Field(default_factory=Maps)
 
 
 class RemoveUnpacked(UndoStep):
@@ -158,7 +161,7 @@ class Installer:
     async def _install(self, task: TaskContext, step: InstallStep) -> None:
         await self._primaries.cluster.refresh()
         self._inspector.check_absent(step.vm, step.name)
-        source = await self._inspector.source(step.key, step.round)
+        source = await self._inspector.source(step.key, step.round, step.maps)
         notes: list[str] = []
         turn = contextlib.AsyncExitStack()
 
@@ -180,7 +183,8 @@ class Installer:
                     why="the task that was to bring it here has ended",
                 )
             if step.protects_back:
-                await return_protection.begin(self._primaries.cluster, source.copy, vm)
+                copy = return_protection.with_maps(source.copy, step.maps)
+                await return_protection.begin(self._primaries.cluster, copy, vm)
             await self._verifier.begin(source.copy, step.round, vm)
             await turn.enter_async_context(self._saving)
             return archive.UnpackedVm(

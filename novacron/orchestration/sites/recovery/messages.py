@@ -7,6 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 from pydantic import Field
 
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.requests import FullName
+from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
+from novacron.orchestration.sites.copies.messages import PoolName
 from novacron.orchestration.sites.recovery.core import MAX_GENERATION, Claim
 
 if TYPE_CHECKING:
@@ -21,6 +24,13 @@ VmId = Annotated[str, Field(pattern=r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}
 Token = Annotated[str, Field(pattern=r"^[0-9a-f-]{1,64}$")]
 
 
+class Maps(PeerMessage):
+    """The receiving site's pools and networks, by the sending site's."""
+
+    pools: dict[PoolName, PoolName] = Field(default_factory=dict, max_length=MAX_MAPPINGS)
+    networks: dict[FullName, FullName] = Field(default_factory=dict, max_length=MAX_MAPPINGS)
+
+
 class Outcome(PeerMessage):
     """What happened to one VM, or would."""
 
@@ -32,6 +42,9 @@ class Outcome(PeerMessage):
     why: str = ""
     seconds: float | None = None
     notes: tuple[str, ...] = ()
+
+    def noting(self, notes: Iterable[str]) -> Outcome:
+        return self.model_copy(update={"notes": (*self.notes, *filter(None, notes))})
 
 
 def result_of(
@@ -99,6 +112,17 @@ class Withdrawal(PeerMessage):
     offer: Claim
 
 
+class WantedVms(PeerMessage):
+    digests: tuple[Annotated[str, Field(max_length=64)], ...]
+    """The SHA-256 of each VM's id."""
+
+
+class FoundVms(PeerMessage):
+    ids: tuple[VmId, ...] = ()
+
+
+FIND: Final = PeerCall("site.find_vms", WantedVms, FoundVms)
+"""Release b6d326f0 lacks it."""
 ASK: Final = PeerCall("site.claims", Question, Claims)
 ANNOUNCE: Final = PeerCall("site.claims_changed", Empty, Empty)
 CHECK: Final = PeerCall("site.switch_check", Offer, Answer)

@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 import time
-from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Mapping
 from functools import partial
 
 from novacron.files.stored import new_id
-from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
-from novacron.orchestration.sites.copies.records import COPIES, Copy, Primary, live_copies
-from novacron.orchestration.sites.pairing.site_peers import Sites
+from novacron.orchestration.sites.copies.records import Copy, Primary
 from novacron.orchestration.sites.recovery import core
 from novacron.orchestration.sites.recovery.arrivals import Arrivals, Order
+from novacron.orchestration.sites.recovery.chooser import Chosen, CopyChooser, maps_of, subject_of
+from novacron.orchestration.sites.recovery.eligibility import Doubt
 from novacron.orchestration.sites.recovery.hearing import Hearing
-from novacron.orchestration.sites.recovery.inspection import Inspector
 from novacron.orchestration.sites.recovery.messages import MAX_SWITCHED_VMS, Outcome, result_of
 from novacron.orchestration.sites.recovery.primaries import Primaries, site_name
-from novacron.orchestration.sites.recovery.requests import CopySelection, PromoteSiteCopies
-from novacron.orchestration.sites.recovery.selection import Candidate, select
-from novacron.record import Record
+from novacron.orchestration.sites.recovery.requests import PromoteSiteCopies
+from novacron.orchestration.sites.recovery.search import PartnerSearch
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmInvalidError
@@ -31,77 +29,6 @@ class PromoteTask(TaskArguments):
     request: PromoteSiteCopies
 
 
-class Chosen(Record):
-    copies: list[Copy]
-    present: list[Outcome]
-    """The VMs that this site runs already."""
-    offered: dict[str, Primary]
-    """Its own VMs that it has offered without an answer, by id."""
-
-
-class CopyChooser:
-    def __init__(
-        self, host: Host, primaries: Primaries, sites: Sites, inspector: Inspector
-    ) -> None:
-        self._inspector = inspector
-        self._vms, self._primaries, self._sites = host.inventory.vms, primaries, sites
-
-    async def choose(self, request: CopySelection, *, with_offered: bool = False) -> Chosen:
-        """Raises VmError if a part of *request* selects nothing, or is ambiguous."""
-        cluster = self._primaries.cluster
-        await cluster.load()
-        pairing = self._sites.pairing(request.site).id if request.site else ""
-        catalog, copies = cluster.view(VMS), live_copies(cluster.view(COPIES), pairing)
-        if request.at is not None:
-            copies = await self._inspector.as_of(copies, request.at)
-        offered = {
-            id: one
-            for id, one in self._primaries.all().items()
-            if with_offered and one.handover and one.handover.offered and id in catalog
-            if pairing in ("", one.handover.pairing)
-        }
-        candidates = {one.vm_id: Candidate(one.vm_id, one.name, one.tags) for one in copies}
-        for id in offered:
-            candidates[id] = Candidate(id, catalog[id].name, tuple(catalog[id].spec["tags"]))
-        ids = select(request, [*candidates.values()], "copy")
-        offered = {id: one for id, one in offered.items() if id in ids}
-        present = [
-            Outcome(
-                id=id,
-                name=candidates[id].name,
-                node=catalog[id].node_name if id in catalog else "",
-                state="skipped",
-                why="it is a VM of this site already",
-            )
-            for id in ids - offered.keys()
-            if (id in catalog or id in self._vms)
-            and (one := self._primaries.of(id))
-            and one.is_here
-        ]
-        ids -= {*offered, *(one.id for one in present)}
-        copies = [one for one in copies if one.vm_id in ids]
-        _check_distinct(copies)
-        return Chosen(copies, present, offered)
-
-
-def _check_distinct(copies: Sequence[Copy]) -> None:
-    for counts in (
-        Counter(one.vm_id for one in copies),
-        Counter(one.name.lower() for one in copies),
-    ):
-        for key in (key for key, count in counts.items() if count > 1):
-            same = [one for one in copies if key in (one.vm_id, one.name.lower())]
-            raise VmInvalidError(
-                f"{len(same)} copies are of {same[0].name}",
-                why=f"they have the ids {', '.join(one.vm_id[:8] for one in same)}",
-                remedy="choose a site with --from, name one by its id, or discard the other: novacron site discard",
-            )
-
-
-def subject_of(request: CopySelection) -> str:
-    return f"copies of {request.site}" if request.site else "copies"
-
-
 class Promotions:
     def __init__(
         self,
@@ -110,9 +37,10 @@ class Promotions:
         arrivals: Arrivals,
         primaries: Primaries,
         hearing: Hearing,
+        search: PartnerSearch,
     ) -> None:
         self._tasks, self._chooser, self._arrivals = host.tasks, chooser, arrivals
-        self._primaries, self._hearing = primaries, hearing
+        self._primaries, self._hearing, self._search = primaries, hearing, search
         host.tasks.register(PromoteTask, self._run, idle=True)
 
     async def promote(self, request: PromoteSiteCopies, caller: str) -> Task:
@@ -129,17 +57,19 @@ class Promotions:
                 why="this site still has the VM itself, and no round of it",
                 remedy="omit --at",
             )
-        # The other site has already lost a VM that an unfinished switch or promotion has taken.
-        pairings = {
-            copy.pairing
-            for copy in chosen.copies
-            if not ((record := self._primaries.of(copy.vm_id)) and record.is_here)
-        }
-        pairings |= {one.handover.pairing for one in chosen.offered.values() if one.handover}
-        warnings = await self._check_silent(request, pairings)
-        pairings |= {copy.pairing for copy in chosen.copies}
+        task.progress("asking the other sites")
+        elsewhere, silent = await self._search.find(_senders(chosen))
+        chosen = _without_moved(chosen, elsewhere, force=request.force)
+        chosen, warnings = await self._check_silent(request, chosen)
+        pairings = {*_senders(chosen).values()}
         by_id = {copy.vm_id: copy for copy in chosen.copies}
-        order = Order(chosen.copies, new_id(), partial(self._decide, by_id, pairings), request.at)
+        order = Order(
+            chosen.copies,
+            new_id(),
+            partial(self._decide, by_id, pairings),
+            request.at,
+            maps=maps_of(request),
+        )
         if request.force or request.at is not None:
             order = order._replace(protects_back=False)
         kept = [_kept(id, record) for id, record in chosen.offered.items()]
@@ -155,9 +85,9 @@ class Promotions:
             kept = [*started.values()]
         if not order.protects_back:
             notes += self._advise_protection(by_id, outcomes)
-        everything = [*outcomes, *kept, *chosen.present]
+        everything = chosen.report([*outcomes, *kept])
         await task.commit(
-            result=result_of(everything, [*warnings, *notes], dry_run=request.dry_run)
+            result=result_of(everything, [*warnings, *silent, *notes], dry_run=request.dry_run)
         )
 
     def _advise_protection(self, copies: dict[str, Copy], outcomes: list[Outcome]) -> list[str]:
@@ -170,21 +100,34 @@ class Promotions:
             for site, vms in names.items()
         ]
 
-    async def _check_silent(self, request: PromoteSiteCopies, pairings: set[str]) -> list[str]:
-        warnings = []
-        for pairing in sorted(pairings):
-            if not await self._hearing.answers(pairing):
-                continue
-            site = site_name(self._primaries.cluster, pairing)
-            why = f"site {site} answers, and would power the VMs off and lose their latest writes"
-            if not request.force and not request.dry_run:
-                raise VmConflictError(
-                    "cannot promote the copies",
-                    why=why,
-                    remedy=f"run `novacron site switch` at {site}, which loses nothing, or add --force",
-                )
-            warnings += [f"{why}; a promotion needs --force"] if not request.force else []
-        return warnings
+    async def _check_silent(
+        self, request: PromoteSiteCopies, chosen: Chosen
+    ) -> tuple[Chosen, list[str]]:
+        """Leave out the VMs of the sites that answer. Raises VmConflictError if that is all VMs."""
+        senders = _senders(chosen)
+        # The other site has already lost a VM that an unfinished switch or promotion has taken.
+        losing = {
+            id: pairing
+            for id, pairing in senders.items()
+            if id in chosen.offered or not ((record := self._primaries.of(id)) and record.is_here)
+        }
+        errors = {
+            pairing: _answers_error(site_name(self._primaries.cluster, pairing))
+            for pairing in sorted({*losing.values()})
+            if await self._hearing.answers(pairing)
+        }
+        if request.force or not errors:
+            return chosen, []
+        refused = [
+            chosen.outcome(id, "failed", f"{error.why}; {error.remedy}")
+            for id, pairing in losing.items()
+            if (error := errors.get(pairing))
+        ]
+        if len(refused) < len(senders):
+            return chosen.without(refused), []
+        if not request.dry_run:
+            raise next(iter(errors.values()))
+        return chosen, [f"{error.why}; a promotion needs --force" for error in errors.values()]
 
     async def _decide(
         self, copies: dict[str, Copy], pairings: set[str], records: dict[str, Primary]
@@ -198,6 +141,39 @@ class Promotions:
             await self._primaries.change_all(ids[first : first + MAX_SWITCHED_VMS], promote)
         # A site that is alive should stop its own VMs now, and not when it next asks.
         await self._hearing.announce(pairings)
+
+
+def _senders(chosen: Chosen) -> dict[str, str]:
+    """Return, by id, the pairing with the site that each VM is taken from."""
+    offered = {id: one.handover.pairing for id, one in chosen.offered.items() if one.handover}
+    return {copy.vm_id: copy.pairing for copy in chosen.copies} | offered
+
+
+def _without_moved(chosen: Chosen, elsewhere: Mapping[str, str], *, force: bool) -> Chosen:
+    """A third site does not hear of the promotion, and so never stops its VM.
+
+    That is why --force, which may be meant for the sender, overrules it only for a named VM.
+    """
+    moved = {id: doubt.why for id, doubt in chosen.doubts.items() if doubt.has_moved}
+    moved |= {id: f"site {site} has the VM" for id, site in elsewhere.items()}
+    doubts, refused = dict(chosen.doubts), []
+    for id, why in moved.items():
+        if force and id in chosen.named:
+            doubts[id] = Doubt(f"{why}, and nothing stops it there; delete one of the two")
+        else:
+            advice = f"{why}; to start it here as well, from older data, name it and add --force"
+            refused.append(
+                chosen.outcome(id, "failed" if id in chosen.named else "skipped", advice)
+            )
+    return chosen._replace(doubts=doubts).without(refused)
+
+
+def _answers_error(site: str) -> VmConflictError:
+    return VmConflictError(
+        "cannot promote the copies",
+        why=f"site {site} answers, and would power the VMs off and lose their latest writes",
+        remedy=f"run `novacron site switch` at {site}, which loses nothing, or add --force",
+    )
 
 
 def _kept(id: str, record: Primary) -> Outcome:

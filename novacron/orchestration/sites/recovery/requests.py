@@ -4,7 +4,9 @@ from typing import Annotated, Final, Self
 
 from pydantic import Field, model_validator
 
-from novacron.orchestration.requests import Reference, Request
+from novacron.orchestration.requests import FullName, Reference, Request
+from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
+from novacron.orchestration.sites.protection.requests import PoolName
 from novacron.parsing.project_names import PROJECT_PATTERN
 from novacron.vm.settings import TAG_PATTERN
 
@@ -45,6 +47,14 @@ class CopySelection(SiteSelection):
         lt=2**40,
         description="Use the last round up to this time, in seconds since the epoch. Null: the latest.",
     )
+    pool_map: dict[PoolName, PoolName] = Field(
+        {},
+        max_length=MAX_MAPPINGS,
+        description="This site's pool for each of the other site's. It overrides the protection's map.",
+    )
+    network_map: dict[FullName, FullName] = Field(
+        {}, max_length=MAX_MAPPINGS, description="The same for networks, by their full names."
+    )
 
 
 class TrySiteCopies(CopySelection):
@@ -54,7 +64,10 @@ class TrySiteCopies(CopySelection):
 
 
 class PromoteSiteCopies(CopySelection):
-    force: bool = Field(False, description="Promote although the other site answers.")
+    force: bool = Field(
+        False,
+        description="Promote although the other site answers, and a VM in `vms` although a third site has it.",
+    )
 
 
 class SwitchSite(SiteSelection):

@@ -7,6 +7,7 @@ import time
 from typing import Final
 
 from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
 from novacron.orchestration.sites.copies.records import Copy, Policy, Primary
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.protection.records import (
@@ -16,6 +17,7 @@ from novacron.orchestration.sites.protection.records import (
     protection_key,
     protections_of,
 )
+from novacron.orchestration.sites.recovery.messages import Maps
 from novacron.orchestration.sites.rounds.sender import RoundSender
 from novacron.vm.spec import Vm
 
@@ -29,6 +31,20 @@ def reversed_policy(policy: Policy) -> Policy:
             "network_map": {here: there for there, here in policy.network_map.items()},
         }
     )
+
+
+def with_maps(copy: Copy, chosen: Maps) -> Copy:
+    """Return *copy* as if its protection had the maps of a promotion, which then reverse too."""
+
+    def merged(sent: dict[str, str], own: dict[str, str]) -> dict[str, str]:
+        rest = [pair for pair in sent.items() if pair[0] not in own]
+        return dict([*rest, *own.items()][-MAX_MAPPINGS:])  # The other site refuses more.
+
+    maps = {
+        "pool_map": merged(copy.policy.pool_map, chosen.pools),
+        "network_map": merged(copy.policy.network_map, chosen.networks),
+    }
+    return copy.model_copy(update={"policy": copy.policy.model_copy(update=maps)})
 
 
 async def begin(cluster: ClusterRecords, copy: Copy, vm: Vm) -> None:

@@ -6,9 +6,9 @@ from collections.abc import Collection, Sequence
 
 from novacron.orchestration.sites.recovery.requests import SiteSelection
 from novacron.orchestration.vms.host_shutdown import dependents
-from novacron.parsing.project_names import project_of, short_name
+from novacron.parsing.project_names import project_of
 from novacron.record import Record
-from novacron.tasks.references import matching_ids
+from novacron.tasks.references import best_matches, is_name
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 
 
@@ -19,8 +19,28 @@ class Candidate(Record):
     after: tuple[str, ...] = ()
 
 
-def select(request: SiteSelection, candidates: Sequence[Candidate], kind: str) -> set[str]:
-    """Return the ids of the selected *candidates*, which are of a *kind* such as "copy".
+class Selected(Record):
+    ids: set[str]
+    named: set[str]
+    """The ids of the VMs that the request gives by name or id, and not by a tag or project."""
+    by_id: set[str]
+
+
+def select(
+    request: SiteSelection, candidates: Sequence[Candidate], kind: str, taken: Collection[str] = ()
+) -> set[str]:
+    """Return the ids of the selected *candidates*. Raises VmError, also for an ambiguous name."""
+    for reference in request.vms:
+        _check_unambiguous(
+            reference, [one.id for one in candidates if is_name(reference, one.name)]
+        )
+    return select_with_namesakes(request, candidates, kind, taken).ids
+
+
+def select_with_namesakes(
+    request: SiteSelection, candidates: Sequence[Candidate], kind: str, taken: Collection[str] = ()
+) -> Selected:
+    """Select among *candidates* of a *kind* such as "copy". The names in *taken* mean no id.
 
     Raises VmError for a name or tag that selects nothing: in a disaster, a typo must not pass.
     """
@@ -30,28 +50,32 @@ def select(request: SiteSelection, candidates: Sequence[Candidate], kind: str) -
         if not (tagged := {one.id for one in inside if tag in one.tags}):
             raise _nothing_error(f"no {kind} has the tag {tag}")
         found |= tagged
+    names, named, by_id = {one.id: one.name for one in candidates}, set[str](), set[str]()
+    projects = {project_of(name) for name in names.values()}
     for reference in request.vms:
-        found |= _named(reference, candidates, kind)
-    if not found:
+        ids = best_matches(reference, names, (*taken, *projects))
+        if not ids and reference.lower() not in projects:
+            raise _nothing_error(
+                f"no {kind} has the name {reference}, or is in a project of that name"
+            )
+        if not ids:
+            found |= {id for id, name in names.items() if project_of(name) == reference.lower()}
+        elif not is_name(reference, names[ids[0]]):
+            _check_unambiguous(reference, ids)
+            by_id.update(ids)
+        named.update(ids)
+    if not (found or named):
         raise _nothing_error(f"there is no {kind}")
-    return found
+    return Selected(found | named, named, by_id)
 
 
-def _named(reference: str, candidates: Sequence[Candidate], kind: str) -> set[str]:
-    text = reference.lower()
-    found = {one.id for one in candidates if one.name.lower() == text}
-    if not found and (members := {one.id for one in candidates if project_of(one.name) == text}):
-        return members
-    found = found or {*matching_ids(short_name(text), {one.id for one in candidates})}
-    if not found:
-        raise _nothing_error(f"no {kind} has the name {reference}, or is in a project of that name")
+def _check_unambiguous(reference: str, found: Collection[str]) -> None:
     if len(found) > 1:
         raise VmInvalidError(
             f"{reference} is ambiguous",
             why=f"it matches the ids {', '.join(sorted(id[:8] for id in found))}",
             remedy="give the whole id",
         )
-    return found
 
 
 def _nothing_error(why: str) -> VmNotFoundError:

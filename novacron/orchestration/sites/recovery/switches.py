@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Sequence
 from typing import Final
@@ -13,12 +14,15 @@ from novacron.files.stored import new_id
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.identity.census import away_vms
 from novacron.orchestration.peers import Node, PeerStartingError
+from novacron.orchestration.sites.copies.messages import LIST, OfCopy
 from novacron.orchestration.sites.copies.records import Handover, Primary
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, Sites
 from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.orchestration.sites.recovery import core, messages
+from novacron.orchestration.sites.recovery.departure_notes import what_ends
 from novacron.orchestration.sites.recovery.departure_steps import RoundStep, StopStep
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.inspection import INSPECT_SECONDS
@@ -37,7 +41,7 @@ from novacron.orchestration.sites.recovery.steps import SILENCE_SECONDS, NodeSte
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
-from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Vm
 
 RETRY_SECONDS: Final = 1.0
@@ -104,7 +108,7 @@ class Switches:
         staying = [
             one for id, one in known.items() if (self._primaries.of(id) or core.unmoved("")).is_here
         ]
-        ids = select(request, staying, "VM")
+        ids = select(request, staying, "VM", {vm.name for vm in away_vms(cluster).values()})
         what = f"cannot switch to site {site.name}"
         if len(ids) > MAX_SWITCHED_VMS:
             raise VmInvalidError(
@@ -122,7 +126,7 @@ class Switches:
             raise VmConflictError(
                 what,
                 why=f"it gets no copies of {', '.join(unprotected)}",
-                remedy=f"run `novacron site protect {' '.join(unprotected)} --to {site.name}`, and wait for the first round",
+                remedy=f"run `novacron site protect {' '.join(unprotected)} --to {site.name}` first",
             )
         up = {self._context.own.id, *self._context.peers.round_trips()}
         for vm, node in vms:
@@ -158,7 +162,7 @@ class Switches:
         await self._hearing.ask(self._sites.pairing(request.site).id)
         site, vms = await self._choose(request)
         switch = _Switch(task, request, site, vms, Offer(token=new_id(), vms=_offered(vms)))
-        answer = await self._check(switch)
+        answer = await self._check_copied(switch)
         notes = [*answer.notes, *self._notes(switch)]
         if request.dry_run:
             await task.commit(result=result_of(answer.vms, notes, dry_run=True))
@@ -169,6 +173,7 @@ class Switches:
         answer = await self._check(self._refreshed(switch))
         switch = self._refreshed(switch)
         await self._steps.will_use(task, [one.node for one in switch.vms])
+        notes = self._notes(switch)
         await self._begin(switch)
         try:
             await self._shut_down(switch)
@@ -177,7 +182,7 @@ class Switches:
             answer = await self._follow(switch, answer.node)
         except NovaCronError as exc:
             answer = Answer(node="", error=str(exc))
-        await self._conclude(switch, answer, [*answer.notes, *self._notes(switch)])
+        await self._conclude(switch, answer, [*answer.notes, *notes])
 
     def _notes(self, switch: _Switch) -> list[str]:
         notes = [
@@ -185,6 +190,7 @@ class Switches:
             for vm, _ in switch.vms
             if vm.has_lasting_snapshots()
         ]
+        notes += what_ends(self._context.cluster, [vm for vm, _ in switch.vms], switch.site.id)
         grants = switch.site.grants
         if not (grants.storage_bytes and grants.may_start):
             notes.append(
@@ -193,6 +199,33 @@ class Switches:
                 + ("" if grants.may_start else " --may-start")
             )
         return notes
+
+    async def _check_copied(self, switch: _Switch) -> Answer:
+        """Like :meth:`_check`, but without the VMs whose first round the switch has yet to send."""
+        with contextlib.suppress(VmNotFoundError, VmConflictError):
+            answer = await self._check(switch)
+            if not result_of(answer.vms)["failed"]:
+                return answer
+        why = "it has no copy yet; the switch sends one first, and checks it then"
+        unchecked = {
+            vm.id: Outcome(id=vm.id, name=vm.name, state="skipped", why=why)
+            for vm, _ in switch.vms
+            if await self._lacks_round(switch.site, vm.id)
+        }
+        answer = Answer(node="")
+        if rest := tuple(vm for vm in switch.offer.vms if vm.id not in unchecked):
+            offer = switch.offer.model_copy(update={"vms": rest})
+            answer = await self._check(switch._replace(offer=offer))
+        return answer.model_copy(update={"vms": (*answer.vms, *unchecked.values())})
+
+    async def _lacks_round(self, site: Pairing, id: str) -> bool:
+        try:
+            kept = await LIST.call(self._sites.peers(site.id), ANY_NODE, OfCopy(vm_id=id))
+        except VmNotFoundError:
+            return True
+        except VmUnavailableError:
+            return False  # The check reports the lost holder.
+        return not kept.rounds
 
     async def _check(self, switch: _Switch) -> Answer:
         """Raises VmError, except in a dry run, if the other site could not run a VM."""

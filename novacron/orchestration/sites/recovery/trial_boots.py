@@ -73,7 +73,7 @@ class TrialBoots:
         host.tasks.register_undo(ReleaseTestNics, self._release_nics, safe_later=True)
 
     async def _run(self, task: TaskContext, step: TrialStep) -> None:
-        host, source = self._host, await self._inspector.source(step.key, step.round)
+        host, source = self._host, await self._inspector.source(step.key, step.round, step.maps)
 
         async def fit(vm: Vm) -> Vm:
             vm = isolated(source.adapt(vm).vm, step.networks)

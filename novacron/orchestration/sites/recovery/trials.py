@@ -15,9 +15,9 @@ from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.orchestration.networks.wiring import NetworkServices
+from novacron.orchestration.sites.recovery.chooser import CopyChooser, maps_of, subject_of
 from novacron.orchestration.sites.recovery.inspection import Finding, Inspect, Inspector, TrialStep
 from novacron.orchestration.sites.recovery.messages import Outcome, result_of
-from novacron.orchestration.sites.recovery.promotions import CopyChooser, subject_of
 from novacron.orchestration.sites.recovery.requests import TrySiteCopies
 from novacron.orchestration.sites.recovery.selection import prerequisites
 from novacron.orchestration.sites.recovery.steps import TEST_KIND, NodeSteps, Running, for_each
@@ -80,7 +80,8 @@ class Trials:
         task.progress("checking the copies")
         everything = tuple(copy.vm_id for copy in chosen.copies)
         found = await self._inspector.inspect(
-            chosen.copies, Inspect(keys=(), at=request.at, running=everything)
+            chosen.copies,
+            Inspect(keys=(), at=request.at, running=everything, maps=maps_of(request)),
         )
         # What would keep a promotion from starting it fails the test too.
         outcomes, notes = {one.id: one.plan() for one in found}, list[str]()
@@ -92,7 +93,7 @@ class Trials:
                 outcomes |= await self._boot(task, request, wave, networks)
             for name in networks.values():
                 await self._remove_when_released(RemoveTestNetwork(name=name))
-        result = result_of([*outcomes.values(), *chosen.present], notes, dry_run=request.dry_run)
+        result = result_of(chosen.report(outcomes.values()), notes, dry_run=request.dry_run)
         await task.commit(result=result)
 
     async def _create_networks(
@@ -155,6 +156,7 @@ class Trials:
                 round=one.round,
                 networks=networks,
                 timeout_seconds=request.timeout_seconds,
+                maps=maps_of(request),
             )
             try:
                 running = await self._steps.begin(task, one.holder, step)

@@ -19,6 +19,7 @@ from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.protection.wiring import ProtectionServices
 from novacron.orchestration.sites.recovery import return_protection
 from novacron.orchestration.sites.recovery.arrivals import Arrivals
+from novacron.orchestration.sites.recovery.chooser import CopyChooser
 from novacron.orchestration.sites.recovery.departure_steps import DepartureSteps
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.inspection import Inspector
@@ -26,7 +27,8 @@ from novacron.orchestration.sites.recovery.installation import Installer, Unpack
 from novacron.orchestration.sites.recovery.offers import Offers
 from novacron.orchestration.sites.recovery.overflow import Overflow
 from novacron.orchestration.sites.recovery.primaries import Primaries
-from novacron.orchestration.sites.recovery.promotions import CopyChooser, Promotions
+from novacron.orchestration.sites.recovery.promotions import Promotions
+from novacron.orchestration.sites.recovery.search import PartnerSearch
 from novacron.orchestration.sites.recovery.standby import Retirement, Standby
 from novacron.orchestration.sites.recovery.steps import NodeSteps
 from novacron.orchestration.sites.recovery.switches import Switches
@@ -73,7 +75,8 @@ class RecoveryServices(FeatureServices):
         )
         Offers(host, context.own, sites, arrivals, self.hearing)
         self.trials = Trials(host.tasks, steps, chooser, inspector, networks)
-        self.promotions = Promotions(host, chooser, arrivals, primaries, self.hearing)
+        search = PartnerSearch(host.inventory.vms, primaries, sites)
+        self.promotions = Promotions(host, chooser, arrivals, primaries, self.hearing, search)
         self.switches = Switches(host, context, sites, steps, primaries, self.hearing)
 
     async def _ask_again(self, pairing: str, vm_id: str, generation: int) -> None:

@@ -8,7 +8,7 @@ import { checkbox, confirm, field, openForm, pair, select, tagsField } from "./f
 import { waitForTask } from "./notices.js";
 import { projectOf } from "./projects.js";
 import { sitePath } from "./site-pairing-forms.js";
-import { projectField, vmsField } from "./site-protection-forms.js";
+import { mapFields, projectField, vmsField } from "./site-protection-forms.js";
 import { report } from "./site-reports.js";
 import { copyRoute } from "./site-status.js";
 import { note, warning } from "./widgets.js";
@@ -30,6 +30,8 @@ function withSelection(values) {
 
 const timeoutField = (label, value) => field(label, "timeout_seconds", { value, parse: parseInterval });
 
+const arrivalMaps = () => mapFields({}, { placeholder: "As in the protection", hint: "There=here: the other site's name first" });
+
 function timeField(label) {
   const hint = "The last round that had arrived by then, in this browser's time zone";
   return field(label, "at", { type: "datetime-local", step: 1, parse: (text) => new Date(text) / 1000, hint });
@@ -40,7 +42,7 @@ function timeField(label) {
  * is then preselected. Otherwise the user chooses among `held`.
  */
 async function copyChoice({ held, copy, round }) {
-  if (!copy) return { fields: [siteField("From site", held), selectionFields("All copies"), timeField("Go back to")], request: withSelection };
+  if (!copy) return { fields: [siteField("From site", held), selectionFields("All copies"), timeField("Go back to"), arrivalMaps()], request: withSelection };
   const { rounds } = await get(copyRoute(copy, "/rounds"));
   const choices = rounds.toReversed().map((one) => [String(one.received_at), dateTime(one.received_at)]);
   function request({ round: chosen, at, ...values }) {
@@ -48,7 +50,7 @@ async function copyChoice({ held, copy, round }) {
     return { ...values, site: copy.site, vms: [copy.id], at: chosen ?? at };
   }
   const roundField = select("Round", "round", [["", "The latest"], ...choices], String(round?.received_at ?? ""), { parse: Number, hint: "By the time of its arrival" });
-  return { fields: [roundField, timeField("Or a time")], request };
+  return { fields: [roundField, timeField("Or a time"), arrivalMaps()], request };
 }
 
 async function dryRun(route, request) {

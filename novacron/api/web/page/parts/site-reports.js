@@ -40,7 +40,7 @@ export function reportSummary(task) {
     { class: `banner ${failed.length ? "bad" : "good"}` },
     `${dry_run ? "Dry run: " : ""}${counts.join("; ")}. `,
     link("Report", "tasks", task.id),
-    failed.slice(0, MAX_NAMED).map(note),
+    [...failed, ...task.result.notes].slice(0, MAX_NAMED).map(note),
   );
 }
 

@@ -206,6 +206,7 @@ function renderMigrationPlan(plan) {
     "Maximum transfer size": bytes(plan.memory_bytes + plan.disk_bytes + plan.snapshot_bytes + plan.image_bytes),
     "Estimated duration": plan.seconds == null ? "unknown" : duration(plan.seconds),
     "Estimated downtime": plan.live && duration(plan.downtime_seconds),
+    ...(plan.warning && { Warning: plan.warning }),
   });
 }
 

@@ -1,0 +1,246 @@
+"""Stopped VMs at two and three sites: which of them arrive, in which pools, and what is said."""
+
+from __future__ import annotations
+
+import time
+from contextlib import asynccontextmanager
+from functools import partial
+from itertools import combinations
+from unittest.mock import patch
+
+import pytest
+import trio
+
+from novacron.cli.task_progress import task_error
+from novacron.orchestration.backups.records import SCHEDULES, Schedule
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.sites.copies.records import COPIES
+from novacron.orchestration.sites.protection.records import PROTECTIONS
+from novacron.orchestration.sites.protection.sender import Sender
+from novacron.orchestration.sites.recovery import hearing, inspection, messages
+from novacron.orchestration.vms.component import Vms
+from novacron.units import MIB
+from tests.orchestration.sites.paired import site_nodes
+from tests.orchestration.sites.recovery.test_two_sites import (
+    GRANTS,
+    SETTINGS,
+    TINY,
+    done,
+    grant,
+    has_left,
+    host,
+    protect,
+    send_round,
+    sites,
+    task,
+    view,
+    vm_of,
+)
+from tests.vm.launching import end_processes
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+PROMOTE = "site-copies/promote"
+
+
+@asynccontextmanager
+async def all_paired(root, *names, with_bulk=""):
+    """Yield a node for each site. The site *with_bulk* has a second pool, which it does not grant."""
+    async with site_nodes(root, *names, settings=SETTINGS) as nodes:
+        (root / "bulk").mkdir()
+        for node in nodes:
+            if node.name == with_bulk:
+                node.settings["vm.pools"] = {"bulk": str(root / "bulk")}
+            await node.start()
+        for first, second in combinations(nodes, 2):
+            token = (await second.call("POST", "sites", name=first.name, **GRANTS))["token"]
+            await first.call("POST", "site-joins", name=second.name, token=token, **GRANTS)
+            await until(partial(first.reaches, second.name))
+            await until(partial(second.reaches, first.name))
+        try:
+            with patch.object(hearing, "PROBE_SECONDS", 0.2):
+                yield nodes
+        finally:
+            for node in nodes:
+                end_processes(node.directory)
+
+
+async def create(node, name, **more):
+    await done(node, "vms", name=name, tags=["prod"], start=False, **TINY, **more)
+    return vm_of(node, name).id
+
+
+async def copy_to(node, site, *names):
+    await node.call("POST", "site-protections", site=site, tags=["prod"], every_seconds=3600)
+    for name in names:
+        await send_round(node, site, name)
+
+
+async def lose(node, *partners):
+    await node.stop()
+    await until(lambda: not any(one.reaches(node.name) for one in partners))
+
+
+def states(result):
+    return {vm["id"]: vm["state"] for vm in result["vms"]}
+
+
+def pools_of(node, name):
+    return {disk.name: disk.pool for disk in vm_of(node, name).disks if disk.kind == "disk"}
+
+
+async def test_a_promotion_leaves_deleted_vms_out_unless_they_are_named(tmp_path):
+    async with all_paired(tmp_path, "main", "dr") as (main, dr):
+        old, mailer = await create(main, "web"), await create(main, "mailer")
+        await copy_to(main, "dr", "web", "mailer")
+        before = time.time()
+        for name in ("web", "mailer"):
+            await done(main, f"vms/{name}", "DELETE")
+        await until(lambda: all(copy.ended_at for copy in view(dr, COPIES).values()))
+        assert "all selected copies are left out" in await dr.refused("POST", PROMOTE, all=True)
+        new = await create(main, "web")
+        await send_round(main, "dr", "web")
+        await lose(main, dr)
+
+        earlier = await done(dr, PROMOTE, tags=["prod"], at=before, dry_run=True)
+        assert states(earlier) == {old: "stopped", mailer: "stopped", new: "skipped"}
+        tested = await done(dr, "site-copies/test", vms=["web"], dry_run=True)
+        assert states(tested) == {old: "skipped", new: "running"}
+        promoted = await done(dr, PROMOTE, tags=["prod"])
+        assert states(promoted) == {old: "skipped", mailer: "skipped", new: "stopped"}
+        assert set(host(dr).inventory.vms) == {new}
+        [named] = (await done(dr, PROMOTE, vms=["mailer"]))["vms"]
+        assert "deleted" in named["notes"][-1]
+
+        await done(dr, "vms/web", "DELETE")
+        await until(lambda: has_left(dr, "web"))
+        await done(dr, PROMOTE, all=True)
+        assert set(host(dr).inventory.vms) == {mailer}
+
+
+async def test_a_third_site_promotes_only_what_no_partner_has(tmp_path):
+    async with all_paired(tmp_path, "main", "dr", "third") as (main, dr, third):
+        web, db, app = [await create(main, name) for name in ("web", "db", "app")]
+        for site in ("dr", "third"):
+            await copy_to(main, site, "web", "db", "app")
+        switched = await done(main, "sites/dr/switch", vms=["web"])
+        assert "novacron site protect web --to third" in switched["notes"][0]
+        await until(lambda: has_left(main, "web"))
+        await lose(main, dr, third)
+        await done(dr, PROMOTE, vms=["db"])
+        own = await create(dr, "own")
+        await dr.call("POST", "site-protections", site="third", vms=["own"])
+        await send_round(dr, "third", "own")
+
+        with patch.object(messages.FIND, "method", "site.of_a_later_release"):
+            plan = await done(third, PROMOTE, vms=["db"], dry_run=True)
+        assert "site dr has not said whether it runs" in plan["notes"][0]
+        forced = await done(third, PROMOTE, all=True, site="main", force=True, dry_run=True)
+        assert states(forced) == {web: "skipped", db: "skipped", app: "stopped"}
+        promoted = (await task(third, PROMOTE, tags=["prod"])).result
+        assert states(promoted) == states(forced) | {own: "failed"}
+        named = (await task(third, PROMOTE, vms=["web", "db"])).result
+        assert ["site dr has the VM" in why for why in named["failed"]] == [True, True]
+        assert set(host(third).inventory.vms) == {app}
+        [twin] = (await done(third, PROMOTE, vms=["web"], force=True))["vms"]
+        assert "nothing stops it there" in twin["notes"][-1]
+        assert vm_of(third, "web")
+
+
+async def test_a_promotion_maps_networks(tmp_path):
+    async with sites(tmp_path) as ([main], [dr]):
+        subnet = {"subnets": ["10.20.0.0/24"], "encryption": "off"}
+        await main.call("POST", "networks", name="backend", **subnet)
+        await create(main, "db", nics=[{"network": "backend"}])
+        await protect(main, "db", every_seconds=3600)
+        plan = await task(main, "sites/dr/switch", all=True, dry_run=True)
+        error = task_error(host(main).tasks.view(plan.id))
+        assert error.what == "the dry run shows that `novacron site switch` would fail"
+        assert "--map-network" in error.why
+
+        typo = await dr.refused("POST", PROMOTE, all=True, network_map={"bakend": "dr-backend"})
+        assert "no selected copy uses the network bakend" in typo
+        request = {"all": True, "network_map": {"backend": "dr-backend"}}
+        with patch.object(inspection, "_label", lambda vm: inspection.Label(name=vm.name, tags=())):
+            assert "earlier release" in (await task(dr, PROMOTE, **request)).result["failed"][0]
+        tested = await task(dr, "site-copies/test", timeout_seconds=0.1, **request)
+        assert "did not answer" in tested.result["failed"][0]  # It boots, but has no guest.
+        await main.stop()
+        await until(lambda: not dr.reaches("main"))
+        await done(dr, PROMOTE, **request)
+        assert vm_of(dr, "db").nics[0].network == "dr-backend"
+        [back] = view(dr, PROTECTIONS).values()
+        assert back.policy.network_map == {"dr-backend": "backend"}
+
+
+async def test_a_promotion_maps_pools_and_tells_of_missing_space(tmp_path, caplog):
+    async with all_paired(tmp_path, "main", "dr", with_bulk="dr") as (main, dr):
+        for name in ("db", "web"):
+            await create(main, name)
+            disk = host(main).pools.get("local").path / vm_of(main, name).disks[0].file
+            await trio.run_process(["qemu-io", "-c", "write -q 0 1M", disk])
+        await copy_to(main, "dr", "db", "web")
+        await lose(main, dr)
+        pools = host(dr).pools
+        space = await pools.space(pools.get("local"))
+
+        def with_free(free_bytes):
+            return patch.object(pools, "space", return_value=space._replace(free_bytes=free_bytes))
+
+        with with_free(3 * MIB // 2):
+            plan = await done(dr, PROMOTE, all=True, dry_run=True)
+        [note] = [note for vm in plan["vms"] for note in vm["notes"]]
+        assert "need about 1.0 MiB in pool local" in note
+        with with_free(0):
+            await done(dr, PROMOTE, vms=["web"])
+            await dr.real[Vms].services.overlays.merge_later(vm_of(dr, "web"), ())
+            await until(lambda: not host(dr).tasks.unfinished())
+        assert sum("merge_postponed" in one["result"] for one in host(dr).tasks.list()) >= 2
+        assert caplog.text.count("overlay merge postponed") == 1
+
+        request = {"vms": ["db"], "pool_map": {"local": "bulk"}}
+        assert "not granted pool bulk" in (await task(dr, PROMOTE, **request)).result["failed"][0]
+        await grant([dr], pools=["bulk", "local"])
+        await done(dr, PROMOTE, **request)
+        assert pools_of(dr, "db") == {"root": "bulk"}
+
+
+@pytest.mark.parametrize("way", ["switch", "migration"])
+async def test_a_vm_leaves_without_a_copy_and_returns_to_its_pools(way, tmp_path, monkeypatch):
+    async def no_scheduled_round(sender, key):
+        return None
+
+    async def move(source, target):
+        if way == "switch":
+            result = await done(source, f"sites/{target.name}/switch", vms=["files"])
+        else:
+            result = await done(source, "vms/files/site-migration", site=target.name)
+        await until(lambda: has_left(source, "files") and not vm_of(target, "files").move)
+        await until(lambda: not host(target).tasks.unfinished())
+        return result
+
+    monkeypatch.setattr(Sender, "_reconcile", no_scheduled_round)
+    async with all_paired(tmp_path, "main", "dr", with_bulk="main") as (main, dr):
+        id = await create(main, "files")
+        await done(main, "vms/files/disks", name="data", size_bytes=MIB, pool="bulk")
+        await copy_to(main, "dr")
+        nightly = Schedule(
+            name="nightly",
+            target="vault",
+            vms=None,
+            at="02:00",
+            time_zone="UTC",
+            since=time.time() + 86400,
+        )
+        collections = await main.real[Orchestration].context.cluster.start()
+        await collections.update(SCHEDULES, "nightly", lambda old: nightly)
+        plan = await done(main, "sites/dr/switch", all=True, dry_run=True)
+        assert states(plan) == {id: "skipped"}
+        assert "no backups by schedule nightly" in plan["notes"][0]
+        migration = await main.call("POST", "vms/files/site-migration/plan", site="dr")
+        assert migration["warning"] == plan["notes"][0]
+        assert plan["notes"][0] in str(await move(main, dr))
+        assert pools_of(dr, "files") == {"root": "local", "data": "local"}
+        await move(dr, main)
+        assert pools_of(main, "files") == {"root": "local", "data": "bulk"}
