@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from hashlib import sha256
@@ -35,6 +36,7 @@ async def restore_round(
     adapt: Callable[[Vm], Awaitable[Vm]],
     *,
     pool_map: Mapping[str, str],
+    disk_pools: Mapping[str, str] | None = None,
     default_pool: str = LOCAL,
     tracker: str = "",
     media_id: str = "",
@@ -42,6 +44,7 @@ async def restore_round(
 ) -> archive.UnpackedVm:
     """Create the files of the VM *id*, as :func:`novacron.vm.archive.unpack` does.
 
+    *disk_pools* has pools by a disk's id, and overrides *pool_map*.
     A disk in the copy's own pool is an overlay of the copy's base, until the VM's overlays are next
     merged. With *tracker*, the disks track their changes since the round. After a failure, call
     :func:`novacron.vm.archive.remove_unpacked` for each pool. Raises VmError.
@@ -51,7 +54,9 @@ async def restore_round(
         readers = {one.part.member: one for one in round.parts}
         home = pools.get(pool_map.get(vm.pool, default_pool))
         disks = {
-            archive.disk_member_name(disk): pools.get(pool_map.get(disk.pool, default_pool))
+            archive.disk_member_name(disk): pools.get(
+                (disk_pools or {}).get(disk.id) or pool_map.get(disk.pool, default_pool)
+            )
             for disk in writable_disks(vm)
         }
         # Computed here, because other nodes rely on an image's SHA-256.
@@ -88,6 +93,21 @@ async def restore_round(
                 bitmap = site_bitmap(tracker, round_id)
                 await driver_for(pools, disk.pool).add_bitmap(disk.file, bitmap)
         return unpacked
+
+
+async def estimate_space(copy: SiteCopy, round_id: str, vm: Vm) -> Counter[str]:
+    """Return, by pool, about how many bytes the disks of *vm* take once they are merged.
+
+    It goes by the bases, since counting a round's clusters would delay the start of a large VM.
+    """
+    needed: Counter[str] = Counter()
+    async with copy.reading(round_id) as round:
+        readers = {one.part.member: one for one in round.parts}
+        for disk in writable_disks(vm):
+            reader = readers[archive.disk_member_name(disk)]
+            base_bytes = await copy.run(partial(copy.history.base_bytes, reader.id))
+            needed[disk.pool] += min(base_bytes, reader.part.size_bytes)
+    return needed
 
 
 async def _make_overlay(copy: SiteCopy, reader: PartReader, disk: Disk, progress: Progress) -> None:

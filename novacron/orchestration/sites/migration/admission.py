@@ -30,7 +30,6 @@ from novacron.orchestration.sites.recovery.inspection import Inspector
 from novacron.orchestration.sites.recovery.offers import check_may_start_here
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError
-from novacron.vm.networks.drivers import driver_of
 from novacron.vm.spec import Vm
 
 
@@ -75,7 +74,8 @@ class SiteAdmission:
             offers.check_guest_unchanged(theirs, adapted.vm)
         present, chosen = self.host.pools.all(), offered.chosen.pools
         pools = target_pools(theirs, pairing, terms, chosen, present, self._own.name)
-        offer = offers.local_offer(offered.offer, adapted.vm, pools, node_name)
+        disk_pools = adaptation.former_disk_pools(theirs, terms, chosen)
+        offer = offers.local_offer(offered.offer, adapted.vm, pools, disk_pools, node_name)
         missing, admission = adapted.missing_networks, self.host.admission
         for request in missing.values():
             await self._networks.check_new(request)
@@ -109,14 +109,10 @@ class SiteAdmission:
             every_seconds=0,
             keep_seconds=0,
             pool_map=defaults.pools,
-            network_map=defaults.networks | chosen.networks,
+            network_map=defaults.networks,
         )
         terms = self._inspector.terms(pairing, vm, policy)
-        if terms.former is None:
-            return terms
-        mapped = {nic.id for nic in vm.nics if driver_of(nic).network_name in chosen.networks}
-        nics = tuple(nic for nic in terms.former.nics if nic.id not in mapped)
-        return terms._replace(former=terms.former.model_copy(update={"nics": nics}))
+        return adaptation.with_chosen_networks(vm, terms, chosen.networks)
 
     def mapping(self, offer: Offer) -> StorageMapping:
         images = self.host.inventory.images.values()

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
+
+from pydantic import Field
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
@@ -16,6 +18,7 @@ from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node
 from novacron.orchestration.projects.records import PROJECTS
+from novacron.orchestration.sites.copies import rules
 from novacron.orchestration.sites.copies.directory import holder_lost_error
 from novacron.orchestration.sites.copies.reception import parse_notes
 from novacron.orchestration.sites.copies.records import PRIMARIES, Copy, Policy
@@ -23,16 +26,18 @@ from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.recovery import adaptation
 from novacron.orchestration.sites.recovery.adaptation import Adapted, Former, Terms
-from novacron.orchestration.sites.recovery.messages import Outcome
+from novacron.orchestration.sites.recovery.messages import Maps, Outcome
 from novacron.orchestration.sites.recovery.overflow import Overflow, Staying
 from novacron.orchestration.sites.recovery.selection import Candidate
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Step, for_each
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.parsing.project_names import project_of
+from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.site_copies.copy import SiteCopy
+from novacron.vm.site_copies.restoring import estimate_space
 from novacron.vm.spec import Nic, Vm
 
 INSPECT_SECONDS: Final = 300.0
@@ -45,6 +50,7 @@ class TrialStep(Step):
     networks: dict[str, str]
     """The isolated network for each that the VM would join. A NIC without one is left out."""
     timeout_seconds: float
+    maps: Maps = Field(default_factory=Maps)
 
 
 class Inspect(PeerMessage):
@@ -58,6 +64,7 @@ class Inspect(PeerMessage):
     """Whether the other site asks, which may end only the tests of its own copies."""
     rounds: dict[str, str] = {}  # noqa: RUF012
     """By the VM's id, the only round that will do."""
+    maps: Maps = Field(default_factory=Maps)
 
 
 class Finding(PeerMessage):
@@ -121,6 +128,9 @@ class Findings(PeerMessage):
 class Label(PeerMessage):
     name: str
     tags: tuple[str, ...]
+    pools: tuple[str, ...] = ()
+    """Empty from a holder of release b6d326f0, which ignores a request's maps."""
+    networks: tuple[str, ...] = ()
 
 
 class Labels(PeerMessage):
@@ -141,6 +151,18 @@ class Source(Record):
     terms: Terms
     definitions: Sequence[dict[str, Any]]
     pool_map: dict[str, str]
+    disk_pools: dict[str, str]
+    """The exceptions from the map, by a disk's id."""
+    notes: Sequence[str]
+
+    def in_pools(self) -> Vm:
+        """Return the original with this site's pools."""
+        vm, pools = self.original, self.pool_map
+        disks = tuple(
+            disk.model_copy(update={"pool": self.disk_pools.get(disk.id, pools[disk.pool])})
+            for disk in vm.disks
+        )
+        return vm.model_copy(update={"pool": pools[vm.pool], "disks": disks})
 
     def adapt(self, vm: Vm) -> Adapted:
         return adaptation.adapt(vm, self.terms, self.definitions)
@@ -160,8 +182,8 @@ class Inspector:
         INSPECT.serve(context.peers, self._inspect_here)
         LABELS.serve(context.peers, self._labels_here)
 
-    async def as_of(self, copies: Sequence[Copy], at: float) -> list[Copy]:
-        """Return *copies* with the names and tags of that time; the partner sets today's."""
+    async def labels(self, copies: Sequence[Copy], at: float | None) -> dict[str, Label]:
+        """Return, by key, what the VMs were called and used in the last round up to *at*."""
         labels: dict[str, Label] = {}
 
         async def ask(holder: str) -> None:
@@ -173,10 +195,7 @@ class Inspector:
                 labels.update(found.by_key)
 
         await for_each({one.holder for one in copies}, ask)
-        return [
-            one.model_copy(update=dict(labels[one.key])) if one.key in labels else one
-            for one in copies
-        ]
+        return labels
 
     async def _labels_here(self, node: str, request: Inspect) -> Labels:
         found = {}
@@ -185,7 +204,7 @@ class Inspector:
                 copy = await self._copies.holder.read(key)
                 round, _ = await self._choose_round(copy, request)
                 vm = (await self._copies.holder.stored(copy).manifest(round)).vm
-                found[key] = Label(name=vm.name, tags=vm.tags)
+                found[key] = _label(vm)
         return Labels(by_key=found)
 
     async def inspect(self, copies: Sequence[Copy], request: Inspect) -> list[Finding]:
@@ -242,22 +261,29 @@ class Inspector:
                 await self._steps.cancel_test(trial.parent)
         await self._cluster.refresh()
         found, running = [], [*self._host.power.running()]
+        space: Counter[str] = Counter()
         async with contextlib.AsyncExitStack() as quota:
             for key in request.keys:
                 copy = await self._copies.holder.read(key)
                 try:
-                    found.append(await self._examine(copy, request, running, quota))
+                    found.append(await self._examine(copy, request, running, quota, space))
                 except NovaCronError as exc:
                     found.append(refused(copy, exc))
         return Findings(found=tuple(found))
 
     async def _examine(
-        self, copy: Copy, request: Inspect, running: list[Vm], quota: contextlib.AsyncExitStack
+        self,
+        copy: Copy,
+        request: Inspect,
+        running: list[Vm],
+        quota: contextlib.AsyncExitStack,
+        space: Counter[str],
     ) -> Finding:
-        """Adds the VM to *quota*, and to *running* if it is to start: the next finds less room."""
+        """Adds the VM to *quota*, *space* and, if it is to start, *running*: the next finds less."""
         round, copied_at = await self._choose_round(copy, request)
-        source, admission = await self.source(copy.key, round), self._host.admission
-        vm, missing, notes = source.adapt(_in_pools(source.original, source.pool_map))
+        source, admission = await self.source(copy.key, round, request.maps), self._host.admission
+        vm, missing, notes = source.adapt(source.in_pools())
+        notes += source.notes
         self.check_absent(vm.id, vm.name)
         connected = tuple(
             self._with_free_identity(vm, nic, source, request, notes)
@@ -269,6 +295,7 @@ class Inspector:
         await quota.enter_async_context(
             admission.projects.reserving(present, f"cannot accept {vm.name}")
         )
+        notes += await self._notes_on_space(source, round, vm, space)
         runs = source.ran if request.running is None else vm.id in request.running
         # Without its size: another node can make up for that.
         obstacles = await admission.before_start(
@@ -302,6 +329,25 @@ class Inspector:
             }
         )
 
+    async def _notes_on_space(
+        self, source: Source, round: str, vm: Vm, taken: Counter[str]
+    ) -> list[str]:
+        """An estimate refuses no VM. Raises VmError for a pool that is missing or unavailable."""
+        pools, notes = self._host.pools, []
+        for pool, needed in (await estimate_space(source.stored, round, vm)).items():
+            left = max(0, (await pools.space(pools.get(pool))).free_bytes - taken[pool])
+            taken[pool] += needed
+            if needed > left:
+                effect = (
+                    "it can run, but its disks are merged with the copy's data only once there is room"
+                    if pool == source.copy.pool
+                    else "they may not fit"
+                )
+                notes.append(
+                    f"its disks need about {format_size(needed)} in pool {pool}, which has {format_size(left)} left for them: {effect}"
+                )
+        return notes
+
     def _with_free_identity(
         self, vm: Vm, nic: Nic, source: Source, request: Inspect, notes: list[str]
     ) -> Nic:
@@ -314,7 +360,7 @@ class Inspector:
                 vm.model_copy(update={"nics": (nic,)}), ""
             )
         except VmConflictError as exc:
-            if request.is_partners and source.terms.former and nic in source.terms.former.nics:
+            if request.is_partners and adaptation.former_nic(nic, source.terms):
                 raise VmConflictError(
                     f"cannot give {vm.name} its former address",
                     why=exc.why,
@@ -355,7 +401,7 @@ class Inspector:
                 remedy=f"wait until that node has moved it to the trash; if the node is lost for good, see `novacron vm recover {name} --forget`",
             )
 
-    async def source(self, key: str, round: str) -> Source:
+    async def source(self, key: str, round: str, chosen: Maps) -> Source:
         """Call on the holder. Raises NovaCronError."""
         copy = await self._copies.holder.read(key)
         stored = self._copies.holder.stored(copy)
@@ -363,11 +409,24 @@ class Inspector:
         vm, pairing = manifest.vm, self._copies.sites.pairing(copy.pairing)
         if (sent := parse_notes(manifest).policy) is not None:
             copy = copy.model_copy(update={"policy": sent.stored()})
-        terms = self.terms(pairing, vm, copy.policy)
+        terms = adaptation.with_chosen_networks(
+            vm, self.terms(pairing, vm, copy.policy), chosen.networks
+        )
         notes = parse_notes(manifest)
         definitions = [one.model_dump(mode="json") for one in notes.networks]
+        present = {pool.name for pool in self._host.pools.all()}
+        terms, lost = adaptation.without_lost_pools(vm, terms, present, copy.pool)
         pools = adaptation.pool_map(vm, terms, copy.pool)
-        return Source(copy, stored, vm, notes.running, terms, definitions, pools)
+        for theirs in pools.keys() & chosen.pools.keys():
+            rules.check_pool(pairing, chosen.pools[theirs])
+            pools[theirs] = chosen.pools[theirs]
+        disks = adaptation.former_disk_pools(vm, terms, chosen.pools)
+        remarks = [
+            f"{copy.holder_name} lacks its former pool {pool}, so pool {copy.pool} takes that place"
+            for pool in sorted(lost)
+            if copy.pool in (*pools.values(), *disks.values())
+        ]
+        return Source(copy, stored, vm, notes.running, terms, definitions, pools, disks, remarks)
 
     def terms(self, pairing: Pairing, vm: Vm, policy: Policy) -> Terms:
         project = self._cluster.view(PROJECTS).get(project_of(vm.name))
@@ -384,6 +443,13 @@ class Inspector:
         )
 
 
+def _label(vm: Vm) -> Label:
+    peers = [rule.peer_network for rule in vm.firewall.rules] if vm.firewall else []
+    networks = {*(driver_of(nic).network_name for nic in vm.nics), *filter(None, peers)}
+    pools = {vm.pool, *(disk.pool for disk in vm.disks)}
+    return Label(name=vm.name, tags=vm.tags, pools=tuple(pools), networks=tuple(networks))
+
+
 def _finding(copy: Copy) -> Finding:
     return Finding(
         key=copy.key, id=copy.vm_id, name=copy.name, node=copy.holder, node_name=copy.holder_name
@@ -392,8 +458,3 @@ def _finding(copy: Copy) -> Finding:
 
 def refused(copy: Copy, error: NovaCronError) -> Finding:
     return _finding(copy).model_copy(update={"refusal": str(error)})
-
-
-def _in_pools(vm: Vm, pools: dict[str, str]) -> Vm:
-    disks = tuple(disk.model_copy(update={"pool": pools[disk.pool]}) for disk in vm.disks)
-    return vm.model_copy(update={"pool": pools[vm.pool], "disks": disks})
