@@ -65,7 +65,6 @@ ALLOWED_BLOCKING = {
     ("novacron/vm/networks/kernel/dnsmasq.py", "subprocess.Popen"): IN_THE_SERVICE,
     ("novacron/vm/networks/kernel/dnsmasq.py", "time.sleep"): IN_THE_SERVICE,
     ("novacron/vm/networks/kernel/packet_trace.py", "subprocess.Popen"): IN_THE_SERVICE,
-    ("novacron/cli/sites/protection.py", "time.sleep"): "a command without event loop",
     ("novacron/vm/backups/serving/files.py", "time.sleep"): "a process without event loop",
     ("novacron/vm/backups/serving/sftp.py", "subprocess.Popen"): "a process without event loop",
     ("novacron/vm/networks/own_service.py", "subprocess.run"): "a shell that returns at once",
@@ -104,6 +103,7 @@ ALLOWED_BLOCKING = {
     ): "a command has no event loop",
     ("novacron/cli/security/token.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/watch.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/sites/protection.py", "time.sleep"): "a command has no event loop",
 }
 
 
