@@ -20,6 +20,7 @@ from novacron.orchestration.sites.protection.sender import Sender
 from novacron.orchestration.sites.recovery import hearing, inspection, messages
 from novacron.orchestration.vms.component import Vms
 from novacron.units import MIB
+from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.sites.paired import site_nodes
 from tests.orchestration.sites.recovery.test_two_sites import (
     GRANTS,
@@ -164,8 +165,10 @@ async def test_a_promotion_maps_networks(tmp_path):
         request = {"all": True, "network_map": {"backend": "dr-backend"}}
         with patch.object(inspection, "_label", lambda vm: inspection.Label(name=vm.name, tags=())):
             assert "earlier release" in (await task(dr, PROMOTE, **request)).result["failed"][0]
-        tested = await task(dr, "site-copies/test", timeout_seconds=0.1, **request)
-        assert "did not answer" in tested.result["failed"][0]  # It boots, but has no guest.
+        no_tap = VmUnavailableError("these nodes create no tap devices")
+        with patch.object(host(dr).hypervisor, "start", side_effect=no_tap) as start:
+            await task(dr, "site-copies/test", **request)
+        assert [nic.kind for nic in start.call_args.args[0].nics] == ["private"]
         await main.stop()
         await until(lambda: not dr.reaches("main"))
         await done(dr, PROMOTE, **request)
@@ -191,7 +194,7 @@ async def test_a_promotion_maps_pools_and_tells_of_missing_space(tmp_path, caplo
         with with_free(3 * MIB // 2):
             plan = await done(dr, PROMOTE, all=True, dry_run=True)
         [note] = [note for vm in plan["vms"] for note in vm["notes"]]
-        assert "need about 1.0 MiB in pool local" in note
+        assert "need about 1 MiB in pool local" in note
         with with_free(0):
             await done(dr, PROMOTE, vms=["web"])
             await dr.real[Vms].services.overlays.merge_later(vm_of(dr, "web"), ())
