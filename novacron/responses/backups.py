@@ -99,6 +99,15 @@ class CheckedBackupTarget(BackupTarget):
     backups: Annotated[int | None, "How many it holds, of any VM; null if unreachable."]
 
 
+class ScheduledVmAtSite(TypedDict):
+    """A VM that this site's schedules cannot back up, because it has gone to another site."""
+
+    id: Annotated[str, "The VM's id."]
+    name: Annotated[str, "The name that it had here."]
+    site: Annotated[str, "The site that it went to."]
+    schedules: Annotated[list[str], "The schedules that cover it again when it returns."]
+
+
 class BackupOverview(TypedDict):
     """Whether everything is backed up."""
 
@@ -111,6 +120,7 @@ class BackupOverview(TypedDict):
     problems: Annotated[list[str], "Those of targets and nodes."]
     backups: list[VmBackup]
     """With `source`: its backups and those of VMs that it was restored from, oldest first."""
+    away: NotRequired[Annotated[list[ScheduledVmAtSite], "They do not count for `ok`."]]
 
 
 class BackupSchedule(TypedDict):

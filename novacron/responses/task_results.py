@@ -203,6 +203,7 @@ class RestoreAllResult(TaskNotes, total=False):
     restored: Required[list[str]]
     existing: Required[list[str]]
     left_out: list[str]
+    away: list[str]
     networks: list[str]
     schedules: list[str]
     notes: list[str]

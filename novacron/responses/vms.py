@@ -194,6 +194,8 @@ class Vm(OtherSettings, VmSummary):
     """Why the guest reaches the host's loopback although it should not."""
     confinement_warning: NotRequired[str]
     """Why the running QEMU is less confined than a new one, and what to do; or empty."""
+    notes: NotRequired[list[str]]
+    """Only in the response to a move to another project: what does not follow the VM."""
 
 
 class CloudInit(TypedDict):

@@ -41,7 +41,7 @@ class BackupOperations(Group):
     ) -> responses.BackupOverview:
         """Show each VM's last good backup and last verification, the VMs that no schedule covers, and
         each target's free space. Every call lists the targets, and waits up to 22 s for each."""
-        return await (await self._use(Backups)).overview.read(request)
+        return await (await self._use(Backups)).overview.read(request, caller.scope)
 
     @operation("backup.list", f"GET {_TARGET}/backups", action="backup.read")
     @members("source:backup target", shows="backups")
@@ -49,7 +49,7 @@ class BackupOperations(Group):
         self, caller: Caller, request: requests.ListBackups
     ) -> responses.VmBackupList:
         """List the backups in a target, including those of deleted VMs and of other clusters."""
-        return await (await self._use(Backups)).targets.list_backups(request)
+        return await (await self._use(Backups)).targets.list_backups(request, caller.scope.usable)
 
     @operation("backup.create", "POST /vms/{vm}/backups")
     @members("vm:vm target full")
@@ -67,8 +67,9 @@ class BackupOperations(Group):
     ) -> responses.TaskStarted:
         """Create a new VM from a backup, stopped unless `live`. Refused if a VM has its name. The
         task's result says in `before_start` what the VM lacks on this host."""
+        restores = (await self._use(Backups)).restores
         return self._task_response(
-            await (await self._use(Backups)).restores.restore(request, str(caller))
+            await restores.restore(request, str(caller), caller.scope.usable)
         )
 
     @operation("backup.replace", "POST /vms/{vm}/backups/restore")
@@ -78,25 +79,24 @@ class BackupOperations(Group):
     ) -> responses.TaskStarted:
         """Replace a VM's disks with those of a backup, and restart it if it runs. Its settings stay,
         and its disks go to the trash; see the result's `trash`."""
-        return self._task_response(
-            await (await self._use(Backups)).disks.replace(request, str(caller))
-        )
+        disks = (await self._use(Backups)).disks
+        return self._task_response(await disks.replace(request, str(caller), caller.scope.usable))
 
     @operation("backup.verify", f"POST {_TARGET}/verify")
     @members("source:one-backup pool:pool boot:closed target at timeout_seconds")
     async def verify(self, caller: Caller, request: requests.VerifyBackup) -> responses.TaskStarted:
         """Read and check a backup or a whole target, or boot a backup in a throw-away VM."""
+        verification = (await self._use(Backups)).verification
         return self._task_response(
-            await (await self._use(Backups)).verification.verify(request, str(caller))
+            await verification.verify(request, str(caller), caller.scope.usable)
         )
 
     @operation("backup.attach", "POST /vms/{vm}/attached-backup")
     @members("vm:vm source:backup target at disk")
     async def attach(self, caller: Caller, request: requests.AttachBackup) -> responses.TaskStarted:
         """Attach a backup's disk read-only to a running VM, until it is detached or the VM stops."""
-        return self._task_response(
-            await (await self._use(Backups)).disks.attach(request, str(caller))
-        )
+        disks = (await self._use(Backups)).disks
+        return self._task_response(await disks.attach(request, str(caller), caller.scope.usable))
 
     @operation("backup.detach", "DELETE /vms/{vm}/attached-backup")
     @members("vm:vm")
@@ -193,6 +193,6 @@ class BackupAdministration(Group):
     ) -> responses.TaskStarted:
         """Restore a cluster as its last backup saw it: each VM whose name is free, spread over the
         nodes, its guest networks, and its schedules, paused. The task's result has `vms`, `networks`,
-        `schedules`, `existing`, `left_out` and `notes`."""
+        `schedules`, `existing`, `left_out`, `away` and `notes`."""
         restores = (await self._use(Backups)).cluster_restores
         return self._task_response(await restores.restore_all(request, str(caller)))

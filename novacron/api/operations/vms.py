@@ -102,7 +102,16 @@ class VmOperations(Group):
     @members(_CHANGED_VM_FIELDS)
     async def edit(self, caller: Caller, request: EditVm) -> responses.Vm:
         """Update the given settings of a VM. `restart_needed` shows whether a restart is required."""
-        return await (await self._use(Scheduling)).scheduler.edit(request)
+        scheduler = (await self._use(Scheduling)).scheduler
+        if request.name is None:
+            return await scheduler.edit(request)
+        # Imported lazily to keep boot fast.
+        from novacron.orchestration.backups.schedule_notes import notes_on_move
+
+        before = self._host.inventory.find_vm(request.vm)
+        vm, cluster = await scheduler.edit(request), self._orchestration.context.cluster
+        notes = notes_on_move(cluster, before.id, before.name, vm["name"], vm.get("tags", ()))
+        return {**vm, "notes": notes} if notes else vm
 
     @operation("vm.delete", "DELETE /vms/{vm}")
     @members("vm:vm force trash")

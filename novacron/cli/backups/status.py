@@ -50,6 +50,11 @@ def as_text(status: responses.BackupOverview) -> str:
         uncovered = (vm for vm in vms if not vm["schedules"])
         if names := [vm["name"] for vm in uncovered if bool(vm["paused_schedules"]) == paused]:
             notes.append(f"{text} {', '.join(names)}")
+    notes += [
+        f"{vm['name']} has gone to site {vm['site']}, and gets no backups by "
+        f"{', '.join(vm['schedules'])}; see `novacron backup status` there"
+        for vm in status.get("away", ())
+    ]
     if vms:
         notes.append(f"VMs that are ok: {sum(vm['state'] == 'ok' for vm in vms)} of {len(vms)}")
     parts = [

@@ -197,7 +197,8 @@ def _format_edited(args: argparse.Namespace, vm: responses.Vm) -> str:
 
 
 def _format_renamed(args: argparse.Namespace, vm: responses.Vm) -> str:
-    return f"renamed {cell(args.name)} to {cell(vm['name'])}"
+    line = f"renamed {cell(args.name)} to {cell(vm['name'])}"
+    return "\n".join([line, *map(cell, vm.get("notes", ()))])
 
 
 def _format_released(args: argparse.Namespace, released: responses.ReleasedName) -> str:

@@ -107,7 +107,8 @@ class ClusterRestores:
         selection = await self._select(request, index, manifests)
         survey = await self._nodes.survey()
         present = await self._present(survey)
-        absent = restore_plan.missing(selection, present.vms)
+        away = restore_plan.at_other_sites(selection, present)
+        absent = [c for c in restore_plan.missing(selection, present.vms) if c.vm.id not in away]
         wanted = [one for one in absent if not (one.deleted and request.skip_deleted)]
         task.progress(f"reading the manifests of {format_count(len(wanted), 'VM')}")
         async with trio.open_nursery() as nursery:
@@ -175,6 +176,7 @@ class ClusterRestores:
             [*self._networks.nics.values()],
             {*self._library.schedules},
             {*self._library.targets},
+            self._library.away(),
         )
 
     async def _is_taken(self, name: str) -> bool:
@@ -342,6 +344,7 @@ def _result(
         "restored": [] if request.dry_run else sorted(one["name"] for one in vms),
         "existing": sorted(plan.existing),
         "left_out": sorted(plan.left_out),
+        "away": sorted(plan.away),
         "networks": outcome.networks,
         "schedules": outcome.schedules,
         "notes": outcome.notes,

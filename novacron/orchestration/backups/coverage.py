@@ -13,6 +13,7 @@ from novacron.orchestration.backups import core, findings
 from novacron.orchestration.backups.records import BackupStatus, Finding, Schedule, Target
 from novacron.orchestration.backups.schedules import OVERDUE_SECONDS, is_overdue
 from novacron.orchestration.backups.targets import backup_view
+from novacron.orchestration.identity.core import KnownVm
 from novacron.record import Record
 from novacron.vm.backups.index import Backup, Index, plausible
 
@@ -22,13 +23,6 @@ if TYPE_CHECKING:
 STATES: Final = ("damaged", "unknown", "failed", "no backup", "overdue", "unscheduled", "ok")
 """A VM has the first that applies."""
 VERIFICATION_OVERDUE_SECONDS: Final = 2 * 86400  # a node verifies one VM after the other
-
-
-class KnownVm(Record):
-    id: str
-    name: str
-    node: str
-    tags: Sequence[str]
 
 
 class Listing(Record):
@@ -90,7 +84,7 @@ def vm_view(
     return {
         "id": vm.id,
         "name": vm.name,
-        "node": vm.node,
+        "node": vm.node_name,
         "state": min(states, key=STATES.index),
         "schedules": [one.name for one in active],
         "paused_schedules": [one.name for one in covering if one.paused],

@@ -35,6 +35,7 @@ from novacron.vm.backups.manifest import ClusterOutline
 from novacron.vm.backups.writer import BackupWriter, bitmap_name
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
+from novacron.vm.storage.backup_chains import check_restored
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -82,6 +83,8 @@ class BackupCreation:
 
     async def _run(self, task: TaskContext, arguments: BackupTask) -> None:
         target = arguments.target
+        if vm := self._inventory.vms.get(arguments.vm):
+            check_restored(vm, f"cannot back up {vm.name}")  # A refusal, which raises no alert.
         task.progress(f"waiting for other backups to {target}")
         lock = self._locks.setdefault((arguments.vm, target), trio.Lock())
         try:
@@ -166,6 +169,7 @@ class BackupCreation:
             networks=[definition_of(one) for _, one in sorted(networks.items())],
             schedules=[one.model_dump(mode="json") for one in schedules.values()],
             target=target,
+            away=tuple(self._library.away()),
         )
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from novacron.files.stored import new_id
 from novacron.orchestration.backups.attachments import BackupAttachments
 from novacron.orchestration.backups.library import BackupLibrary
+from novacron.orchestration.backups.lineage import Projects
 from novacron.orchestration.backups.requests import AttachBackup, ReplaceFromBackup
 from novacron.orchestration.backups.restores import run_subtask
 from novacron.orchestration.backups.targets import backup_view
@@ -27,9 +28,9 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.parsing.project_names import with_project
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
-from novacron.tasks.references import pinned
 from novacron.vm.backups.reader import BackupReader, RestoredDisk
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import optional_devices, validate_devices, writable_disks
@@ -51,6 +52,7 @@ class ReplaceTask(TaskArguments):
     target: str
     source: str
     at: float | None
+    usable: Projects = frozenset()
 
 
 class AttachTask(ReplaceTask):
@@ -107,18 +109,22 @@ class BackupDisks:
         host.tasks.register(PlugTask, self._run_step)
         host.tasks.register_undo(DiscardRestored, self._discard)
 
-    async def replace(self, request: ReplaceFromBackup, caller: str) -> Task:
+    async def replace(
+        self, request: ReplaceFromBackup, caller: str, usable: Projects = frozenset()
+    ) -> Task:
         vm = self._inventory.find_vm(request.vm)
         check_unprotected(vm, f"replace the disks of {vm.name}")
         check_restored(vm, f"cannot replace the disks of {vm.name}")
-        return await self._enqueue(ReplaceTask, request, vm, caller)
+        return await self._enqueue(ReplaceTask, request, vm, caller, usable)
 
-    async def attach(self, request: AttachBackup, caller: str) -> Task:
+    async def attach(
+        self, request: AttachBackup, caller: str, usable: Projects = frozenset()
+    ) -> Task:
         vm = self._inventory.find_vm(request.vm)
         await attached_backup.check_detached(
             self._power.guest_of(vm), "cannot attach another backup"
         )
-        return await self._enqueue(AttachTask, request, vm, caller)
+        return await self._enqueue(AttachTask, request, vm, caller, usable)
 
     async def detach(self, reference: str, caller: str) -> Task:
         vm = self._inventory.find_vm(reference)
@@ -127,16 +133,22 @@ class BackupDisks:
         )
 
     async def _enqueue(
-        self, kind: type[ReplaceTask], request: ReplaceFromBackup, vm: Vm, caller: str
+        self,
+        kind: type[ReplaceTask],
+        request: ReplaceFromBackup,
+        vm: Vm,
+        caller: str,
+        usable: Projects,
     ) -> Task:
         target = await self._library.find_target(request.target)
-        resolved = {"vm": vm.id, "target": target.name, "source": request.source or pinned(vm.name)}
+        source = request.source or with_project(vm.name)
+        resolved = {"vm": vm.id, "target": target.name, "source": source, "usable": usable}
         arguments = kind.model_validate(request.model_dump() | resolved)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller)
 
     async def _open(self, task: TaskContext, arguments: ReplaceTask) -> tuple[BackupReader, Vm]:
         reader = await self._library.open_backup(
-            task, arguments.target, arguments.source, arguments.at
+            task, arguments.target, arguments.source, arguments.at, arguments.usable
         )
         return reader, self._inventory.find_vm(arguments.vm)
 

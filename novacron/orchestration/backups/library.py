@@ -9,6 +9,7 @@ from pathlib import Path
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.backups import core, lineage
 from novacron.orchestration.backups.holds import BackupHolds
+from novacron.orchestration.backups.lineage import Projects
 from novacron.orchestration.backups.records import (
     SCHEDULES,
     STATUS,
@@ -17,18 +18,21 @@ from novacron.orchestration.backups.records import (
     Schedule,
     Target,
 )
-from novacron.orchestration.catalog.records import VMS, VmRecord
+from novacron.orchestration.catalog.records import VmRecord
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.identity.census import away_vms, take_census
+from novacron.orchestration.identity.core import Census
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.projects.records import PROJECTS
+from novacron.parsing.project_names import project_of
 from novacron.security.access.scope import BACKUP_SUBJECT, TARGET_SUBJECT
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.references import as_name, may_be_id
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.locks import ResticNode
-from novacron.vm.backups.manifest import Lineage
+from novacron.vm.backups.manifest import Lineage, VmAtSite
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.restic import Restic
@@ -118,36 +122,48 @@ class BackupLibrary:
         is_id = may_be_id(source) and all(vm.name.lower() != source.lower() for vm in self.vms())
         return BACKUP_SUBJECT + source if is_id else ""
 
+    def census(
+        self, records: Mapping[str, VmRecord] | None = None, *, just_asked: bool = False
+    ) -> Census:
+        """See :func:`take_census`."""
+        own, others = self._neighbours.own, self._neighbours.cached()
+        return take_census(
+            self.cluster, own, self._inventory.vms, others, just_asked=just_asked, records=records
+        )
+
     def vms(self, fresh: Mapping[str, VmRecord] | None = None) -> list[Lineage]:
         """Return the cluster's VMs, also those of nodes that are down; this node's come first."""
-        records = self.cluster.view(VMS) if fresh is None else fresh
-        own_id = self._neighbours.own.id
-        names = {id: one.name for id, one in records.items() if one.node != own_id}
-        names |= {vm["id"]: vm["name"] for one in self._neighbours.cached() for vm in one.vms}
-        local = self._inventory.vms
-        return [
-            lineage.lineage_of(id, vm.name, vm.model_dump(include=lineage.LINEAGE_FIELDS))
-            for id, vm in local.items()
-        ] + [
-            lineage.lineage_of(id, name, records[id].spec if id in records else {})
-            for id, name in names.items()
-            if id not in local
-        ]
+        vms = self.census(fresh).vms.values()
+        return [Lineage(id=vm.id, name=vm.name, ancestors=dict(vm.ancestors)) for vm in vms]
 
-    def match(self, index: Index, source: str | None) -> lineage.Match:
+    def away(self) -> list[VmAtSite]:
+        """Return the VMs that have gone to a site that is still paired."""
+        vms = away_vms(self.cluster).values()
+        return [VmAtSite(id=vm.id, name=vm.name, site=vm.site) for vm in vms if vm.is_paired]
+
+    def match(
+        self, index: Index, source: str | None, usable: Projects = frozenset()
+    ) -> lineage.Match:
         """Return the backups that *source* means, or all. Those of namesakes are marked."""
         if source is None:
             return lineage.Match(lineage.with_namesakes_marked(index.backups, self.vms()))
-        return lineage.match(index.backups, source, self.vms(), self.cluster_id())
+        return lineage.match(index.backups, source, self.vms(), self.cluster_id(), usable)
 
     def choose(
-        self, index: Index, target: str, source: str, at: float | None, *, or_namesake: bool = False
+        self,
+        index: Index,
+        target: str,
+        source: str,
+        at: float | None,
+        usable: Projects,
+        *,
+        or_namesake: bool = False,
     ) -> Backup:
         """Return the last backup of *source* up to *at*. Raises VmNotFoundError.
 
         The name of an existing VM means only its own backups, unless it has none and *or_namesake*.
         """
-        own, namesakes = (core.up_to(some, at) for some in self.match(index, source))
+        own, namesakes = (core.up_to(some, at) for some in self.match(index, source, usable))
         if found := own or (namesakes if or_namesake else ()):
             return found[-1]
         limit = "" if at is None else time.strftime(" up to %F %T %Z", time.localtime(at))
@@ -158,14 +174,22 @@ class BackupLibrary:
                 why="the backups with that name are of another VM, which was deleted, renamed or is in another cluster",
                 remedy=f"to use the last of those all the same, give its id {namesakes[-1].id[:8]} in place of the name",
             )
+        vm = lineage.existing_vm(source, self.vms())
+        for backup in reversed(core.up_to(index.backups, at)):
+            if vm and lineage.is_usable(backup, usable) and lineage.is_claimed(backup, vm):
+                raise VmNotFoundError(
+                    what,
+                    why=f"by its own record it was restored or imported from {backup.vm_name}, whose backups belong to project {project_of(backup.vm_name)}",
+                    remedy=f"if it may have that data, give the id {backup.id[:8]} in place of the name",
+                )
         raise VmNotFoundError(what, remedy=f"see `novacron backup list --from {target}`")
 
     async def open_backup(
-        self, task: TaskContext, target: str, source: str, at: float | None
+        self, task: TaskContext, target: str, source: str, at: float | None, usable: Projects
     ) -> BackupReader:
         """Open the backup that :meth:`choose` returns. Raises VmError."""
         repository, index = await self.open(task, target)
-        backup = self.choose(index, target, source, at)
+        backup = self.choose(index, target, source, at, usable)
         return await BackupReader.open(repository, index, backup, byte_progress(task))
 
     def status(self, vm_id: str) -> BackupStatus:

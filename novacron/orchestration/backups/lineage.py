@@ -6,34 +6,34 @@ A name proves nothing: it may have been given anew, and clusters may share a tar
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Iterable, Sequence
 
 from novacron.orchestration.backups import core
+from novacron.orchestration.identity.core import FOREVER
 from novacron.parsing.project_names import project_of, short_name
 from novacron.record import Record
 from novacron.tasks.references import as_name, is_within
 from novacron.vm.backups.index import Backup
 from novacron.vm.backups.manifest import Lineage
 
-FOREVER: Final = float(2**36)
-LINEAGE_FIELDS: Final = {"ancestors", "instance_id"}
-
-
-def lineage_of(id: str, name: str, spec: Mapping[str, Any]) -> Lineage:
-    """*spec* has the :data:`LINEAGE_FIELDS` of the stored VM, as far as they are known."""
-    # An older release records no ancestors, but a VM that it restored has the original's instance id.
-    original = {spec["instance_id"]: FOREVER} if spec.get("instance_id") else {}
-    return Lineage(id=id, name=name, ancestors=spec.get("ancestors") or original)
+Projects = frozenset[str] | None
+"""The projects that a caller may use; None stands for all."""
 
 
 def is_own(backup: Backup, vm: Lineage) -> bool:
-    if project_of(backup.vm_name) != project_of(vm.name):
-        return backup.vm_id == vm.id  # An imported archive may claim any ancestors.
+    # First, because the outlines of release b6d326f0 list a VM from another site as its own ancestor.
+    if backup.vm_id == vm.id:
+        return True
+    # An imported archive may claim any ancestors.
+    return project_of(backup.vm_name) == project_of(vm.name) and is_claimed(backup, vm)
+
+
+def is_claimed(backup: Backup, vm: Lineage) -> bool:
+    """Return whether *backup* is of an ancestor of *vm*, and from before the two parted."""
     until = vm.ancestors.get(backup.vm_id, -math.inf)
     if until == FOREVER and backup.cluster:
         return False  # The older release's VM was restored before its original was upgraded.
-    return backup.vm_id == vm.id or backup.created_at <= until
+    return backup.created_at <= until
 
 
 def own_backups(backups: Iterable[Backup], vm: Lineage) -> list[Backup]:
@@ -60,16 +60,35 @@ class Match(Record):
     """Those of other VMs that had the name of the existing VM."""
 
 
-def match(backups: Sequence[Backup], source: str, vms: Sequence[Lineage], cluster: str) -> Match:
+def existing_vm(source: str, vms: Iterable[Lineage]) -> Lineage | None:
+    """Return the one of *vms* that has *source* as its name or whole id."""
+    name, id = as_name(source).lower(), short_name(source).lower()
+    within = (vm for vm in vms if is_within(source, vm.name))
+    return next((vm for vm in within if id == vm.id or name == vm.name.lower()), None)
+
+
+def is_usable(backup: Backup, usable: Projects) -> bool:
+    return usable is None or project_of(backup.vm_name) in usable
+
+
+def match(
+    backups: Sequence[Backup],
+    source: str,
+    vms: Sequence[Lineage],
+    cluster: str,
+    usable: Projects = frozenset(),
+) -> Match:
     """Return what *source* means in *cluster*, which has *vms*: a VM's name or id, or a backup's id.
 
-    A *source* with a project in front means only backups that were made in that project.
+    A *source* with a project in front means only backups that were made in that project, and those
+    that an existing VM has left in *usable* projects.
     """
-    vms = [vm for vm in vms if is_within(source, vm.name)]
-    backups = with_namesakes_marked((b for b in backups if is_within(source, b.vm_name)), vms)
-    source, id = as_name(source).lower(), short_name(source).lower()
-    named = [one for one in backups if one.vm_name.lower() == source]
-    if vm := next((vm for vm in vms if id == vm.id or source == vm.name.lower()), None):
+    vm = existing_vm(source, vms)
+    reached = (b for b in backups if is_within(source, b.vm_name) or (vm and is_usable(b, usable)))
+    backups = with_namesakes_marked(reached, (one for one in vms if is_within(source, one.name)))
+    name, id = as_name(source).lower(), short_name(source).lower()
+    named = [one for one in backups if one.vm_name.lower() == name]
+    if vm:
         return Match(own_backups(backups, vm), [one for one in named if not is_own(one, vm)])
     # A VM that was deleted here comes before another cluster's.
     named.sort(key=lambda one: bool(cluster) and one.cluster == cluster)

@@ -19,7 +19,7 @@ from novacron.orchestration.networks.ledger import listen_addresses_overlap, por
 from novacron.orchestration.networks.records import GuestNetwork, NicRecord
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.record import Record
-from novacron.vm.backups.manifest import Lineage, Manifest
+from novacron.vm.backups.manifest import Lineage, Manifest, VmAtSite
 from novacron.vm.errors import VmError
 from novacron.vm.spec import Nic, Publish, Vm
 
@@ -32,6 +32,7 @@ class Present(Record):
     nics: Sequence[NicRecord] = ()
     schedules: Collection[str] = ()
     targets: Collection[str] = ()
+    away: Sequence[VmAtSite] = ()
 
 
 class PlannedVm(Record):
@@ -43,6 +44,7 @@ class Plan(Record):
     vms: Sequence[PlannedVm]  # in the order of their restores
     existing: Sequence[str]
     left_out: Sequence[str]
+    away: Sequence[str]
     networks: Sequence[CreateNetwork]
     schedules: Sequence[Schedule]
     """They still name VMs by their former ids."""
@@ -55,13 +57,38 @@ def missing(selection: Selection, vms: Sequence[Lineage]) -> list[Choice]:
     return [one for one in selection.choices if not {one.vm.id, one.vm.name.lower()} & taken]
 
 
+def at_other_sites(selection: Selection, present: Present) -> dict[str, str]:
+    """Return by id why a missing VM is left out: it would run twice, or block another's way back."""
+
+    def by_id_and_name(vms: Sequence[VmAtSite]) -> dict[str, str]:
+        return {key: vm.site for vm in vms for key in (vm.id, vm.name.lower())}
+
+    now = by_id_and_name(present.away)
+    earlier = {seen.cluster: by_id_and_name(seen.outline.away) for seen in selection.clusters}
+    found = {}
+    for choice in missing(selection, present.vms):
+        id, name, then = choice.vm.id, choice.vm.name.lower(), earlier.get(choice.cluster, {})
+        if id in now:
+            found[id] = f"it has gone to site {now[id]}"
+        elif name in now:
+            found[id] = f"a VM of that name has gone to site {now[name]}"
+        elif choice.deleted and (site := then.get(id) or then.get(name)):
+            found[id] = f"site {site} had a VM of that name at the cluster's last backup"
+    return found
+
+
+def _is_restored_as(choice: Choice, vm: Lineage) -> bool:
+    # Under the name in the outline, which proves a move to another project since the backup.
+    return is_own(choice.backup._replace(vm_name=choice.vm.name), vm)
+
+
 def new_ids(selection: Selection, vms: Sequence[Lineage]) -> dict[str, str]:
     """Return the id of the one of *vms* that was restored for each former id."""
     by_name, alive = {vm.name.lower(): vm for vm in vms}, {vm.id for vm in vms}
     pairs = [
         (one.vm, vm.id)
         for one in selection.choices
-        if (vm := by_name.get(one.vm.name.lower())) and is_own(one.backup, vm)
+        if (vm := by_name.get(one.vm.name.lower())) and _is_restored_as(one, vm)
     ]
     chosen = {one.vm.id for one in selection.choices}
     found = {id: new for old, new in reversed(pairs) for id in old.ancestors if id not in chosen}
@@ -85,7 +112,14 @@ def plan(
     notes = [*selection.notes] + [
         f"another VM has the name {one.vm.name}; `novacron backup restore {one.backup.id[:8]} --name NEW` restores the former one"
         for one in existing
-        if (vm := by_name.get(one.vm.name.lower())) and not is_own(one.backup, vm)
+        if (vm := by_name.get(one.vm.name.lower())) and not _is_restored_as(one, vm)
+    ]
+    reasons = at_other_sites(selection, present)
+    away = [one for one in absent if one.vm.id in reasons]
+    absent = [one for one in absent if one.vm.id not in reasons]
+    notes += [
+        f"left out {one.vm.name}: {reasons[one.vm.id]}; `novacron backup restore {one.backup.id[:8]}` restores it all the same"
+        for one in away
     ]
     left_out = [one.vm.name for one in absent if one.deleted and skip_deleted]
     wanted = [
@@ -100,7 +134,8 @@ def plan(
     kept = [claims.keep(_as_last_seen(one, manifest.vm, notes)) for one, manifest in wanted]
     vms = [PlannedVm(one, claims.fill(vm)) for (one, _), vm in zip(wanted, kept, strict=True)]
     schedules = _paused_schedules(selection, present, target, notes)
-    return Plan(vms, [one.vm.name for one in existing], left_out, created, schedules, notes)
+    existing_names, away_names = ([one.vm.name for one in some] for some in (existing, away))
+    return Plan(vms, existing_names, left_out, away_names, created, schedules, notes)
 
 
 def _as_last_seen(choice: Choice, vm: Vm, notes: list[str]) -> Vm:

@@ -6,21 +6,30 @@ from typing import TYPE_CHECKING, Literal
 
 from novacron.files.stored import Stored, new_id
 from novacron.orchestration.backups.library import BackupLibrary, byte_progress
-from novacron.orchestration.backups.lineage import LINEAGE_FIELDS, is_own, lineage_of
+from novacron.orchestration.backups.lineage import Projects, existing_vm, is_own
 from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.network_definitions import create_command
 from novacron.orchestration.backups.requests import RestoreBackup
+from novacron.orchestration.backups.schedule_notes import notes_on_restore
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
+from novacron.orchestration.identity.core import ancestors_of
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.topology import NetworkTopology
-from novacron.parsing.project_names import SEPARATOR, in_project, name_beside, project_of
+from novacron.parsing.project_names import (
+    SEPARATOR,
+    in_project,
+    name_beside,
+    project_of,
+    with_project,
+)
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.references import as_name
 from novacron.vm.archive import UnpackedVm
 from novacron.vm.backups.index import Index
+from novacron.vm.backups.manifest import Lineage
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic
@@ -44,6 +53,7 @@ class RestoreTask(TaskArguments):
     id: str
     request: RestoreBackup
     changes: PlannedChanges | None = None
+    usable: Projects = frozenset()
 
 
 class BackupRestores:
@@ -66,7 +76,9 @@ class BackupRestores:
         self._networks = networks
         host.tasks.register(RestoreTask, self._run_restore, idle=True)
 
-    async def restore(self, request: RestoreBackup, caller: str) -> Task:
+    async def restore(
+        self, request: RestoreBackup, caller: str, usable: Projects = frozenset()
+    ) -> Task:
         await self._library.find_target(request.target)
         self._pools.get(request.pool or LOCAL)
         name = _new_name(request, as_name(request.source))
@@ -75,7 +87,7 @@ class BackupRestores:
             name = label
         else:
             await self._check_name_free(name)
-        arguments = RestoreTask(id=new_id(), request=request)
+        arguments = RestoreTask(id=new_id(), request=request, usable=usable)
         task = await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
         return await self._live.start_after(task) if request.live else task
 
@@ -96,9 +108,13 @@ class BackupRestores:
         repository, index = await self._library.open(task, request.target)
         # A copy overwrites nothing, and the result says whose backup it is.
         backup = self._library.choose(
-            index, request.target, request.source, request.at, or_namesake=True
+            index, request.target, request.source, request.at, arguments.usable, or_namesake=True
         )
         reader = await BackupReader.open(repository, index, backup, byte_progress(task))
+        if request.name and (original := existing_vm(request.source, self._library.vms())):
+            # The copy belongs beside the VM, which may have changed projects since the backup.
+            beside = with_project(name_beside(original.name, request.name))
+            request = request.model_copy(update={"name": beside})
         name = _new_name(request, (changes or reader.manifest.vm).name)
         await self._check_name_free(name)
         pool = self._imports.pool_choice(task, arguments.id, request.pool)
@@ -131,7 +147,8 @@ class BackupRestores:
         vm, cluster = reader.manifest.vm, reader.backup.cluster
         if cluster not in ("", self._library.cluster_id()):
             notes.append(f"the backup was made by another cluster, {cluster[:8]}")
-        restored = lineage_of(vm.id, vm.name, vm.model_dump(include=LINEAGE_FIELDS))
+        ancestors = ancestors_of(vm.id, vm.ancestors, vm.instance_id)
+        restored = Lineage(id=vm.id, name=vm.name, ancestors=ancestors)
         candidates = self._library.match(index, request.source).backups
         is_gone = all(
             one.name.lower() != as_name(request.source).lower() for one in self._library.vms()
@@ -140,7 +157,8 @@ class BackupRestores:
             notes.append(
                 f"several VMs had the name {vm.name}, and this is the one with the id {vm.id[:8]}; `novacron backup list {vm.name}` shows the backups of all"
             )
-        return notes
+        census, schedules = self._library.census(), self._library.schedules.values()
+        return notes + notes_on_restore(census, schedules, vm, _new_name(request, vm.name))
 
 
 def _new_name(request: RestoreBackup, former: str) -> str:

@@ -22,11 +22,13 @@ from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.controller import UNLIMITED, WHOLE, Controller
 from novacron.orchestration.drains.records import Drain
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.identity.census import away_vms
 from novacron.tasks.queue import ENDED, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import plausible
 from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.spec import Vm
+from novacron.vm.storage.backup_chains import restoring_disks
 
 POLL_INTERVAL_SECONDS = 5.0
 RETRY_SECONDS = 900.0
@@ -91,10 +93,12 @@ class ScheduleRunner:
             await self._stop_work(schedule.name)
             return
         name, blocked = schedule.name, {*self._running.values(), *self._retry_at}
-        due = [one for one in self._overdue(schedule) if (name, one[0].id) not in blocked]
+        # A live restore must end first. The VM stays overdue, so a copy that hangs is noticed.
+        ready = (vm for vm, _ in self._overdue(schedule) if not restoring_disks(vm))
+        due = [vm for vm in ready if (name, vm.id) not in blocked]
         free = MAX_PARALLEL_BACKUPS - sum(running == name for running, _ in self._running.values())
         # At random, so that VMs whose backups keep failing cannot starve the others.
-        for vm, _ in random.sample(due, min(free, len(due))):
+        for vm in random.sample(due, min(free, len(due))):
             await self._start_backup(schedule, vm)
         # Only now: a prune cannot run beside a backup.
         is_idle = not due and free == MAX_PARALLEL_BACKUPS
@@ -121,8 +125,10 @@ class ScheduleRunner:
         """Yield each local VM that lacks its backup, and since when. One run makes up for all."""
         now = time.time()
         latest = core.latest_run(schedule, now)
+        # What another site's takeover has left here is outdated, and must not be the last backup.
+        away = away_vms(self._library.cluster)
         for vm in self._inventory.vms.values():
-            is_here = vm.move is None or vm.move.state == "arrived"
+            is_here = vm.id not in away and (vm.move is None or vm.move.state == "arrived")
             if is_here and not schedule.paused and schedule.covers(vm.id, vm.name, vm.tags):
                 done = self._library.status(vm.id).done.get(schedule.name, 0.0)
                 # A clock that was once far ahead must not suspend the schedule.

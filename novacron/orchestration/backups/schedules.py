@@ -15,7 +15,9 @@ from novacron.orchestration.backups.records import SCHEDULES, Schedule, may_cove
 from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.identity.core import Census, Fate
 from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.parsing.project_names import project_of
 from novacron.system.time_zones import find_time_zone, host_time_zone
 from novacron.tasks.references import find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
@@ -42,9 +44,8 @@ class BackupSchedules:
 
     async def list(self) -> responses.BackupScheduleList:
         await self._library.cluster.load()
-        return {
-            "schedules": [self._view(one) for _, one in sorted(self._library.schedules.items())]
-        }
+        census, schedules = self._library.census(), sorted(self._library.schedules.items())
+        return {"schedules": [self._view(one, census) for _, one in schedules]}
 
     async def set(self, request: SetBackupSchedule) -> responses.BackupSchedule:
         """Create or replace a schedule. Raises VmError, or StateError without a quorum."""
@@ -70,7 +71,7 @@ class BackupSchedules:
         )
         collections = await self._library.cluster.start()
         saved = await collections.update(SCHEDULES, new.name, partial(_replacing, new))
-        return self._view(saved or new)
+        return self._view(saved or new, self._library.census())
 
     async def set_paused(self, name: str, paused: bool) -> responses.BackupSchedule:
         """Pause or resume a schedule. Raises VmNotFoundError, or StateError without a quorum."""
@@ -83,7 +84,7 @@ class BackupSchedules:
 
         saved = await (await self._library.cluster.start()).update(SCHEDULES, name.lower(), change)
         assert saved is not None
-        return self._view(saved)
+        return self._view(saved, self._library.census())
 
     async def delete(self, name: str) -> responses.Deleted:
         """Delete a schedule. Its backups stay, and no longer expire."""
@@ -95,13 +96,10 @@ class BackupSchedules:
         await (await self._library.cluster.start()).update(SCHEDULES, name.lower(), remove)
         return {"deleted": name.lower()}
 
-    def _vm_names(self) -> dict[str, str]:
-        names = {vm["id"]: vm["name"] for one in self._neighbours.cached() for vm in one.vms}
-        return names | {id: vm.name for id, vm in self._inventory.vms.items()}
-
     async def _find_vms(self, schedule: str, references: Sequence[str]) -> dict[str, str]:
         await self._neighbours.query_all()
-        vms = {id: (id, name) for id, name in self._vm_names().items() if may_cover(schedule, name)}
+        known = self._library.census(just_asked=True).vms.values()
+        vms = {vm.id: (vm.id, vm.name) for vm in known if may_cover(schedule, vm.name)}
         return dict(
             find(one, vms, lambda vm: vm[1], "VM", "novacron vm list") for one in references
         )
@@ -120,18 +118,21 @@ class BackupSchedules:
             schedule.target, findings.describe(failed, schedule.target) if failed else ""
         )
 
-    def _view(self, schedule: Schedule) -> responses.BackupSchedule:
-        names = {
-            id: name for id, name in self._vm_names().items() if may_cover(schedule.name, name)
+    def _view(self, schedule: Schedule, census: Census) -> responses.BackupSchedule:
+        reported = set(self._inventory.vms).union(*(n.vms.ids() for n in self._neighbours.cached()))
+        vms = {
+            id: vm
+            for id, vm in census.vms.items()
+            if id in reported and may_cover(schedule.name, vm.name)
         }
-        tags: dict[str, Sequence[str]] = {
-            vm["id"]: vm.get("tags", ()) for one in self._neighbours.cached() for vm in one.vms
+        named = schedule.vms or {}
+        absent = [census.fate(id, name) for id, name in named.items() if id not in vms]
+        unused = [tag for tag in schedule.tags if not any(tag in vm.tags for vm in vms.values())]
+        errors = {
+            vm.name: self._problem(schedule, id)
+            for id, vm in vms.items()
+            if schedule.covers(id, vm.name, vm.tags)
         }
-        tags |= {id: vm.tags for id, vm in self._inventory.vms.items()}
-        covered = {id: name for id, name in names.items() if schedule.covers(id, name, tags[id])}
-        covered |= schedule.vms or {}
-        unused = [tag for tag in schedule.tags if not any(tag in tags[id] for id in names)]
-        errors = {names[id]: self._problem(schedule, id) for id in covered.keys() & names.keys()}
         return {
             "name": schedule.name,
             "target": schedule.target,
@@ -147,12 +148,24 @@ class BackupSchedules:
             "paused": schedule.paused,
             "all": schedule.vms is None,
             "managed_by": schedule.managed_by,
-            "vms": sorted(names[id] for id in schedule.vms or () if id in names),
+            "vms": sorted(vms[id].name for id in named if id in vms),
             "next_run_at": core.next_run(schedule, time.time()),
             "problems": [f"{name}: {error}" for name, error in sorted(errors.items()) if error]
-            + [f"{covered[id]}: no node reports this VM" for id in covered if id not in names]
+            + [f"{fate.name}: {_why_absent(schedule, fate)}" for fate in absent]
             + [f"no VM has the tag {tag}" for tag in unused],
         }
+
+
+def _why_absent(schedule: Schedule, fate: Fate) -> str:
+    if fate.state == "away":
+        return f"it has gone to site {fate.site}, where this schedule does not run"
+    if fate.state == "deleted":
+        return "the cluster no longer has this VM"
+    if not may_cover(schedule.name, fate.name):
+        return f"it has moved to project {project_of(fate.name)}, which this schedule cannot cover"
+    if fate.state == "restored":
+        return "it was restored, and its node has not added it to this schedule yet"
+    return "no node reports this VM"
 
 
 def is_overdue(schedule: Schedule, covered_at: float, now: float) -> bool:

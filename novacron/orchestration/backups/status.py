@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -12,16 +12,18 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups import coverage
-from novacron.orchestration.backups.coverage import KnownVm, Listing
+from novacron.orchestration.backups.coverage import Listing
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.records import Target
 from novacron.orchestration.backups.requests import ReadBackupStatus
+from novacron.orchestration.backups.schedule_notes import active_schedules
 from novacron.orchestration.backups.targets import backup_view, responding
 from novacron.orchestration.backups.verification_log import VerificationLog
-from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.identity.core import Census, KnownVm
 from novacron.orchestration.nodes.neighbours import Neighbours
-from novacron.tasks.references import find
+from novacron.security.access.scope import EVERYTHING, ProjectScope
+from novacron.tasks.references import as_name, find
+from novacron.vm.errors import VmNotFoundError
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -36,24 +38,25 @@ class BackupOverview:
         self,
         library: BackupLibrary,
         log: VerificationLog,
-        inventory: Inventory,
         neighbours: Neighbours,
     ) -> None:
         self._library = library
         self._log = log
-        self._inventory = inventory
         self._neighbours = neighbours
         self._slots: dict[str, trio.CapacityLimiter] = defaultdict(
             partial(trio.CapacityLimiter, MAX_LISTINGS_PER_TARGET)
         )
 
-    async def read(self, request: ReadBackupStatus) -> responses.BackupOverview:
+    async def read(
+        self, request: ReadBackupStatus, scope: ProjectScope = EVERYTHING
+    ) -> responses.BackupOverview:
         """Raises VmNotFoundError for an unknown VM. A target's failure is part of the response."""
         await self._library.cluster.load()
         await self._neighbours.query_all(NODE_SECONDS)
-        vms = self._vms()
+        census = self._library.census(just_asked=True)
+        vms = census.vms
         if request.source is not None:
-            one = find(request.source, vms, lambda vm: vm.name, "VM", "novacron vm list")
+            one = _find_vm(census, request.source)
             vms = {one.id: one}
         listings = await self._list_targets()
         now, schedules = time.time(), self._library.schedules
@@ -77,25 +80,19 @@ class BackupOverview:
             "targets": [_target_view(one) for one in listings],
             "problems": problems,
             "backups": self._backups(listings, next(iter(vms))) if request.source else [],
+            "away": [] if request.source else self._away(census, scope),
         }
 
-    def _vms(self) -> Mapping[str, KnownVm]:
-        """The records name the VMs of nodes that are down, and a node's own word overrides them."""
-        own = self._neighbours.own
-        neighbours = self._neighbours.cached()
-        answering = {own.id, *(one.node.id for one in neighbours if one.state == "answers")}
-        vms = {
-            id: KnownVm(id, one.name, one.node_name, one.spec.get("tags", ()))
-            for id, one in self._library.cluster.view(VMS).items()
-            # Also one that is between two nodes, or that its node has lost.
-            if one.node not in answering or one.destination or one.missing
-        }
-        for one in sorted(neighbours, key=lambda one: one.state == "answers"):
-            for vm in one.vms:
-                if one.state == "answers" or vm["id"] not in vms:
-                    vms[vm["id"]] = KnownVm(vm["id"], vm["name"], one.node.name, vm.get("tags", ()))
-        local = self._inventory.vms
-        return vms | {id: KnownVm(id, vm.name, own.name, vm.tags) for id, vm in local.items()}
+    def _away(self, census: Census, scope: ProjectScope) -> list[responses.ScheduledVmAtSite]:
+        views: list[responses.ScheduledVmAtSite] = []
+        for vm in sorted(census.away.values(), key=lambda vm: vm.name.lower()):
+            if vm.is_paired and vm.former and scope.lists(vm.name):
+                tags = vm.former.get("tags", ())
+                if names := active_schedules(self._library.cluster, vm.id, vm.name, tags):
+                    views.append(
+                        {"id": vm.id, "name": vm.name, "site": vm.site, "schedules": names}
+                    )
+        return views
 
     def _doubts(self) -> list[str]:
         """Say why the list of VMs, or what is recorded about them, may be incomplete."""
@@ -152,6 +149,17 @@ class BackupOverview:
             for backup in self._library.match(one.listed, vm_id).backups
         ]
         return sorted(views, key=lambda one: one["created_at"])
+
+
+def _find_vm(census: Census, source: str) -> KnownVm:
+    try:
+        return find(source, census.vms, lambda vm: vm.name, "VM", "novacron vm list")
+    except VmNotFoundError as exc:
+        for vm in census.away.values():
+            if vm.is_paired and vm.former and vm.name.lower() == as_name(source).lower():
+                why, remedy = f"it has gone to site {vm.site}", "run the command at that site"
+                raise VmNotFoundError(exc.what, why=why, remedy=remedy) from exc
+        raise
 
 
 def _target_view(listing: Listing) -> responses.CheckedBackupTarget:

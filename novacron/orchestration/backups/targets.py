@@ -10,6 +10,7 @@ import trio
 
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.library import BackupLibrary
+from novacron.orchestration.backups.lineage import Projects
 from novacron.orchestration.backups.records import SCHEDULES, TARGETS, Target
 from novacron.orchestration.backups.requests import AddBackupTarget, ListBackups, OfBackup
 from novacron.orchestration.backups.target_secrets import seal_target
@@ -100,7 +101,9 @@ class BackupTargets:
         await collections.update(TARGETS, name, lambda _: None)
         return {"deleted": name}
 
-    async def list_backups(self, request: ListBackups) -> responses.VmBackupList:
+    async def list_backups(
+        self, request: ListBackups, usable: Projects = frozenset()
+    ) -> responses.VmBackupList:
         target = await self._library.find_target(request.target)
         repository = self._library.repository(target)
         cached = await repository.count_cached_snapshots()
@@ -116,7 +119,7 @@ class BackupTargets:
                 why=f"{repository.node} could fetch only a part of it in {RESPONSE_SECONDS:g} s",
                 remedy="try again: the listing resumes from the node's cache",
             ) from exc
-        found, namesakes = self._library.match(index, request.source)
+        found, namesakes = self._library.match(index, request.source, usable)
         views = (backup_view(target.name, one, whole=not index.missing_files(one)) for one in found)
         return {"backups": [*views], "namesakes": len(namesakes), "warnings": index.doubts()}
 

@@ -10,6 +10,7 @@ from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.library import BackupLibrary, byte_progress
+from novacron.orchestration.backups.lineage import Projects
 from novacron.orchestration.backups.requests import VerifyBackup
 from novacron.orchestration.backups.restores import choose_pool
 from novacron.orchestration.backups.targets import backup_view
@@ -41,6 +42,7 @@ class VerifyTask(TaskArguments):
     request: VerifyBackup
     schedule: str = ""  # with one, the request's source is a VM's id
     run_at: float = 0.0
+    usable: Projects = frozenset()
 
 
 class RemoveTrialVm(UndoStep):
@@ -66,11 +68,13 @@ class BackupVerification:
         host.tasks.register(VerifyTask, self._run, idle=True)
         host.tasks.register_undo(RemoveTrialVm, self._remove_vm, safe_later=True)
 
-    async def verify(self, request: VerifyBackup, caller: str) -> Task:
+    async def verify(
+        self, request: VerifyBackup, caller: str, usable: Projects = frozenset()
+    ) -> Task:
         target = await self._library.find_target(request.target)
         if request.source is None and (request.boot or request.at is not None):
             raise VmInvalidError("--boot and --at apply to one backup", remedy="name its VM")
-        arguments = VerifyTask(id=new_id(), request=request)
+        arguments = VerifyTask(id=new_id(), request=request, usable=usable)
         label = self._library.label_of_unknown(request.source, target.name)
         subject = label or as_name(request.source or target.name)
         return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
@@ -88,7 +92,9 @@ class BackupVerification:
         vm_id = request.source if arguments.schedule else ""
         try:
             repository, index = await self._library.open(task, target.name, vm_id)
-            backup = self._library.choose(index, target.name, request.source, request.at)
+            backup = self._library.choose(
+                index, target.name, request.source, request.at, arguments.usable
+            )
             # It may be that of a later backup, which an intact older one must not cover up.
             if index.unreadable and not core.with_id([backup], request.source):
                 raise repository.damaged(index.unreadable[0])

@@ -18,6 +18,7 @@ from novacron.orchestration.backups.removed_targets import RemovedTargets
 from novacron.orchestration.backups.restore_nodes import RestoreNodes
 from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
+from novacron.orchestration.backups.schedule_follower import ScheduleFollower
 from novacron.orchestration.backups.schedules import BackupSchedules
 from novacron.orchestration.backups.status import BackupOverview
 from novacron.orchestration.backups.target_secrets import TargetSecrets
@@ -61,8 +62,9 @@ class BackupServices(FeatureServices):
         self.target_secrets = TargetSecrets(context.cluster)
         self.removed_targets = RemovedTargets(host, context.cluster)
         log = VerificationLog(library, host.events)
-        self.overview = BackupOverview(library, log, host.inventory, nodes.neighbours)
+        self.overview = BackupOverview(library, log, nodes.neighbours)
         self.schedules = BackupSchedules(library, log, host.inventory, nodes.neighbours)
+        self.follower = ScheduleFollower(library, host.inventory, nodes.neighbours)
         self.runner = ScheduleRunner(library, log, host.inventory, host.tasks)
         self.verification_runner = VerificationRunner(library, log, host.inventory, host.tasks)
         self.creation = BackupCreation(
@@ -90,6 +92,7 @@ class BackupServices(FeatureServices):
             self.locks.controller,
             self.live_copies.controller,
             self.attachments.controller,
+            self.follower.controller,
             self.runner.controller,
             self.runner.result_controller,
             self.verification_runner.controller,

@@ -17,9 +17,16 @@ HARMLESS_TASKS: Final = frozenset(
     }
 )
 """These need no whole disk. A kind of task that is not listed, such as a new one, is refused."""
+_PURPOSES: Final = {
+    "backup.prepare": "back up {}",
+    "site.prepare": "copy {} to another site",
+    "vm.export.prepare": "export {}",
+}
+"""What the operator has asked for, by the kind of task that is only a step of it."""
 
 
 def check_task(task: Task, vm: Vm) -> None:
     """Raise VmConflictError if *task*, which holds *vm*, must wait for the end of its copy."""
     if task.kind not in HARMLESS_TASKS:
-        check_restored(vm, f"cannot run {task.kind.removesuffix('.prepare')} on {vm.name}")
+        purpose = _PURPOSES.get(task.kind, f"run {task.kind} on {{}}")
+        check_restored(vm, f"cannot {purpose.format(vm.name)}")

@@ -108,14 +108,30 @@ class Census:
             return Fate("restored", successor.name, successor)
         return Fate("away", away.name, site=away.site) if away else Fate("deleted", name)
 
-    def follow(self, names: Mapping[str, str]) -> dict[str, str]:
-        """Return a stored choice of VMs, names by id, after their renames and restores."""
-        fates = ((id, self.fate(id, name)) for id, name in names.items())
-        return {fate.vm.id if fate.vm else id: fate.name for id, fate in fates}
+    def follow(self, names: Mapping[str, str], node: str = "") -> dict[str, str]:
+        """Return the VMs to protect, names by id, after the renames and restores of *names*.
 
-    def descendants(self, id: str) -> Sequence[KnownVm]:
-        """Return the VMs that claim to be restored from *id*, in any project."""
-        return self._descendants.get(id, ())
+        With the id of a *node*, it follows only that node's VMs, which no other knows as well.
+        """
+        followed: dict[str, str] = {}
+        for id, name in names.items():
+            fate = self.fate(id, name)
+            # A backup from before an earlier restore gives no descendant of *id*, but a sibling.
+            # No record proves that, so it is reason enough to protect a VM, and for nothing else.
+            vm = self._stand_ins.get(name.lower()) if fate.state == "deleted" else fate.vm
+            if vm and node in ("", vm.node):
+                followed[vm.id] = vm.name
+            else:
+                followed.setdefault(id, name)
+            # The original may be on a lost node that had to release the name, and may yet return.
+            for copy in self._descendants.get(id, ()) if fate.state == "here" else ():
+                if copy.name.lower() == fate.name.lower() and node in ("", copy.node):
+                    followed[copy.id] = copy.name
+        return followed
+
+    @cached_property
+    def _stand_ins(self) -> Mapping[str, KnownVm]:
+        return {vm.name.lower(): vm for vm in self.vms.values() if vm.instance_id in vm.ancestors}
 
     @cached_property
     def _descendants(self) -> Mapping[str, Sequence[KnownVm]]:
@@ -127,7 +143,8 @@ class Census:
 
     def _successor(self, id: str, name: str) -> KnownVm | None:
         # Only within the project, because an imported archive may claim any ancestors.
-        heirs = [vm for vm in self.descendants(id) if project_of(vm.name) == project_of(name)]
+        descendants = self._descendants.get(id, ())
+        heirs = [vm for vm in descendants if project_of(vm.name) == project_of(name)]
         named = [vm for vm in heirs if vm.name.lower() == name.lower()]
         found = named or [vm for vm in heirs if vm.stands_in_for(id)]
         return found[0] if len(found) == 1 else None

@@ -24,6 +24,12 @@ class Lineage(Stored):
     ancestors: dict[str, float] = {}  # noqa: RUF012 - as in a VM's record
 
 
+class VmAtSite(Stored):
+    id: str
+    name: str
+    site: str
+
+
 class ClusterOutline(Stored):
     """The rest of the cluster at the time of a backup. The newest says what had been deleted."""
 
@@ -33,6 +39,8 @@ class ClusterOutline(Stored):
     schedules: list[dict[str, Any]]
     target: str
     """The name under which the schedules know the backup's target."""
+    away: tuple[VmAtSite, ...] = ()
+    """The VMs that are missing from :attr:`vms` because another site had them."""
 
 
 class Manifest(Stored):

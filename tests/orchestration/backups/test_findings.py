@@ -8,6 +8,7 @@ import pytest
 
 from novacron.orchestration.backups import coverage, findings
 from novacron.orchestration.backups.records import BackupStatus, Finding, Schedule, Target
+from novacron.orchestration.identity.core import KnownVm
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.location import Location
 
@@ -87,7 +88,7 @@ def state(backups, schedule=NIGHTLY, found=(), **status):
     ]
     target = Target(name="vault", location=Location(url="/mnt/vault", password="x"))
     listing = coverage.listing_of(target, Index(json.dumps(snapshots).encode()), None, [], NOW)
-    vm, recorded = coverage.KnownVm("1", "db", "a", ()), BackupStatus(**status)
+    vm, recorded = KnownVm("1", "db", (), "a", "a", {}), BackupStatus(**status)
     return coverage.vm_view(vm, {"n": schedule}, recorded, [(listing, found)], NOW)["state"]
 
 

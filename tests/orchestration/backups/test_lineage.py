@@ -1,6 +1,7 @@
 """Which backups a name or an id means."""
 
 from novacron.orchestration.backups import lineage
+from novacron.orchestration.identity.core import FOREVER, ancestors_of
 from novacron.vm.backups.index import Backup
 from novacron.vm.backups.manifest import Lineage
 from novacron.vm.spec import MAX_ANCESTORS, Vm
@@ -10,8 +11,8 @@ def backup(vm_id, name, at, cluster=""):
     return Backup(f"{vm_id}{at:08}", vm_id, name, at, {}, cluster=cluster)
 
 
-def times(source, backups, *vms, cluster=""):
-    found = lineage.match(backups, source, vms, cluster)
+def times(source, backups, *vms, cluster="", usable=frozenset()):
+    found = lineage.match(backups, source, vms, cluster, usable)
     return [[one.created_at for one in some] for some in found]
 
 
@@ -30,7 +31,7 @@ def test_an_ancestors_backups_are_its_heirs_only_until_the_restore():
 
 
 def test_a_vm_that_an_older_release_restored_is_known_by_its_instance_id():
-    restored = lineage.lineage_of("new", "db", {"instance_id": "old"})
+    restored = Lineage(id="new", name="db", ancestors=ancestors_of("new", {}, "old"))
     backups = [backup("old", "db", 1), backup("x", "db", 2), backup("old", "db", 3, "production")]
     assert times("db", backups, restored) == [[1], [2, 3]]
 
@@ -53,3 +54,17 @@ def test_a_vm_remembers_its_latest_ancestors():
     for number in range(1, 20):
         vm = vm.model_copy(update={"id": str(number), "ancestors": vm.ancestors_of_copy(number)})
     assert list(vm.ancestors) == [str(one) for one in range(19 - MAX_ANCESTORS, 19)]
+
+
+def test_a_vm_that_is_stored_as_its_own_ancestor_keeps_its_backups():
+    switched = Lineage(id="a", name="db", ancestors={"a": FOREVER})
+    backups = [backup("a", "db", 1, "main"), backup("a", "db", 2, "dr")]
+    assert times("db", backups, switched) == [[1, 2], []]
+
+
+def test_a_moved_vm_has_its_earlier_backups_for_those_who_may_use_their_project():
+    backups = [backup("a", "blog_db", 1), backup("x", "db", 2), backup("a", "shop_db", 3)]
+    moved = Lineage(id="a", name="shop_db", ancestors={"x": 2})
+    for usable, expected in ((None, [1, 3]), ({"blog", "shop"}, [1, 3]), ({"shop"}, [3])):
+        assert times("shop_db", backups, moved, usable=usable) == [expected, []]
+    assert times(f"shop_{backups[0].id}", backups, moved, usable=None) == [[], []]

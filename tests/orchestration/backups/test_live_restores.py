@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from novacron.api.operations import response_models
-from novacron.orchestration.backups import live_copies
+from novacron.orchestration.backups import live_copies, runner
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.backups.creation import BackupTask
 from novacron.orchestration.backups.holds import HOLDS
@@ -20,6 +20,7 @@ from novacron.orchestration.backups.requests import (
     RestoreBackup,
 )
 from novacron.orchestration.backups.runner import RetentionTask
+from novacron.orchestration.host import unfinished_disks
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
@@ -43,7 +44,8 @@ from tests.orchestration.backups.nodes import (
     migrate,
     restored,
 )
-from tests.orchestration.backups.test_runner import set_schedule
+from tests.orchestration.backups.test_runner import calendar as calendar
+from tests.orchestration.backups.test_runner import count, set_schedule
 from tests.orchestration.qemu_host import (
     MIB,
     create,
@@ -273,6 +275,31 @@ async def test_retention_on_another_node_spares_a_backup_until_it_is_copied(a, b
     copying.set()
     await copied(a)
     assert (await run(RetentionTask(schedule="nightly")))["deleted"] == [older]
+
+
+async def test_a_schedule_waits_for_the_copy_and_nothing_counts_as_failed(
+    a, copying, calendar, nursery
+):
+    await create(a, "original", start=False)
+    await back_up(a, "original")
+    request = LIVE.model_copy(update={"source": "original", "name": "db"})
+    await do(a, a.backups.restores.restore, request)
+    by_hand = await a.backups.creation.create(CreateBackup(vm="db", target="vault"), "test")
+    assert (await failure(a, by_hand))["what"] == "cannot back up db"
+    site_round = by_hand.model_copy(update={"kind": "site.prepare"})
+    with pytest.raises(VmConflictError, match="cannot copy db to another site"):
+        unfinished_disks.check_task(site_round, a.inventory.find_vm("db"))
+
+    await set_schedule(a, vms=["db"])
+    calendar.days, controller = 2, a.backups.runner.controller
+    runs = controller.status()["runs"]
+    nursery.start_soon(controller.run)
+    await until(lambda: controller.status()["runs"] > runs + 2)
+    assert sum(task["kind"] == "backup.create" for task in a.tasks.list()) == 2
+    assert (runner._failed.values, [*runner._overdue.values]) == ({}, [("db", "nightly")])
+    copying.set()
+    await until(lambda: count(a, "backup.expire"), "the scheduled backup")
+    assert (count(a, "backup.create"), count(a, "backup.create", "failed")) == (2, 1)
 
 
 async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):

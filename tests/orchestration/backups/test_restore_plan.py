@@ -8,11 +8,12 @@ from novacron.orchestration.backups import restore_plan
 from novacron.orchestration.backups.restore_placement import place
 from novacron.orchestration.backups.restore_plan import Present
 from novacron.orchestration.backups.restore_selection import LastSeen, select
+from novacron.orchestration.identity.core import FOREVER
 from novacron.orchestration.networks.records import NicRecord
 from novacron.placement.hosts import CPUS, MEMORY, Host, disk
 from novacron.units import GIB
 from novacron.vm.backups.index import Backup
-from novacron.vm.backups.manifest import ClusterOutline, Lineage, Manifest
+from novacron.vm.backups.manifest import ClusterOutline, Lineage, Manifest, VmAtSite
 from novacron.vm.spec import Disk, Nic, Publish, Vm
 
 BACKEND = {"name": "backend", "subnets": ["10.20.0.0/24"]}
@@ -41,10 +42,12 @@ class Target:
         empty = {"disks": {}, "media": {}, "state": {}}
         self.manifests[backup.id] = Manifest(vm=vm, networks=[*networks], **empty)
 
-    def has(self, *vms, cluster="aa", networks=(BACKEND,), schedules=()):
+    def has(self, *vms, cluster="aa", networks=(BACKEND,), schedules=(), away=()):
         """The latest backup saw these in the cluster."""
         vms = [Lineage(id=one, name=one) if isinstance(one, str) else one for one in vms]
-        outline = ClusterOutline(vms=vms, networks=networks, schedules=schedules, target="old-name")
+        outline = ClusterOutline(
+            vms=vms, networks=networks, schedules=schedules, target="old-name", away=away
+        )
         self.seen[cluster] = LastSeen(cluster, len(self.backups), outline)
 
     def select(self, only=""):
@@ -85,6 +88,46 @@ def test_living_vms_come_first_and_deleted_ones_can_be_left_out(target):
     assert [one.vm.autostart for one in target.plan().vms] == ["always", "always", "last"]
     plan = target.plan(skip_deleted=True)
     assert ([one.vm.name for one in plan.vms], plan.left_out) == (["db", "web"], ["trial"])
+
+
+def test_a_vm_that_an_outline_lists_as_its_own_ancestor_is_restored(target):
+    target.back_up("db")
+    target.has(Lineage(id="db", name="db", ancestors={"db": FOREVER}))
+    assert target.chosen(skip_deleted=True) == [("db", 1, False)]
+
+
+@pytest.mark.parametrize(("id", "name"), [("db", "renamed"), ("restored", "DB")])
+def test_a_vm_at_another_site_is_left_out_and_named(target, id, name):
+    away = [VmAtSite(id=id, name=name, site="dr")]
+    target.back_up("db")
+    target.back_up("web")
+    target.has("db", "web")
+    by_records = target.plan(away=away)
+    target.has("web", away=away)
+    for plan in (by_records, target.plan(), target.plan(skip_deleted=True)):
+        assert ([one.vm.name for one in plan.vms], plan.away, plan.left_out) == (
+            ["web"],
+            ["db"],
+            [],
+        )
+        assert "site dr" in plan.notes[0]
+
+
+def test_a_vm_returns_from_the_other_sites_backup_when_both_sites_are_lost(target):
+    target.back_up("db")
+    target.back_up("db", cluster="dr")
+    target.has("db", cluster="dr")
+    target.back_up("web")
+    target.has("web", away=[VmAtSite(id="db", name="db", site="dr")])
+    assert target.chosen() == [("web", 3, False), ("db", 2, False)]
+
+
+def test_a_vm_that_changed_projects_after_its_backup_is_recognised_once_restored(target):
+    target.back_up("db")
+    target.has(Lineage(id="db", name="shop_db"))
+    restored = [Lineage(id="new", name="shop_db", ancestors={"db": 1})]
+    assert restore_plan.new_ids(target.select(), restored) == {"db": "new"}
+    assert target.plan(vms=restored).notes == []
 
 
 def test_a_deleted_vm_takes_nothing_although_its_backup_is_newer(target):

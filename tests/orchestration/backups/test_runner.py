@@ -9,8 +9,10 @@ import trio
 from novacron.api.operations import response_models
 from novacron.orchestration.backups import core, creation, runner
 from novacron.orchestration.backups.records import SCHEDULES, STATUS, Schedule
-from novacron.orchestration.backups.requests import SetBackupSchedule
+from novacron.orchestration.backups.requests import RestoreBackup, SetBackupSchedule
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.drains.requests import DrainNode
+from novacron.orchestration.requests import DeleteVm, EditVm
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from tests.orchestration.backups.nodes import back_up, disks, listed, migrate, restored
@@ -92,6 +94,37 @@ async def test_a_schedule_by_tag_covers_the_vms_that_have_it_at_the_time(members
     await run_once(a)
     assert [one["vm"] for one in await listed(a)] == ["db"]
     assert (await a.backups.schedules.list())["schedules"][0]["problems"] == []
+
+
+async def test_a_schedule_follows_a_vm_that_is_restored_or_renamed_but_no_copy(a, b):
+    def named():
+        return a.context.cluster.view(SCHEDULES)["nightly"].vms
+
+    async def restore(parts, **more):
+        request = RestoreBackup(target="vault", source="db", **more)
+        return await do(parts, parts.backups.restores.restore, request)
+
+    async def delete(parts, id):
+        await do(parts, parts.vms.delete, DeleteVm(vm=id))
+        await until(lambda: all(id not in one.context.cluster.view(VMS) for one in (a, b)))
+
+    original = await create(a, "db", start=False)
+    await set_schedule(a, vms=["db"])
+    await back_up(a)
+    await delete(a, original.id)
+    assert (
+        "drill gets no backups by schedule nightly" in (await restore(a, name="drill"))["warning"]
+    )
+    [schedule] = (await a.backups.schedules.list())["schedules"]
+    assert schedule["problems"] == ["db: the cluster no longer has this VM"]
+
+    first = (await restore(b))["vm"]["id"]
+    await until(lambda: named() == {first: "db"})
+    await delete(b, first)
+    second = (await restore(a))["vm"]["id"]
+    await until(lambda: named() == {second: "db"})
+    await a.vms.edit(EditVm(vm="db", name="sql"))
+    await until(lambda: named() == {second: "sql"})
 
 
 async def test_a_failed_backup_is_shown_and_retried(a, calendar, tmp_path, nursery, caplog):

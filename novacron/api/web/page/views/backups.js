@@ -121,18 +121,20 @@ const VM_COLUMNS = [
   { title: "Schedules", minor: true, value: ({ vm }) => scheduleNames(vm) },
 ];
 
-function summary({ ok, vms }) {
+function summary({ ok, vms, away = [] }) {
   const troubled = vms.flatMap((vm) => vm.problems.map((text) => `${vm.name}: ${text}`));
   const more = (list) => (list.length > MAX_NAMED ? ` and ${list.length - MAX_NAMED} more` : "");
   const uncovered = (paused, text) => {
     const names = vms.filter((vm) => !vm.schedules.length && vm.paused_schedules.length > 0 === paused).map((vm) => shortName(vm.name));
     return names.length > 0 && warning(`${text} ${names.slice(0, MAX_NAMED).join(", ")}${more(names)}.`);
   };
+  const elsewhere = away.slice(0, MAX_NAMED).map((vm) => `${shortName(vm.name)} at site ${vm.site}`);
   return [
     troubled.slice(0, MAX_NAMED).map((text) => warning(text)),
     more(troubled) && warning(`…${more(troubled)}; see each VM's tab Backups.`),
     uncovered(false, "No schedule covers"),
     uncovered(true, "Only a paused schedule covers"),
+    away.length > 0 && warning(`No schedule of this site backs up ${elsewhere.join(", ")}${more(away)}.`),
     ok && vms.length > 0 && h("p", { class: "banner good" }, "Every VM is backed up."),
   ];
 }

@@ -1,0 +1,41 @@
+"""The backups of a VM that is switched between two sites of whole nodes."""
+
+import time
+
+import pytest
+
+from novacron.cli.backups.status import as_text
+from tests.orchestration.sites.recovery.test_two_sites import TINY, done, has_left, protect, sites
+from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+async def test_a_switched_vm_keeps_its_backups_and_its_former_site_leaves_it_alone(
+    tmp_path, monkeypatch
+):
+    isolate_restic(tmp_path, monkeypatch)
+    vault = {"location": str(quick_repository(tmp_path / "vault")), "password": PASSWORD}
+    async with sites(tmp_path) as ([main], [dr]):
+        for node in (main, dr):
+            await node.call("POST", "backup-targets", name="vault", **vault)
+        await done(main, "vms", name="db", tags=["prod"], start=False, **TINY)
+        at = time.strftime("%H:%M", time.localtime(time.time() + 12 * 3600))
+        await main.call("POST", "backup-schedules", name="n", target="vault", at=at, vms=["db"])
+        await done(main, "vms/db/backups", target="vault")
+        await protect(main, "db", every_seconds=3600)
+        await done(main, "sites/dr/switch", vms=["db"])
+        await until(lambda: has_left(main, "db"))
+
+        made = (await done(dr, "vms/db/backups", target="vault"))["backup"]
+        assert (await done(dr, "backup-targets/vault/verify", source="db"))["backup"] == made
+
+        status = await main.call("GET", "backup-status")
+        assert "db has gone to site dr, and gets no backups by n;" in as_text(status)
+        [schedule] = (await main.call("GET", "backup-schedules"))["schedules"]
+        assert "gone to site dr" in schedule["problems"][0]
+        result = await done(main, "backup-targets/vault/restore-all", skip_deleted=True)
+        assert (result["restored"], result["away"]) == ([], ["db"])
+        by_hand = await done(main, "backup-targets/vault/restore", source="db")
+        assert "site dr has a VM db" in by_hand["warning"]
