@@ -8,7 +8,7 @@ import { bytes, duration, exactSize, isCrash, parseList, sortByName } from "./fo
 import { checkbox, field, nameField, openForm, pair, readFormValues, select, sizeField, tagsField } from "./forms.js";
 import { newHardwareFields, osField } from "./hardware-forms.js";
 import { addressField, networkChoices } from "./network-forms.js";
-import { runRequest } from "./notices.js";
+import { openNotification, runRequest } from "./notices.js";
 import { allows, defaultPool, imageChoice, loadProjects, projectNames, projectOf, projectRecord, shortName, targetProject } from "./projects.js";
 import { quotaLeft } from "./quota.js";
 import { mapFields } from "./site-protection-forms.js";
@@ -194,9 +194,11 @@ export function editVm(vm) {
     loopback !== undefined && (loopback || allows(vm.project, "loopback")) && loopbackCheckbox(loopback),
     hasIso && checkbox("Eject the ISO", "eject"),
   ];
-  openForm(`Edit ${vm.name}`, "Save", fields, (request) => {
+  openForm(`Edit ${vm.name}`, "Save", fields, async (request) => {
     if (request.host_loopback === loopback) delete request.host_loopback;
-    return call("PATCH", vmPath(vm), request);
+    const edited = await call("PATCH", vmPath(vm), request);
+    if (edited.notes?.length) openNotification(`Move ${vm.name}`)("done", ...edited.notes.map((text) => warning(text)));
+    return edited;
   });
 }
 
