@@ -28,7 +28,7 @@ _crashed = Gauge(
 )
 _taken = Gauge(
     "novacron_vm_takeover_timestamp_seconds",
-    "When a VM last failed over from a lost node.",
+    "When this node took a VM over from a lost node.",
     ("vm",),
 )
 _exposed = Gauge(
@@ -98,8 +98,9 @@ class FaultMetrics:
                 _down.set(1, name)
             if id in self._power.crashed_at:
                 _crashed.set(self._power.crashed_at[id], name)
-            if taken := vm.last_takeover():
-                _taken.set(taken.at, name)
+            # Not one from before a migration: this node would raise the alert anew.
+            if vm.taken:
+                _taken.set(vm.taken.at, name)
             if self._fence.exposed(vm) or self._releases.why_exposed(vm):
                 _exposed.set(1, name)
             if replica := self._fence.replica(vm):
