@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -17,6 +16,7 @@ from novacron.orchestration.vms.component import Vms
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
+    from novacron.api.operations.node_vms import NodeVms
     from novacron.api.operations.remote_vms import EncodedVms
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.failover.requests import RecoverVm
@@ -51,8 +51,9 @@ class Cluster(Group):
         failover = await self._orchestration.feature(VmFailover).use_if_up()
         stranded = await failover.stranded.list(neighbours, projects) if failover else []
         # Imported lazily to keep boot fast.
-        from novacron.api.operations import remote_vms
+        from novacron.api.operations import node_vms, remote_vms
 
+        neighbours = await node_vms.without_deleted(self._orchestration.context.cluster, neighbours)
         # Listed last: a returning node may have dropped a VM during the queries.
         own = remote_vms.without_leftovers(vms.list(projects), neighbours)
         merge: Callable[..., Any] = remote_vms.list_remote_vms
@@ -153,9 +154,7 @@ class Cluster(Group):
             if one.state == "answers" and one.host is not None
         }
         network = self._services.network
-        listed = [*nodes.local_vms.list()]
-        for neighbour in neighbours.values():
-            listed += neighbour.vms
+        vms = await self._locate_vms([*neighbours.values()])
         doubtful = (await self._use(Fencing)).suspect_nodes()
         rows: list[responses.ClusterNode] = []
         for row in network.nodes() if network is not None else []:
@@ -165,8 +164,7 @@ class Cluster(Group):
             peer = neighbours.get(id)
             host = own if is_own else peer.host if peer else None
             status: responses.Status = "up" if is_own else peer.status if peer else "unknown"
-            reported = peer.vms if peer and host and host.sees else None
-            vms = nodes.local_vms.list() if is_own else reported
+            has_count = is_own or (peer and ((host and host.sees) or vms.has_any(id)))
             condition = own_condition if is_own else conditions.of_peer(id, peer)
             unreachable = status == "unknown"
             found: responses.ClusterNode = {
@@ -186,15 +184,9 @@ class Cluster(Group):
                 "status": status,
                 "why": "" if is_own else peer.why if peer else "the node has just joined",
                 "heard_at": peer.heard_at if peer else None,
-                "vms": None if vms is None else _count_running_and_all_vms(vms),
+                "vms": vms.count(id) if has_count else None,
                 "condition": condition,
-                "taken_vms": {
-                    vm["name"]: vm["node"]
-                    for vm in listed
-                    if unreachable
-                    and vm.get("taken_from") == row["name"]
-                    and vm["state"] != "unknown"
-                },
+                "taken_vms": vms.taken_from(peer) if peer and unreachable else {},
                 "in_doubt": unreachable and id in doubtful,
                 "seen_by": sorted(name for name, is_seen in others.items() if is_seen),
                 "not_seen_by": sorted(name for name, is_seen in others.items() if not is_seen),
@@ -202,6 +194,17 @@ class Cluster(Group):
             # The same row, in the released order of a peer's keys.
             rows.append(found if is_own else {**row, "condition": condition, **found})
         return {"nodes": rows, "condition": conditions.worst_of(rows)}
+
+    async def _locate_vms(self, asked: Sequence[Neighbour]) -> NodeVms:
+        # Imported lazily to keep boot fast.
+        from novacron.api.operations.node_vms import NodeVms, without_deleted
+        from novacron.orchestration.identity.census import take_census
+
+        context, nodes = self._orchestration.context, await self._use(Nodes)
+        neighbours = await without_deleted(context.cluster, asked)
+        local = self._host.inventory.vms
+        census = take_census(context.cluster, context.own, local, neighbours, just_asked=True)
+        return NodeVms(census, context.own.id, nodes.local_vms.list(), neighbours)
 
     @operation("node.remove", "DELETE /cluster/nodes/{node}")
     @closed()
@@ -248,8 +251,3 @@ def _peer_status_to_json(one: Neighbour) -> responses.NodeAnswer:
         "heard_at": one.heard_at,
         "version": one.host.version if one.host is not None else None,
     }
-
-
-def _count_running_and_all_vms(vms: Iterable[responses.VmSummary]) -> responses.CountedVms:
-    states = Counter(vm["state"] for vm in vms)
-    return {"running": states["running"], "all": states.total()}
