@@ -232,7 +232,7 @@ COMMANDS = [
         REVOKE,
         Command(
             "delete - Delete an empty project",
-            "Delete a project that has no VMs, networks, images or trash. All nodes must be up.",
+            "Delete a project that has no VMs, networks, images, trash, replicas or backup schedules.\nIts tokens and grants end, and what it shared is withdrawn. All nodes must be up.",
             {"novacron project delete shop": ""},
             Call("DELETE /projects/{name}", "deleted project {name}"),
             _PROJECT,

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 MAX_EVENTS = 2048
 
-Shows = Callable[[str, str, Mapping[str, object]], bool] | None
-"""Chooses a reader's events by their kind, name and data; None takes all."""
+Shows = Callable[[str, str, Mapping[str, object], float], bool] | None
+"""Chooses a reader's events by their kind, name, data and time; None takes all."""
 
 
 class Event(Record):
@@ -111,5 +111,5 @@ class Events:
             for event in newest
             if (kind is None or event.kind in kind.split(","))
             and (name is None or name.lower() in (event.name.lower(), event.subject))
-            and (shows is None or shows(event.kind, event.name, event.data))
+            and (shows is None or shows(event.kind, event.name, event.data, event.time))
         ][::-1]

@@ -10,7 +10,8 @@ from novacron.api.errors import UnauthenticatedError
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.projects.core import not_found_error
-from novacron.orchestration.projects.records import PROJECTS, Project
+from novacron.orchestration.projects.namesakes import history_start
+from novacron.orchestration.projects.records import DELETIONS, PROJECTS, Project
 from novacron.parsing.project_names import DEFAULT_PROJECT
 from novacron.security.access.resources import STAMP, projects_in, without_stamp
 from novacron.vm.errors import VmUnavailableError
@@ -37,6 +38,17 @@ class ProjectRecords:
     @property
     def known(self) -> Mapping[str, Project]:
         return self.cluster.view(PROJECTS)
+
+    def history_starts(self, names: Iterable[str]) -> frozenset[tuple[str, float]]:
+        """Return when the tasks and events of each of these projects begin."""
+        known, deletions = self.known, self.cluster.view(DELETIONS)
+        starts = {}
+        for name in names:
+            if name in known:
+                starts[name] = history_start(known[name], deletions.get(name))
+            elif name in deletions:  # A forwarded call may arrive before the new project's record.
+                starts[name] = deletions[name].at
+        return frozenset(starts.items())
 
     async def load(self) -> None:
         await self.cluster.load(READ_SECONDS)

@@ -45,5 +45,5 @@ class ProjectOperations(Group):
     @operation("project.delete", "DELETE /projects/{project}")
     @closed()
     async def delete(self, caller: Caller, request: requests.OfProject) -> responses.Deleted:
-        """Delete a project. Refused while it has VMs, networks, images or trash."""
+        """Delete a project. Refused while it has VMs, networks, images, trash, replicas or schedules."""
         return await (await self._use(Projects)).projects.delete(request.project)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
@@ -81,16 +83,13 @@ class SharedState(Group):
     ) -> responses.ClusterRestore:
         """Restore the records of an uploaded backup that are missing from the cluster state.
         Existing records are kept, no VM is started, and revocations stay in effect."""
-        from novacron.orchestration.networks.restored_networks import without_conflicts
-        from novacron.orchestration.sites.recovery.restored_records import without_outdated
-
         caller.target = f"{'dry-run' if request.dry_run else 'backup'}:{request.id}"
         backups = await self._state.backups()
         if not request.dry_run:
             await self._services.use_logins().accounts.delete_logins_without_rights()
         return await backups.restore(
             request.id,
-            lambda saved, live: without_conflicts(without_outdated(saved), live),
+            _restorable,
             dry_run=request.dry_run,
             with_tokens=request.with_tokens,
         )
@@ -106,3 +105,16 @@ class SharedState(Group):
                 remedy="run `novacron components` to see why",
             )
         return state
+
+
+def _restorable(
+    saved: Mapping[str, bytes], live: Mapping[str, bytes]
+) -> tuple[Mapping[str, bytes], list[str]]:
+    # Imported lazily to keep boot fast.
+    from novacron.orchestration.networks.restored_networks import without_conflicts
+    from novacron.orchestration.projects.namesakes import without_ended_rights
+    from novacron.orchestration.sites.recovery.restored_records import without_outdated
+
+    records, conflicts = without_conflicts(without_outdated(saved), live)
+    records, ended = without_ended_rights(records, live, time.time())
+    return records, conflicts + ended

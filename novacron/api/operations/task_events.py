@@ -50,7 +50,9 @@ class TaskEvents:
         if request.kind != "task" or caller.here or not _TASK_ID.fullmatch(id):
             return None
         local = orchestration.host.tasks.matching(id)
-        if not any(caller.scope.allows_task(one.kind, one.subject) for one in local):
+        if not any(
+            caller.scope.allows_task(one.kind, one.subject, one.created_at) for one in local
+        ):
             nodes = await orchestration.feature(Nodes).use()
             owner = await nodes.forwarder.owner_of_task(id, caller.principal)
             return None if owner is None else cls(orchestration, caller, id, owner)

@@ -95,6 +95,7 @@ class CallGuard(Group):
             others=frozenset(name for name in known if not scope.may_use(name))
             if sees_default
             else frozenset(),
+            history_starts=self._records.history_starts(scope.usable or ()),
         )
 
     async def resolve_here(self, request: Request) -> Request:
@@ -107,7 +108,11 @@ class CallGuard(Group):
         scope, reference = self._caller.scope, str(value)
         if kind == "task":
             tasks = self._host.tasks.matching(reference)
-            ids = {one.id: one.id for one in tasks if scope.allows_task(one.kind, one.subject)}
+            ids = {
+                one.id: one.id
+                for one in tasks
+                if scope.allows_task(one.kind, one.subject, one.created_at)
+            }
             return find(reference, ids, lambda _: "", "task", "novacron task list")
         if kind == "entry":
             entries = (await self._use(Vms)).trash_store.entries()

@@ -67,12 +67,18 @@ def _vms(response: Json, scope: ProjectScope) -> Json:
 
 
 def _tasks(response: Json, scope: ProjectScope) -> Json:
-    shown = _only(response, "tasks elsewhere", lambda t: scope.lists_task(t["kind"], t["subject"]))
+    shown = _only(
+        response,
+        "tasks elsewhere",
+        lambda t: scope.lists_task(t["kind"], t["subject"], t["created_at"]),
+    )
     return without_other_projects(shown, scope)
 
 
 def _events(response: Json, scope: ProjectScope) -> Json:
-    return _only(response, "events", lambda e: scope.lists_event(e["kind"], e["name"], e["data"]))
+    return _only(
+        response, "events", lambda e: scope.lists_event(e["kind"], e["name"], e["data"], e["time"])
+    )
 
 
 def _trash(response: Json, scope: ProjectScope) -> Json:

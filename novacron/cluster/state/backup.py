@@ -68,6 +68,7 @@ _UNFINISHED_KEY: Final = f"{CLUSTER_PREFIX}unfinished-restore"
 _VMS: Final = f"{PREFIX}vms/"
 _RESTORABLE_TRUST_PREFIXES: Final = (
     f"{VOTERS_ONLY_PREFIX}certificates/",
+    f"{VOTERS_ONLY_PREFIX}project-deletions/",
     f"{VOTERS_ONLY_PREFIX}projects/",
     f"{VOTERS_ONLY_PREFIX}revocations/",
 )

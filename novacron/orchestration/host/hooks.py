@@ -294,6 +294,7 @@ class Hooks:
         self.replication: Hook[ReplicationRounds] = Hook()
         # backups
         self.live_restores: Hook[LiveRestores] = Hook()
+        self.schedule_names: Callable[[], Sequence[str]] = tuple
         # failover
         self.takeovers: Hook[Takeover] = Hook()
         # site_protection: by a node's id, and by a project's name

@@ -17,10 +17,13 @@ from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.projects.contents import ProjectContents
 from novacron.orchestration.projects.core import NOTHING, Use, not_found_error
 from novacron.orchestration.projects.ledger import BRIEF_SECONDS
+from novacron.orchestration.projects.namesakes import without_shares
 from novacron.orchestration.projects.records import (
+    DELETIONS,
     PROJECTS,
     RESERVATIONS,
     TRASH_KEY,
+    Deletion,
     Project,
     all_projects,
     or_default,
@@ -110,6 +113,7 @@ class ProjectAdministration:
             raise VmConflictError(
                 what, why=f"a cluster can have {MAX_PROJECTS} projects", remedy="delete one first"
             )
+        await _withdraw_shares(collections, name)
         await collections.update(PROJECTS, name, unless_taken)
 
     async def edit(self, request: EditProject) -> responses.Project:
@@ -145,17 +149,22 @@ class ProjectAdministration:
             # Whatever is added after the nodes have answered changes this revision.
             _, revision = await collections.read(RESERVATIONS, name)
             found = await self._contents.find(name, what)
-            if found.keys() - {"VMs"}:
+            if found.keys() - {"VMs", "replicas of"}:
                 break
+            deletion = DELETIONS.put(name, Deletion(at=max(time.time(), record.created_at)))
             if not found and await collections.commit(
                 [PROJECTS.expect(name, project_revision), RESERVATIONS.expect(name, revision)],
-                [PROJECTS.delete(name), RESERVATIONS.delete(name)],
+                [PROJECTS.delete(name), RESERVATIONS.delete(name), deletion],
             ):
+                with contextlib.suppress(StateError):  # Creating a namesake does it too.
+                    await _withdraw_shares(collections, name)
                 return {"deleted": name}
         if not found:
             raise StateUnavailableError(what, why="the project keeps changing", remedy="try again")
         left = "; ".join(f"{kind} {listed(names)}" for kind, names in found.items())
         remedy = "delete those first; `novacron trash purge` empties the trash"
+        if "replicas of" in found and "VMs" not in found:
+            remedy += ", `replica delete` removes a replica"
         if any("site" in kind for kind in found):
             remedy += ", `site unprotect` removes a protection, and `site edit --projects` a grant"
         raise VmConflictError(what, why=f"the project is not empty: {left}", remedy=remedy)
@@ -253,6 +262,18 @@ class ProjectAdministration:
             "images": [*project.images],
             "allows": [*project.allows],
         }
+
+
+async def _withdraw_shares(collections: Collections, owner: str) -> None:
+    """Unless the project *owner* exists, take its networks and images off the others' lists."""
+    projects = await collections.read_all(PROJECTS)
+    if owner in all_projects(projects):
+        return
+    for name, project in projects.items():
+        if without_shares(project, {owner}) != project:
+            await collections.update(
+                PROJECTS, name, lambda old: old and without_shares(old, {owner})
+            )
 
 
 def _is_older(node: Neighbour) -> bool:

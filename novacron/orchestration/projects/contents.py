@@ -14,6 +14,7 @@ from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, UnknownRequestError
 from novacron.orchestration.projects.ledger import Ledger
+from novacron.orchestration.vms.replica_index import ReplicaIndex
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.parsing.project_names import project_of
 from novacron.vm.errors import VmUnavailableError
@@ -35,7 +36,12 @@ CONTENTS: Final = PeerCall("project.contents", ContentsQuery, Contents)
 
 class ProjectContents:
     def __init__(
-        self, inventory: Inventory, context: NodeContext, trash: TrashStore, ledger: Ledger
+        self,
+        inventory: Inventory,
+        context: NodeContext,
+        trash: TrashStore,
+        replicas: ReplicaIndex,
+        ledger: Ledger,
     ) -> None:
         self._inventory = inventory
         self._own = context.own
@@ -43,6 +49,7 @@ class ProjectContents:
         self._cluster = context.cluster
         self._hooks = context.hooks
         self._trash = trash
+        self._replicas = replicas
         self._ledger = ledger
         CONTENTS.serve(context.peers, self._on_this_node)
 
@@ -69,7 +76,9 @@ class ProjectContents:
         networks = await (await self._cluster.start()).read_all(NETWORKS)
         await self._cluster.refresh()
         vms = [one.name for one in self._cluster.view(VMS).values()]
-        answers.append(_contents_of(project, {"VMs": vms, "networks": [*networks]}))
+        schedules = [*self._hooks.schedule_names()]
+        recorded = {"VMs": vms, "networks": [*networks], "backup schedules": schedules}
+        answers.append(_contents_of(project, recorded))
         found = dict(self._hooks.site_uses_of(project))
         for answer in answers:
             for kind, names in answer.names.items():
@@ -88,6 +97,7 @@ class ProjectContents:
             "VMs": [vm.name for vm in self._inventory.vms.values()],
             "images": [image.name for image in self._inventory.images.values()],
             "trash of": [one.vm.name for one in folders if one.vm is not None],
+            "replicas of": [one.machine.name for one in self._replicas.rounds()],
             "unreadable records of": [one.name for one in self._inventory.unreadable],
             "operations under way on": self._ledger.prepare_deletion(query.project),
         }

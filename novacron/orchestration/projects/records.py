@@ -46,6 +46,12 @@ class Project(SharedRecord):
     """Of :data:`HostAccess`. A later release may add more, which must not hide the project."""
 
 
+class Deletion(SharedRecord):
+    """The end of the last project of a name, which no restore of the cluster state undoes."""
+
+    at: float
+
+
 class Reservation(SharedRecord):
     """What a VM, image or network takes of its project while its own record does not say so."""
 
@@ -70,6 +76,8 @@ TRASH_KEY: Final = "trash:"
 
 # Only voters may write it, because it says what members may do.
 PROJECTS: Final = Collection("projects", Project, voters_only=True)
+"""By name."""
+DELETIONS: Final = Collection("project-deletions", Deletion, voters_only=True)
 """By name."""
 RESERVATIONS: Final = Collection("project-reservations", Reservations)
 """By project."""

@@ -25,7 +25,9 @@ class ProjectServices(FeatureServices):
         cluster = self._cluster = context.cluster
         usage = self.project_usage = Usage(host.inventory, cluster)
         ledger = self._ledger = Ledger(host, context, usage, vms.trash_store)
-        contents = ProjectContents(host.inventory, context, vms.trash_store, ledger)
+        contents = ProjectContents(
+            host.inventory, context, vms.trash_store, vms.replica_index, ledger
+        )
         self.projects = ProjectAdministration(
             cluster, host.pools, nodes.neighbours, usage, contents, host.inventory
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -46,6 +47,8 @@ class ProjectScope(Record):
     pools: frozenset[str] | None = None
     others: frozenset[str] = frozenset()
     """The projects that are not usable, for a caller who may use ``default``."""
+    history_starts: frozenset[tuple[str, float]] = frozenset()
+    """For a member's projects, the time before which tasks and events are a deleted namesake's."""
 
     @classmethod
     def of(cls, principal: Principal) -> ProjectScope:
@@ -73,13 +76,19 @@ class ProjectScope(Record):
         """Return whether this call's lists show the VM, image or network with this full name."""
         return self.listed is None or project_of(name) in self.listed
 
-    def allows_task(self, kind: str, subject: str) -> bool:
+    def allows_task(self, kind: str, subject: str, at: float = math.inf) -> bool:
         project = _project_of_task(kind, subject)
-        return not self.is_member if project is None else self.may_use(project)
+        if project is None:
+            return not self.is_member
+        return self.may_use(project) and not self._predates(project, at)
 
-    def lists_task(self, kind: str, subject: str) -> bool:
+    def _predates(self, project: str, at: float) -> bool:
+        return any(name == project and at < start for name, start in self.history_starts)
+
+    def lists_task(self, kind: str, subject: str, at: float = math.inf) -> bool:
         project = _project_of_task(kind, subject) or DEFAULT_PROJECT
-        return self.allows_task(kind, subject) and (self.listed is None or project in self.listed)
+        is_listed = self.listed is None or project in self.listed
+        return is_listed and self.allows_task(kind, subject, at)
 
     def allows_trash(self, vm_name: str | None, reason: str) -> bool:
         """Orphaned files may be those of any project, also if they were given a VM's name."""
@@ -88,14 +97,16 @@ class ProjectScope(Record):
         return self.allows(vm_name)
 
     @property
-    def events(self) -> Callable[[str, str, Mapping[str, object]], bool] | None:
+    def events(self) -> Callable[[str, str, Mapping[str, object], float], bool] | None:
         """:meth:`lists_event`, or None for all: readers without a filter share their work."""
         return None if self.listed is None else self.lists_event
 
-    def lists_event(self, kind: str, name: str, data: Mapping[str, object]) -> bool:
+    def lists_event(self, kind: str, name: str, data: Mapping[str, object], at: float) -> bool:
         if kind == "node":
             return not self.is_member and self.allows(str(data.get("gateway_of", "")))
-        return self.lists_task(str(data.get("task")), name) if kind == "task" else self.lists(name)
+        if kind == "task":
+            return self.lists_task(str(data.get("task")), name, at)
+        return self.lists(name) and not self._predates(project_of(name), at)
 
 
 EVERYTHING: Final = ProjectScope()

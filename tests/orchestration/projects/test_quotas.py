@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from novacron import observe
+from novacron.orchestration.backups.records import SCHEDULES, Schedule
 from novacron.orchestration.backups.requests import (
     AddBackupTarget,
     ReplaceFromBackup,
@@ -30,6 +31,7 @@ from novacron.orchestration.storage.requests import (
     RestoreTrashEntry,
     TakeSnapshot,
 )
+from novacron.orchestration.vms.replica_index import Replica, Round
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.images.file_streams import Upload
@@ -294,6 +296,20 @@ async def test_only_an_empty_project_is_deleted(members, a, b, tmp_path):
     assert "project lab not found" in await refused(b, call, "vm.not_found")
     assert "not found" in await refused(
         a, add_network(members[0], "lab_net", "10.9.0.0/24"), "vm.not_found"
+    )
+
+
+async def test_a_schedule_or_a_leftover_replica_keeps_its_project(a, b):
+    await add_project(a, b)
+    collections = await a.context.cluster.start()
+    for name in ("nightly", "shop_nightly"):
+        schedule = Schedule(name=name, target="vault", vms={}, at="02:00", time_zone="UTC", since=0)
+        await collections.commit([], [SCHEDULES.put(name, schedule)])
+    vm = Vm(name="shop_db", memory_bytes=MIB)
+    round = Round(moment="1", at=1.0, node_name="c", machine=vm)
+    b.replica_index.by_vm[vm.id] = Replica(id=vm.id, owner="c", round=round)
+    assert await refused(a, a.projects.delete("shop"), "vm.conflict") == (
+        "the project is not empty: replicas of shop_db; backup schedules shop_nightly"
     )
 
 
