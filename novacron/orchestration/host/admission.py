@@ -166,6 +166,7 @@ class VmAdmission:
         if purpose is Purpose.START:
             await self._hooks.check_primary_site(vm)
         if purpose in _CHARGED and not trial:
+            await self.projects.check_images(vm, before, request.error_summary)
             await self.projects.check(vm, request.error_summary)
         for _, check in self._ordered_checks():
             await check(request)
@@ -196,6 +197,7 @@ class VmAdmission:
         await self._check_placement_rules(request)
         await self._check_pools_usable(request)
         _validate_spec(vm)
+        await self.projects.check_images(vm, trashed, request.error_summary)
         await self.projects.check(vm, request.error_summary, trashed)
 
     @contextlib.asynccontextmanager

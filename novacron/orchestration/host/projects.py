@@ -34,6 +34,11 @@ class ProjectGuard:
         if rules := await self._rules_for(vm.name, *(nic.network or "" for nic in vm.nics)):
             await rules.check_vm(vm, what, trashed)
 
+    async def check_images(self, vm: Vm, original: Vm | None, what: str) -> None:
+        """Check the images that *vm* brings along, if its *original* is in another project."""
+        if original is not None and project_of(original.name) != project_of(vm.name):
+            await (await self.rules()).check_move(vm, what)
+
     @contextlib.asynccontextmanager
     async def reserving(self, vm: Vm, what: str, trashed: Vm | None = None) -> AsyncIterator[None]:
         rules = await self._rules_for(vm.name)

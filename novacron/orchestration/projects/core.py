@@ -193,19 +193,28 @@ class Need(Record):
     access: HostAccess | None = None
     """Permits it, if the project allows this."""
     pool: str = ""
+    image: str = ""
     network: str = ""
-    """Permits it, if the project lists this."""
+    """Each of these three permits it, if the project lists it."""
     device: str = ""
     """Tells a further disk or NIC from one that the VM already has."""
 
     def is_met(self, project: Project) -> bool:
         if self.pool:
             return project.pools is None or self.pool in project.pools
+        if self.image:
+            return self.image in project.images
         return self.network in project.networks or self.access in project.allows
 
 
 def pool_need(pool: str, device: str = "") -> Need:
     return Need(f"the pool {pool}", pool=pool, device=device)
+
+
+def image_needs(project: str, images: Iterable[str]) -> list[Need]:
+    """Return what *project* needs for a VM with these *images*: nothing for its own."""
+    foreign = {name.lower() for name in images if project_of(name) != project}
+    return [Need(f"the image {name}", image=name) for name in sorted(foreign)]
 
 
 def needs_of(vm: Vm) -> Iterator[Need]:
@@ -262,6 +271,7 @@ def check_needs(name: str, project: Project, needs: Iterable[Need], what: str) -
         for option, old, new in (
             ("--pools", project.pools, wider.pools or ()),
             ("--networks", project.networks, wider.networks),
+            ("--images", project.images, wider.images),
             ("--allow", project.allows, wider.allows),
         )
         if new and new != old
@@ -284,6 +294,8 @@ def permitting(project: Project, needs: Iterable[Need]) -> Project:
             continue
         if need.pool:
             change = {"pools": (*(project.pools or ()), need.pool)}
+        elif need.image:
+            change = {"images": (*project.images, need.image)}
         elif need.network:
             change = {"networks": (*project.networks, need.network)}
         else:

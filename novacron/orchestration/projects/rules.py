@@ -12,7 +12,7 @@ import trio
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.hooks import UploadKind, UploadProgress
-from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.inventory import Inventory, images_of
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.projects.administration import ProjectAdministration
 from novacron.orchestration.projects.core import (
@@ -22,6 +22,7 @@ from novacron.orchestration.projects.core import (
     Use,
     check_needs,
     check_quota,
+    image_needs,
     needs_of,
     network_need,
     not_found_error,
@@ -67,6 +68,13 @@ class ProjectAdmission:
 
     async def check_vm(self, vm: Vm, what: str, trashed: Vm | None) -> None:
         await self._check(*await self._change_to(vm, what, trashed))
+
+    async def check_move(self, vm: Vm, what: str) -> None:
+        known = self._inventory.images
+        names = (known[id].name for id in images_of(vm) if id and id in known)
+        if needs := image_needs(project_of(vm.name), names):
+            # With the VM's other needs, so that one refusal names all that is missing.
+            await self._check(Claim(vm.id, vm.name, NOTHING, None, what), [*needs_of(vm), *needs])
 
     @contextlib.asynccontextmanager
     async def reserving_vm(self, vm: Vm, what: str, trashed: Vm | None) -> AsyncIterator[None]:

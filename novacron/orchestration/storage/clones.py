@@ -71,6 +71,9 @@ class Clones:
             snapshot = self._snapshots.find(original, request.snapshot)
         name = name_beside(original.name, request.name)
         clone = clone_record(vm_at_snapshot(original, snapshot) if snapshot else original, name)
+        await self._admission.projects.check_images(
+            clone, original, f"cannot clone {original.name}"
+        )
         await self._admission.admit(clone, Purpose.CLONE, runs=request.start)
         arguments = CreateClone(
             original=original.id,
@@ -94,6 +97,7 @@ class Clones:
         if snapshot is not None:
             source = vm_at_snapshot(source, snapshot)
         clone = clone_record(source, arguments.machine.name, arguments.machine.id)
+        await self._admission.projects.check_images(clone, source, f"cannot clone {source.name}")
         await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
         clone = await self._reservations.adopt(clone)
         async with self._admission.claiming(clone, Purpose.CLONE):
