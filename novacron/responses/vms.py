@@ -70,7 +70,7 @@ class VmSummary(ListedSettings):
     publish: Annotated[list[PublishedPortView], "Forwarded guest ports."]
     uptime_seconds: Annotated[float | None, "The VM's uptime; null unless it is running."]
     started_at: Annotated[float | None, "VM start, in epoch seconds; null unless running."]
-    pid: Annotated[int | None, "QEMU's process id; null unless the VM is running."]
+    pid: Annotated[int | None, "QEMU's process id; null unless running, and for members."]
     accelerator: Annotated[str | None, "VM accelerator: kvm or tcg; null unless running."]
     wanted: Annotated[Literal["running", "stopped"], "The VM's desired state."]
     restart_needed: NotRequired[Annotated[bool, "Whether changed settings need a VM restart."]]
@@ -148,7 +148,7 @@ class SnapshotView(TypedDict):
 
 
 class Sockets(TypedDict):
-    """Unix sockets of a running VM on this host."""
+    """Unix sockets of a running VM on this host; null for the members of projects."""
 
     monitor: Annotated[str | None, "A QMP monitor socket for the operator's own use."]
     screen: Annotated[str | None, "The VNC socket."]
@@ -188,7 +188,7 @@ class Vm(OtherSettings, VmSummary):
     initrd: Annotated[str | None, "Id of the initrd image."]
     possible_loss_seconds: NotRequired[float | None]
     """Age of the VM's replica: writes made in this time would be lost if the node failed."""
-    console_log: Annotated[str, "Path of the serial console log on this host."]
+    console_log: Annotated[str, "Path of the serial console log on this host; empty for members."]
     sockets: Sockets
     host_loopback_why: NotRequired[str]
     """Why the guest reaches the host's loopback although it should not."""

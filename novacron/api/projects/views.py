@@ -26,8 +26,9 @@ def _only(response: Json, keys: str, is_shown: Callable[[Any], object]) -> Json:
     return {**response, **{key: [*filter(is_shown, response[key])] for key in lists}}
 
 
-def _each(response: Json, key: str, change: Callable[[Json], Json]) -> Json:
-    return {**response, key: [*map(change, response[key])]}
+def _each(response: Json, keys: str, change: Callable[[Json], Json]) -> Json:
+    lists = (key for key in keys.split() if key in response)
+    return {**response, **{key: [*map(change, response[key])] for key in lists}}
 
 
 def _for_members(response: Json, scope: ProjectScope, **hidden: object) -> Json:
@@ -62,8 +63,28 @@ def without_other_projects(response: Json, scope: ProjectScope) -> Json:
     return {key: clean(one) for key, one in response.items()} if scope.others else response
 
 
+def _named(response: Json, scope: ProjectScope) -> Json:
+    """If *response* is a VM, hide from members its process and its files on the host."""
+    if not scope.is_member or "pid" not in response:
+        return response
+    sockets = dict.fromkeys(response.get("sockets", ()))
+    return _for_members(response, scope, pid=None, console_log="", sockets=sockets)
+
+
 def _vms(response: Json, scope: ProjectScope) -> Json:
-    return _only(response, "vms elsewhere", lambda vm: scope.lists(vm["name"]))
+    shown = _only(response, "vms elsewhere", lambda vm: scope.lists(vm["name"]))
+    return _each(shown, "vms elsewhere", lambda vm: _named(vm, scope))
+
+
+def _with_filtered_result(task: Json, scope: ProjectScope) -> Json:
+    result = task.get("result") or {}
+    if not isinstance(result.get("vm"), Mapping):
+        return task
+    return {**task, "result": {**result, "vm": _named(result["vm"], scope)}}
+
+
+def _task(task: Json, scope: ProjectScope) -> Json:
+    return without_other_projects(_with_filtered_result(task, scope), scope)
 
 
 def _tasks(response: Json, scope: ProjectScope) -> Json:
@@ -72,6 +93,7 @@ def _tasks(response: Json, scope: ProjectScope) -> Json:
         "tasks elsewhere",
         lambda t: scope.lists_task(t["kind"], t["subject"], t["created_at"]),
     )
+    shown = _each(shown, "tasks elsewhere", lambda task: _with_filtered_result(task, scope))
     return without_other_projects(shown, scope)
 
 
@@ -233,10 +255,10 @@ def _tokens(response: Json, scope: ProjectScope) -> Json:
 
 
 VIEWS: Final[Mapping[str, Callable[[Json, ProjectScope], Json] | None]] = {
-    "named": None,
+    "named": _named,
     "all": None,
     "vms": _vms,
-    "task": without_other_projects,
+    "task": _task,
     "tasks": _tasks,
     "events": _events,
     "trash": _trash,

@@ -37,6 +37,23 @@ def test_a_token_of_tenants_reads_about_the_node_without_other_projects() -> Non
     }
 
 
+def test_a_member_sees_neither_the_process_nor_the_paths_of_a_vm() -> None:
+    def responses(vm: dict) -> dict:
+        task = {"kind": "vm.create", "subject": "web", "created_at": 1.0, "result": {"vm": vm}}
+        return {
+            "named": vm,
+            "vms": {"vms": [vm], "elsewhere": [vm]},
+            "task": task,
+            "tasks": {"tasks": [task], "elsewhere": [task]},
+        }
+
+    vm = {"name": "web", "pid": 7, "console_log": "/log", "sockets": {"monitor": "/qmp"}}
+    hidden = {"name": "web", "pid": None, "console_log": "", "sockets": {"monitor": None}}
+    for view, response in responses(vm).items():
+        assert VIEWS[view](response, scope_of("project:default")) == responses(hidden)[view]
+        assert VIEWS[view](response, TENANT) == response
+
+
 def test_a_member_gets_only_the_alerts_about_their_vms() -> None:
     alerts = [{"labels": labels} for labels in ({"vm": "shop_web"}, {"vm": "web"}, {"pool": "a"})]
     response = {"alerts": alerts, "receivers": [{"target": "ops@example.org"}], "problems": []}

@@ -32,7 +32,7 @@ export async function moveDisk(vm, disk) {
   const others = (await poolChoices(vm)).filter(([name]) => name !== disk.pool);
   if (!others.length) throw new Error(`Cannot move ${disk.name}: ${vm.node} has no other storage pool.`);
   const fields = [
-    h("p", {}, `The disk is in pool ${disk.pool}. ${vm.pid ? "The VM keeps running. " : ""}Snapshots stay where they are.`),
+    h("p", {}, `The disk is in pool ${disk.pool}. ${vm.started_at ? "The VM keeps running. " : ""}Snapshots stay where they are.`),
     select("Destination pool", "pool", others),
   ];
   openForm(`Move ${disk.name}`, "Move", fields, (request) => post(`${diskPath(vm, disk)}/move`, request));

@@ -72,7 +72,7 @@ export function editHardware(vm) {
     pair(setting("Hyper-V features", "hyperv", SWITCH), setting("Clock", "clock", CLOCKS)),
     "vmgenid" in vm && pair(select("Generation ID", "vmgenid", SWITCH, vm.vmgenid ? "on" : "off", { parse: isOn }), uuidField({ value: vm.uuid, blank: "" })),
     "nic_queues" in vm && queuesField({ value: vm.nic_queues || "", blank: 0 }),
-    vm.pid
+    vm.started_at
       ? h("p", {}, "Stop the VM to change disk buses and NIC models.")
       : [
           disks.map((disk) => select(`Bus of ${disk.name}`, `disk_buses.${disk.name}`, BUSES, disk.bus)),

@@ -87,7 +87,7 @@ function consoleTab(vm, tag) {
   if (tag === "guest-screen" && vm.display === "none") {
     return empty("This VM has no display. Enable one under Edit, then restart the VM.");
   }
-  return vm.pid ? h(tag, { vm: vm.id }) : empty("The VM is not running.");
+  return vm.started_at ? h(tag, { vm: vm.id }) : empty("The VM is not running.");
 }
 
 function snapshotsTab(vm) {
@@ -95,7 +95,7 @@ function snapshotsTab(vm) {
     openForm(
       `Snapshot of ${vm.name}`,
       "Take snapshot",
-      [nameField(`snapshot-${vm.snapshots.length + 1}`), vm.pid && checkbox("Include memory", "memory", true)],
+      [nameField(`snapshot-${vm.snapshots.length + 1}`), vm.started_at && checkbox("Include memory", "memory", true)],
       (request) => post(`${vmPath(vm)}/snapshots`, request),
     );
   const restore = ({ name }) =>
@@ -125,7 +125,7 @@ function disksTab(vm) {
     actionButton("Insert ISO", () => insert(name)),
     image && actionButton("Eject", () => runRequest(() => changeIso(vm, name, {}), `Eject ${name}`)),
   ];
-  const addDrive = !vm.pid && freeDrive(vm) && actionButton("Add CD-ROM", () => insert(freeDrive(vm)));
+  const addDrive = !vm.started_at && freeDrive(vm) && actionButton("Add CD-ROM", () => insert(freeDrive(vm)));
   const grow = (disk) =>
     openForm(`Grow ${disk.name}`, "Grow", sized(exactSize(disk.size_bytes)), (request) => send("PATCH", disk, request));
   const remove = (disk) =>
