@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import networks_of
-from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.firewall_rules import (
     open_ports,
@@ -54,13 +54,14 @@ class Firewalls:
         topology: NetworkTopology,
         settings: PortSettings,
         host: HostNetworks,
-        hooks: Hooks,
+        context: NodeContext,
     ) -> None:
         self._inventory = inventory
         self._topology = topology
         self._settings = settings
         self._host = host
-        self._hooks = hooks
+        self._hooks = context.hooks
+        self._own = context.own
         self._vms = VmFilters(topology, inventory)
 
     async def read(
@@ -160,12 +161,11 @@ class Firewalls:
         return {"peer_cidr": subnet} if subnet else self._peer_vm_fields(project, text)
 
     def _peer_network(self, vm: Vm, text: str) -> GuestNetwork:
-        """Return a network of the VM's project, or another that it may use or is in."""
+        """Return a network of the VM's project, or another that it may use or already names."""
         project = project_of(vm.name)
-        name, others = (
-            full_name(project, text),
-            {*self._topology.shared_with(project), *networks_of(vm)},
-        )
+        name = full_name(project, text)
+        ruled = (rule.peer_network for rule in (vm.firewall or Firewall()).rules)
+        others = {*self._topology.shared_with(project), *networks_of(vm), *ruled}
         if name not in self._topology.networks and text in others:
             name = text
         if project_of(name) != project and name not in others:
@@ -216,23 +216,25 @@ class Firewalls:
         )
 
     def _view(self, vm: Vm, shows_vm: Callable[[str], bool] = bool) -> responses.VmFirewall:
+        from novacron.orchestration.identity.census import take_census
         from novacron.orchestration.networks.effective_firewall import Directory
+        from novacron.orchestration.networks.firewall_peers import name_peers
         from novacron.orchestration.networks.firewall_view import firewall_view
 
         topology = self._topology
         names = {nic.vm_id: nic.vm_name for nic in topology.nics.values()}
         names |= {id: one.name for id, one in self._inventory.vms.items()}
         hidden = {id for id, name in names.items() if not shows_vm(name)}
-        # A rule keeps applying to a peer that has moved to another project, under its former name.
-        for rule in vm.firewall.rules if vm.firewall else ():
-            if rule.peer_vm in names and project_of(names[rule.peer_vm]) != project_of(vm.name):
-                names[rule.peer_vm] = f"{rule.peer_vm_name} (in another project)"
+        notes: list[str] = []
+        if vm.firewall and any(rule.peer_vm for rule in vm.firewall.rules):
+            census = take_census(topology.cluster, self._own, self._inventory.vms)
+            names, notes = name_peers(vm, census, names, shows_vm)
         in_force = NicLedger(topology).in_force()
         reservations = {mac: nic for mac, nic in in_force.items() if nic.vm_id not in hidden}
         vms = {id: one for id, one in self._vms.all().items() if id not in hidden}
         directory = Directory(topology.networks, reservations, topology.nodes.values(), vms)
         view = firewall_view(vm, directory, names)
-        return view | {"notes": [*view["notes"], *self._why_not_enforced(vm)]}
+        return view | {"notes": [*view["notes"], *notes, *self._why_not_enforced(vm)]}
 
     def _why_not_enforced(self, vm: Vm) -> Iterator[str]:
         from novacron.orchestration.networks.checkpoints import needs_checkpoints

@@ -57,7 +57,7 @@ class NetworkServices(FeatureServices):
             self.gateways.serves,
         )
         ports = PortSettings(host, Fence(context.hooks), self.host_networks.sync)
-        self.firewalls = Firewalls(inventory, topology, ports, self.host_networks, context.hooks)
+        self.firewalls = Firewalls(inventory, topology, ports, self.host_networks, context)
         self.nics = Nics(host, vms.overlays, topology, self.reservations, ports, vms.vms.view)
         self.networks = NetworkAdministration(
             context, topology, inventory, self.reservations, self.host_networks, self.gateways
