@@ -164,6 +164,14 @@ class LiveRestoreView(TypedDict):
     problem: Annotated[str, "Why the copy is waiting; otherwise empty."]
 
 
+class UsedImage(TypedDict):
+    """An image that a VM uses, even if it is no longer shared with the VM's project."""
+
+    id: str
+    name: str
+    sha256: str
+
+
 class Vm(OtherSettings, VmSummary):
     """Full details of a VM."""
 
@@ -194,6 +202,7 @@ class Vm(OtherSettings, VmSummary):
     """Why the guest reaches the host's loopback although it should not."""
     confinement_warning: NotRequired[str]
     """Why the running QEMU is less confined than a new one, and what to do; or empty."""
+    images: NotRequired[Annotated[list[UsedImage], "The images of the disks, kernel and initrd."]]
 
 
 class CloudInit(TypedDict):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -240,10 +240,27 @@ class Cluster:
     def forget_images(self) -> None:
         vars(self).pop("images", None)
 
-    def image_name(self, reference: str | None) -> str | None:
-        """Return the name that stands for all copies of an image; *reference* if there is none."""
-        image = self.find_image(reference) if reference else None
-        return image["reference"] if image else reference and stored_name(reference)
+    def image_name(self, reference: str | None, used: Sequence[responses.UsedImage]) -> str | None:
+        """Return the name that stands for all copies of an image; *reference* if there is none.
+
+        The images that the VM has *used* so far count even if they are no longer shared.
+        """
+        if not reference:
+            return reference
+        if image := self.find_image(reference):
+            return image["reference"]
+        for kept in used:
+            name = self.names.of(kept["name"])
+            is_named = self.may_mean(reference.partition("@")[0], name)
+            if is_named or reference.lower() in (kept["id"], kept["sha256"]):
+                image = self.find_image(kept["id"])
+                return image["reference"] if image else name
+        return stored_name(reference)
+
+    def may_mean(self, reference: str, image: str) -> bool:
+        """Return whether *reference* is the name of *image*, or was while that was shared."""
+        typed = stored_name(reference).lower()
+        return self.meant_name(typed) == image.lower() or typed == short_name(image).lower()
 
     def find_image(self, reference: str) -> responses.ClusterImage | None:
         """Return the image with this name, catalog name, NAME@NODE, id or SHA-256."""

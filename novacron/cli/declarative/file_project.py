@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Iterator
 
-from novacron.cli.declarative.cluster import Cluster
+from novacron.cli.declarative.cluster import Cluster, is_reachable
 from novacron.cli.declarative.keys import RELATIONS
 from novacron.cli.declarative.relative_names import is_own
 from novacron.cli.declarative.site import Entry, Site
 from novacron.cli.declarative.values import peer_name
+from novacron.cli.declarative.vm_state import read_firewall
 from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.nic_options import USER_NETWORK
-from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.parsing.project_names import DEFAULT_PROJECT, project_of, short_name
 from novacron.security.access.resources import projects_in
 
 
@@ -80,20 +82,31 @@ def _own_vm(site: Site, cluster: Cluster, entry: Entry, field: str, typed: str) 
 def resolve_networks(site: Site, cluster: Cluster) -> None:
     """As on a node, a short name means a shared network unless the project has one of its own."""
 
-    def resolved(typed: str) -> str:
+    def resolved(typed: str, vm: str = "") -> str:
         name = cluster.meant_name(typed)
         if not is_own(typed) or name in (USER_NETWORK, *site.networks) or name in cluster.networks:
             return name
-        return cluster.shared_namesake("networks", name) or name
+        # A VM keeps a network that is no longer shared.
+        kept = (one for one in _networks_of(cluster, vm) if short_name(one) == name)
+        return cluster.shared_namesake("networks", name) or next(kept, name)
 
     for vm in site.vms.values():
         for nic in (one for one in vm.get("nics", ()) if "network" in one):
-            nic["network"] = resolved(nic["network"])
+            nic["network"] = resolved(nic["network"], vm.name)
         for rule in vm.get("firewall", {}).get("rules", ()):
             if name := peer_name(rule, "network"):
-                rule["peer"] = f"network:{resolved(name)}"
+                rule["peer"] = f"network:{resolved(name, vm.name)}"
     for protection in (one for one in site.protections.values() if "network_map" in one):
         protection["network_map"] = {
             resolved(here): cluster.meant_name(there)
             for here, there in protection["network_map"].items()
         }
+
+
+def _networks_of(cluster: Cluster, name: str) -> Iterator[str]:
+    """Yield the networks of an existing VM's NICs, and then those of its firewall rules."""
+    for vm in cluster.vms.get(name.lower(), ()):
+        yield from vm["networks"]
+        if vm["networks"] and is_reachable(vm):
+            rules = read_firewall(cluster, vm["id"])["rules"]
+            yield from (peer_name(rule, "network") for rule in rules)

@@ -97,9 +97,8 @@ class NicChecks:
         if not any(one["kind"] == "private" or one.get("ips") for one in nics):
             self._unaddressed.add(vm.name.lower())
         self._ports.plan(vm, current, change, nics)
-        joined = [self._networks[name] for name in map(attachment, nics) if name in self._networks]
         with self._site.checking(vm.line_of("firewall"), "firewall: "):
-            self._check_firewall(vm.get("firewall", {}), joined)
+            self._check_firewall(vm.get("firewall", {}), current, nics)
         return nics
 
     def check_together(self) -> None:
@@ -111,7 +110,7 @@ class NicChecks:
     def _check_trunk(self, nic: Entry, current: View) -> None:
         same = (one for one in current.get("nics", ()) if attachment(one) == attachment(nic))
         wanted = {"anti_spoofing": True, **next(same, {}), **nic}
-        if not wanted.get("trunk"):
+        if not wanted.get("trunk") or attachment(nic) in self._withdrawn(current):
             return
         if nic.get("network", USER_NETWORK) == USER_NETWORK:
             raise ValueError("trunk needs a lan")
@@ -187,9 +186,19 @@ class NicChecks:
             raise ValueError(f"network {name} is {cause}")
         return self._networks[name]
 
-    def _check_firewall(self, firewall: View, joined: Sequence[GuestNetwork]) -> None:
+    def _withdrawn(self, current: View) -> set[str]:
+        """Return the networks that a VM keeps, but its project no longer sees. Its node checks them."""
+        rules = current.get("firewall", {}).get("rules", ())
+        named = {nic.get("network") or "" for nic in current.get("nics", ())}
+        named |= {peer_name(rule, "network") for rule in rules}
+        return {name for name in named if not is_own(name) and name not in self._networks}
+
+    def _check_firewall(self, firewall: View, current: View, nics: Sequence[View]) -> None:
+        withdrawn = self._withdrawn(current)
+        joined = {*map(attachment, nics)} & {*self._networks, *withdrawn}
         if not joined and (firewall.get("rules") or "deny" in firewall.values()):
             raise ValueError("the VM needs a NIC on a guest network")
         for rule in firewall.get("rules", ()):
-            if (name := peer_name(rule, "network")) and not self._network(name).subnets:
+            name = peer_name(rule, "network")
+            if name and name not in withdrawn and not self._network(name).subnets:
                 raise ValueError(f"network {name} has no subnet; give the LAN's subnet instead")

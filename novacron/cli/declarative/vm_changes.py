@@ -37,13 +37,20 @@ _LIMITS = ("limit_iops", "limit_bytes_per_second")
 def compare_vm(site: Site, cluster: Cluster, vm: responses.Vm, wanted: View) -> tuple[Change, View]:
     """Return what would make *vm* match *wanted*, and its state without the pruned devices."""
     current = read_state(cluster, vm, wanted)
-    resolved = {name: cluster.image_name(wanted[name]) for name in IMAGE_KINDS if name in wanted}
-    # The name may have been deleted since, or given to a newer image.
-    if vm["image"] and vm["image"].lower() == (resolved.get("image") or "").lower():
+    used = current["images"]
+    resolved = {
+        name: cluster.image_name(wanted[name], used) for name in IMAGE_KINDS if name in wanted
+    }
+    # The name may have been deleted or withdrawn since, or given to a newer image.
+    if (
+        vm["image"]
+        and (image := resolved.get("image"))
+        and (vm["image"].lower() == image.lower() or cluster.may_mean(wanted["image"], vm["image"]))
+    ):
         del resolved["image"]
     fields = {name: one for name, one in wanted.items() if name not in IMAGE_KINDS} | resolved
     if "isos" in wanted:
-        fields["isos"] = [*map(cluster.image_name, wanted["isos"])]
+        fields["isos"] = [cluster.image_name(iso, used) for iso in wanted["isos"]]
     change = Change("VM", vm["name"])
     current = prune_devices(site, change, wanted, current)
     _VmComparison(site, change, fields, current).run()

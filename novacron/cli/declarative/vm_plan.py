@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
-from itertools import compress
+from itertools import compress, zip_longest
 from typing import TYPE_CHECKING
 
 from novacron.cli.calls import quote_segment
@@ -116,8 +116,8 @@ class _Planner:
             if "pool" in entry and entry["pool"] not in kept_pools:
                 with site.checking(entry.line_of("pool")):
                     self._check_pool(entry["pool"])
-        for iso in filter(None, wanted.get("isos", ())):
-            if iso not in current.get("isos", ()):
+        for iso, inserted in zip_longest(wanted.get("isos", ()), current.get("isos", ())):
+            if iso and self._cluster.image_name(iso, current.get("images", ())) != inserted:
                 self._checked_image(wanted.line_of("isos"), iso, "iso")
         nics = self._nic_checks.check(wanted, current, change)
         self._check_boot_order(wanted, current, nics)

@@ -30,8 +30,9 @@ def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> d
     }
     state = {name: [*one] if isinstance(one, tuple) else one for name, one in state.items()}
     disks = [disk for disk in vm["disks"] if disk["kind"] == "disk"]
+    images = vm.get("images", [])
     drives = {
-        one["name"]: cluster.image_name(one["image"])
+        one["name"]: cluster.image_name(one["image"], images)
         for one in vm["disks"]
         if one["kind"] == "cdrom"
     }
@@ -45,8 +46,9 @@ def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> d
         "node": vm["node"],
         "state": "stopped" if vm["state"] == "stopped" else "running",
         "image": _root_image(cluster, vm, disks),
-        "kernel": cluster.image_name(vm["kernel"]),
-        "initrd": cluster.image_name(vm["initrd"]),
+        "kernel": cluster.image_name(vm["kernel"], images),
+        "initrd": cluster.image_name(vm["initrd"], images),
+        "images": images,
         "drives": drives,
         "isos": isos,
         # The order may still name a device that was removed.
@@ -66,7 +68,7 @@ def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> d
 
 def _root_image(cluster: Cluster, vm: responses.Vm, disks: list[responses.DiskView]) -> str | None:
     if disks and disks[0]["image"]:
-        return cluster.image_name(disks[0]["image"])
+        return cluster.image_name(disks[0]["image"], vm.get("images", ()))
     # A disk that was moved or restored no longer needs its image. The name may also be an ISO's.
     image = cluster.find_image(vm["image"]) if vm["image"] else None
     return image["reference"] if image and image["kind"] == "disk" else None
@@ -159,6 +161,10 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
     except NodeDeniedError:
         state = read_state(cluster, vm, fields)
         remark = "# Without ssh_keys and user_data, which only an operator may read.\n"
+    rules = state.get("firewall", {}).get("rules", ())
+    if any((rule["peer"] or "").endswith(" (in another project)") for rule in rules):
+        del state["firewall"]["rules"]
+        remark += "# Without the firewall's rules, because one names a VM of another project.\n"
     state |= {"node": None, "cpu_model": state["cpu_model"] or None}
     state |= {"uuid": state["uuid"] or None, "vmgenid": vm.get("vmgenid")}
     if not state["disks"]:

@@ -174,8 +174,8 @@ def _format_vm(client: NodeClient, vm: responses.Vm) -> str:
 def _with_image_names(client: NodeClient, vm: responses.Vm) -> dict[str, object]:
     """Replace the image ids in *vm* with names, where the node knows them."""
     ids = {vm["kernel"], vm["initrd"], *(disk["image"] for disk in vm["disks"])} - {None}
-    names: dict[str | None, str] = {}
-    # The second is for a VM on another node; it is slower, and older releases lack it.
+    names: dict[str | None, str] = {one["id"]: one["name"] for one in vm.get("images", ())}
+    # Up to release b6d326f0, only the lists have them. The second is for a VM on another node.
     for path in ("images", "cluster/images"):
         if ids - names.keys():
             with suppress(ApiError):
@@ -186,7 +186,7 @@ def _with_image_names(client: NodeClient, vm: responses.Vm) -> dict[str, object]
                     names |= {one["id"]: image["name"] for one in image.get("copies", [image])}
     disks = [{**disk, "image": names.get(disk["image"], disk["image"])} for disk in vm["disks"]]
     boot = {field: names.get(vm[field], vm[field]) for field in ("kernel", "initrd")}
-    return {"name": vm["name"], **vm, **boot, "disks": disks}
+    return {"name": vm["name"], **vm, **boot, "disks": disks, "images": None}
 
 
 def display_fields(vm: Mapping[str, object]) -> dict[str, Any]:

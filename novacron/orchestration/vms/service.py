@@ -27,7 +27,7 @@ from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.secure_boot import describe_secure_boot
-from novacron.orchestration.vms.views import details, live_restore_view, summary
+from novacron.orchestration.vms.views import details, images_view, live_restore_view, summary
 from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
@@ -132,6 +132,7 @@ class VmService:
             "secure_boot_warning": warning,
             "live_restore": live_restore_view(vm, self._live_restores.loaded),
             "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
+            "images": images_view(vm, self._inventory.images),
         }
 
     def cloud_init(self, request: OfVm) -> responses.CloudInit:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Never, cast
 
@@ -16,7 +17,7 @@ from novacron.vm.qemu import loopback_guard, run_records
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import SETTINGS
-from novacron.vm.spec import Nic, Publish, Vm
+from novacron.vm.spec import Image, Nic, Publish, Vm
 from novacron.vm.storage.backup_chains import restoring_disks
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
     class _OtherSettings(responses.OtherSettings, total=False):
         cpu_warning: Never
+        images: Never
         live_restore: Never
         secure_boot_certificates: Never
         secure_boot_warning: Never
@@ -135,6 +137,12 @@ def details(
             "screen": f"{directory}/{SCREEN}" if guest and vm.display == "vnc" else None,
         },
     }
+
+
+def images_view(vm: Vm, images: Mapping[str, Image]) -> list[responses.UsedImage]:
+    ids = dict.fromkeys([*(disk.image for disk in vm.disks), vm.kernel, vm.initrd])
+    used = (images[id] for id in ids if id and id in images)
+    return [{"id": image.id, "name": image.name, "sha256": image.sha256} for image in used]
 
 
 def live_restore_view(vm: Vm, copies: LiveRestores | None) -> responses.LiveRestoreView | None:

@@ -227,6 +227,66 @@ async def test_files_are_applied_in_projects(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
+async def test_a_file_still_applies_when_its_images_and_networks_are_withdrawn(tmp_path):
+    shared = """
+    networks: {office: {subnets: 10.10.0.0/24}, lab: {subnets: 10.11.0.0/24}}
+    projects: {shop: {networks: [office, lab], images: [base, cd, linux]}}
+    """
+
+    def check(cluster, member):
+        firewall = "firewall: {rules: [allow 22/tcp from network:lab]}"
+        app = f"""
+        name: app
+        vms:
+          web: {{{SMALL}, image: base, isos: cd, kernel: linux, nics: office, {firewall}}}
+          db: {{{SMALL}, image: "{cluster.ask("images/base")["sha256"]}", nics: default_office}}
+        """
+        with cluster.using(member):
+            cluster.apply(app)
+            printed = cluster.as_yaml("web")
+            cluster.ask("projects/shop", "PATCH", networks=[], images=[])
+            assert cluster.apply(app, *PRUNE) == cluster.apply(printed) == UNCHANGED
+            assert cluster.as_yaml("web") == printed
+            assert "updated VM shop_web" in cluster.apply(app.replace("22/tcp", "23/tcp"))
+            assert "image base not found" in cluster.attempt(app.replace("web:", "new:")).error.why
+            assert "fixed when" in cluster.attempt(app.replace("base", "other")).shown
+        assert cluster.apply(app, "--project=shop") == UNCHANGED
+
+    async with real_cluster(tmp_path) as cluster:
+        for name, kind in (("base", "disk"), ("cd", "iso"), ("linux", "boot")):
+            await upload(cluster.node, name, kind)
+        await in_thread(cluster.apply, shared)
+        await in_thread(check, cluster, await token(cluster.node, "shop"))
+
+
+@pytest.mark.slow
+async def test_a_moved_vm_is_shown_and_printed_without_its_former_neighbours(tmp_path):
+    former = f"""
+    networks: {{office: {{subnets: 10.10.0.0/24}}}}
+    projects: {{blog: {{networks: office}}}}
+    vms:
+      db: {{{BLANK}, nics: office}}
+      web: {{{BLANK}, nics: office, firewall: {{rules: [allow 80/tcp from db]}}}}
+    """
+
+    def check(cluster, member):
+        cluster.ask("vms/web", "PATCH", name="blog_web")
+        cluster.ask("vms/db", "PATCH", name="payroll")
+        with cluster.using(member):
+            assert "updated" not in cluster.apply(cluster.as_yaml("web"))
+        [rule] = cluster.ask("vms/blog_web/firewall")["rules"]
+        assert rule["peer"] == "payroll (in another project)"
+
+    async with real_cluster(tmp_path) as cluster:
+        await in_thread(cluster.apply, former)
+        await in_thread(check, cluster, secret := await token(cluster.node, "blog"))
+        async with cluster.node.client(secret) as member:
+            [rule] = (await member.get("/vms/web/firewall")).json()["rules"]
+            assert rule["peer"] == "a VM (in another project)"
+            assert (await member.get("/vms/web")).json()["console_log"] == ""
+
+
+@pytest.mark.slow
 async def test_a_members_file_reaches_other_nodes(tmp_path):
     def check(cluster):
         cluster.apply(
