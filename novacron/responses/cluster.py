@@ -198,5 +198,5 @@ class ClusterRestore(TypedDict):
     restored: Annotated[dict[str, int], "Number of restored records, by collection."]
     tokens_left_out: Annotated[int, "Skipped API tokens; with_tokens restores them."]
     dry_run: bool
-    conflicts: Annotated[list[str], "Networks skipped because of newer ones, and why."]
+    conflicts: Annotated[list[str], "Networks and rights in projects that were skipped, and why."]
     people_left_out: NotRequired[Annotated[int, "Skipped users and groups."]]

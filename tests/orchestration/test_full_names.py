@@ -136,6 +136,7 @@ async def test_what_a_vm_names_stays_within_its_project(members):
     request = RestoreBackup(target="vault", source="shop_web", project="blog")
     await do(a, a.backups.restores.restore, request)
     assert named("blog_web") == ("shop_net", "shop_net", ("blog_db",), "blog_linux")
+    await a.projects.edit(EditProject(project="blog", images=["shop_linux"]))
     await do(a, a.clones.clone, CloneVm(vm="shop_web", name="blog_copy"))
     assert a.inventory.find_vm("blog_copy").near == ("blog_db",)
 
@@ -155,4 +156,5 @@ async def test_what_a_vm_names_stays_within_its_project(members):
     await a.vms.edit(EditVm(vm="shop_db", name="blog_secret"))
     web = a.inventory.find_vm("shop_web")
     assert (web.near, web.related_ids) == (("shop_db",), {})
-    assert "secret" not in str(await a.firewalls.read(OfVm(vm="shop_web")))
+    for_members = await a.firewalls.read(OfVm(vm="shop_web"), lambda name: name.startswith("shop_"))
+    assert "secret" not in str(for_members)

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 ROOT_DISK = "root"
 NEEDS_STOP = "needs the VM stopped; stop it and apply again"
+_FOREIGN = " (in another project)"
 
 
 def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> dict[str, Any]:
@@ -87,12 +88,17 @@ def _nic(nic: responses.NicView) -> dict[str, Any]:
     return common | ({"network": "user"} if nic["kind"] == "user" else {"bridge": nic["bridge"]})
 
 
+def _peer(cluster: Cluster, shown: str) -> str:
+    """No file can name a VM of another project, so its rule differs from all of a file's."""
+    return f"vm:{shown}" if shown.endswith(_FOREIGN) else cluster.names.peer(read_peer(shown))
+
+
 def read_firewall(cluster: Cluster, vm_id: str) -> dict[str, Any]:
     firewall: responses.VmFirewall = cluster.get(f"vms/{vm_id}/firewall")
     rules = [
         {
             **{name: rule[name] for name in ("action", "direction", "traffic")},
-            "peer": rule["peer"] and cluster.names.peer(read_peer(rule["peer"])),
+            "peer": rule["peer"] and _peer(cluster, rule["peer"]),
         }
         for rule in firewall["rules"]
         # A rule for a deleted VM matches nothing, also not a new VM of that name.
@@ -162,7 +168,7 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
         state = read_state(cluster, vm, fields)
         remark = "# Without ssh_keys and user_data, which only an operator may read.\n"
     rules = state.get("firewall", {}).get("rules", ())
-    if any((rule["peer"] or "").endswith(" (in another project)") for rule in rules):
+    if any((rule["peer"] or "").endswith(_FOREIGN) for rule in rules):
         del state["firewall"]["rules"]
         remark += "# Without the firewall's rules, because one names a VM of another project.\n"
     state |= {"node": None, "cpu_model": state["cpu_model"] or None}

@@ -47,6 +47,7 @@ class Backups(Feature["BackupServices"]):
         self._networks = networks
         self._security = security
         orchestration.hooks.live_restores.provide(self, lambda services: services.live_copies)
+        orchestration.hooks.schedule_names = self._schedule_names
 
     async def has_records(self) -> bool:
         # Targets and schedules are in the cluster state, which starts after READY. But a QEMU
@@ -68,6 +69,11 @@ class Backups(Feature["BackupServices"]):
             self._networks.services,
             cluster_id=self._cluster_id,
         )
+
+    def _schedule_names(self) -> list[str]:
+        from novacron.orchestration.backups.records import SCHEDULES
+
+        return [*self.context.cluster.view(SCHEDULES)]
 
     def _cluster_id(self) -> str:
         return self._security.certificates.cluster_hashes()[0][:32] if self._security else ""

@@ -14,7 +14,8 @@ def name_peers(
 ) -> tuple[dict[str, str], list[str]]:
     """Return the text for each peer of *vm* by id, and notes on the rules that match nothing.
 
-    *attached* has the names, by id, in the records of NICs. Those arrive before the catalog's.
+    *attached* has the names, by id, of the local VMs and of all with a NIC in a guest network.
+    Rules match by those records, which come and go before the catalog's.
     """
     texts, notes = {}, []
     for number, rule in enumerate((vm.firewall or Firewall()).rules, 1):
@@ -26,13 +27,15 @@ def name_peers(
         is_shown = shows_vm(fate.name)
         text = fate.name if is_shown else "a VM"
         # `apply` reads both endings, also that of an earlier release.
-        if fate.state != "here":
+        if fate.state != "here" or id not in attached:
             text += " (gone)"
         elif project_of(fate.name) != project_of(vm.name):
             text += " (in another project)"
         texts[id] = text
         if is_shown and fate.state == "away":
             notes.append(f"rule {number} matches nothing while site {fate.site} runs {fate.name}")
+        elif is_shown and fate.state == "here" and id not in attached:
+            notes.append(f"rule {number} matches nothing while {fate.name} is in no guest network")
         elif is_shown and fate.state == "restored":
             notes.append(
                 f"rule {number} does not match {fate.name}, which was restored as a new VM; add the rule again"

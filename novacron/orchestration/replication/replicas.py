@@ -99,6 +99,9 @@ class Replicas:
             alone = {"replicate_seconds": 0, "on_node_loss": "wait", "move": None}
             clone = clone_record(original, task.task.subject, arguments.clone_id)
             clone = clone.model_copy(update=alone)
+            await self._admission.projects.check_images(
+                clone, original, f"cannot clone {original.name}"
+            )
             await self._admission.admit(clone, Purpose.CLONE)
             clone = await self._reservations.adopt(clone)
             await task.record_undo(RemoveCloneFiles(machine=clone))

@@ -51,6 +51,8 @@ async def token(node: Node, *projects: str, role: str = "operator", scope: str =
 async def upload(node: Node, name: str, kind: str = "disk") -> Json:
     async with node.client() as client:
         content = name.encode().ljust(4096, b"\0")
+        if kind == "iso":
+            content = (content.ljust(32768, b"\0") + b"\1CD001\1").ljust(65536, b"\0")
         await done(
             node, await client.put(f"/images/upload?name={name}&kind={kind}", content=content)
         )

@@ -274,6 +274,10 @@ async def test_a_moved_vm_is_shown_and_printed_without_its_former_neighbours(tmp
         cluster.ask("vms/db", "PATCH", name="payroll")
         with cluster.using(member):
             assert "updated" not in cluster.apply(cluster.as_yaml("web"))
+            shown = cluster.apply(
+                "vms: {web: {state: stopped, firewall: {rules: []}}}", "--dry-run"
+            )
+            assert "- firewall rule: allow tcp:80 from a VM (in another project)" in shown
         [rule] = cluster.ask("vms/blog_web/firewall")["rules"]
         assert rule["peer"] == "payroll (in another project)"
 

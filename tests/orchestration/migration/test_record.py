@@ -28,6 +28,8 @@ MAY_DIFFER = (
     r"show\.disks\.\d+\.used_bytes",
     # The fail-over is shown as before, but no longer decides about locks.
     r"stored\.(taken|earlier_takeover)\b.*",
+    # Its alert belongs to the node that took the VM over.
+    r"metrics\.novacron_vm_takeover_timestamp_seconds",
     # Measured anew in another process.
     r"metrics\.novacron_vm_memory_bytes",
 )

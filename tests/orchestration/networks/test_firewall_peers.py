@@ -29,13 +29,20 @@ def having(id, name, ancestors=()):
     ],
 )
 def test_a_peer_has_its_present_name_only_for_those_who_may_see_it(census, text, note):
-    texts, notes = name_peers(WEB, census, {}, bool)
+    attached = dict.fromkeys(census.vms, "shop_db")
+    texts, notes = name_peers(WEB, census, attached, bool)
     assert texts == {"1": text}
     assert [note in one for one in notes] == ([True] if note else [])
     moved = WEB.model_copy(update={"name": "blog_web"})
     hidden = "a VM (gone)" if "gone" in text else "a VM (in another project)"
-    assert name_peers(moved, census, {}, lambda name: "blog_" in name) == ({"1": hidden}, [])
+    assert name_peers(moved, census, attached, lambda name: "blog_" in name) == ({"1": hidden}, [])
 
 
 def test_a_peer_that_the_catalog_still_lacks_is_not_gone():
     assert name_peers(WEB, Census({}, {}), {"1": "shop_db"}, bool) == ({"1": "shop_db"}, [])
+
+
+def test_a_peer_that_only_the_catalog_has_matches_nothing():
+    texts, [note] = name_peers(WEB, having("1", "shop_db"), {}, bool)
+    assert texts == {"1": "shop_db (gone)"}
+    assert "in no guest network" in note
