@@ -203,6 +203,8 @@ class Vm(OtherSettings, VmSummary):
     confinement_warning: NotRequired[str]
     """Why the running QEMU is less confined than a new one, and what to do; or empty."""
     images: NotRequired[Annotated[list[UsedImage], "The images of the disks, kernel and initrd."]]
+    notes: NotRequired[list[str]]
+    """Only in the response to a move to another project: what does not follow the VM."""
 
 
 class CloudInit(TypedDict):

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
         secure_boot_certificates: Never
         secure_boot_warning: Never
         possible_loss_seconds: Never
+        notes: Never
 
 
 _STATE_BY_TASK: dict[str, responses.VmState] = {
