@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 ROOT_DISK = "root"
 NEEDS_STOP = "needs the VM stopped; stop it and apply again"
+_FOREIGN = " (in another project)"
 
 
 def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> dict[str, Any]:
@@ -30,8 +31,9 @@ def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> d
     }
     state = {name: [*one] if isinstance(one, tuple) else one for name, one in state.items()}
     disks = [disk for disk in vm["disks"] if disk["kind"] == "disk"]
+    images = vm.get("images", [])
     drives = {
-        one["name"]: cluster.image_name(one["image"])
+        one["name"]: cluster.image_name(one["image"], images)
         for one in vm["disks"]
         if one["kind"] == "cdrom"
     }
@@ -45,8 +47,9 @@ def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> d
         "node": vm["node"],
         "state": "stopped" if vm["state"] == "stopped" else "running",
         "image": _root_image(cluster, vm, disks),
-        "kernel": cluster.image_name(vm["kernel"]),
-        "initrd": cluster.image_name(vm["initrd"]),
+        "kernel": cluster.image_name(vm["kernel"], images),
+        "initrd": cluster.image_name(vm["initrd"], images),
+        "images": images,
         "drives": drives,
         "isos": isos,
         # The order may still name a device that was removed.
@@ -66,7 +69,7 @@ def read_state(cluster: Cluster, vm: responses.Vm, fields: Collection[str]) -> d
 
 def _root_image(cluster: Cluster, vm: responses.Vm, disks: list[responses.DiskView]) -> str | None:
     if disks and disks[0]["image"]:
-        return cluster.image_name(disks[0]["image"])
+        return cluster.image_name(disks[0]["image"], vm.get("images", ()))
     # A disk that was moved or restored no longer needs its image. The name may also be an ISO's.
     image = cluster.find_image(vm["image"]) if vm["image"] else None
     return image["reference"] if image and image["kind"] == "disk" else None
@@ -85,12 +88,17 @@ def _nic(nic: responses.NicView) -> dict[str, Any]:
     return common | ({"network": "user"} if nic["kind"] == "user" else {"bridge": nic["bridge"]})
 
 
+def _peer(cluster: Cluster, shown: str) -> str:
+    """No file can name a VM of another project, so its rule differs from all of a file's."""
+    return f"vm:{shown}" if shown.endswith(_FOREIGN) else cluster.names.peer(read_peer(shown))
+
+
 def read_firewall(cluster: Cluster, vm_id: str) -> dict[str, Any]:
     firewall: responses.VmFirewall = cluster.get(f"vms/{vm_id}/firewall")
     rules = [
         {
             **{name: rule[name] for name in ("action", "direction", "traffic")},
-            "peer": rule["peer"] and cluster.names.peer(read_peer(rule["peer"])),
+            "peer": rule["peer"] and _peer(cluster, rule["peer"]),
         }
         for rule in firewall["rules"]
         # A rule for a deleted VM matches nothing, also not a new VM of that name.
@@ -159,6 +167,10 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
     except NodeDeniedError:
         state = read_state(cluster, vm, fields)
         remark = "# Without ssh_keys and user_data, which only an operator may read.\n"
+    rules = state.get("firewall", {}).get("rules", ())
+    if any((rule["peer"] or "").endswith(_FOREIGN) for rule in rules):
+        del state["firewall"]["rules"]
+        remark += "# Without the firewall's rules, because one names a VM of another project.\n"
     state |= {"node": None, "cpu_model": state["cpu_model"] or None}
     state |= {"uuid": state["uuid"] or None, "vmgenid": vm.get("vmgenid")}
     if not state["disks"]:

@@ -187,6 +187,8 @@ class ProjectRules(Protocol):
 
     async def check_vm(self, vm: Vm, what: str, trashed: Vm | None) -> None: ...
 
+    async def check_move(self, vm: Vm, what: str) -> None: ...
+
     def reserving_vm(
         self, vm: Vm, what: str, trashed: Vm | None
     ) -> AbstractAsyncContextManager[None]: ...
@@ -294,6 +296,7 @@ class Hooks:
         self.replication: Hook[ReplicationRounds] = Hook()
         # backups
         self.live_restores: Hook[LiveRestores] = Hook()
+        self.schedule_names: Callable[[], Sequence[str]] = tuple
         # failover
         self.takeovers: Hook[Takeover] = Hook()
         # site_protection: by a node's id, and by a project's name
