@@ -28,7 +28,9 @@ def add_cordoned_nodes(board, status, numbers):
 
 
 @pytest.mark.slow
-async def test_commands_ask_as_many_nodes_among_30_as_among_8(cluster):  # noqa: F811
+async def test_commands_ask_as_many_nodes_among_30_as_among_8(cluster, monkeypatch):  # noqa: F811
+    # A background poll would count as the queries of whichever command runs then.
+    monkeypatch.setattr("novacron.orchestration.nodes.neighbours.POLL_INTERVAL_SECONDS", 3600.0)
     async with cluster.node("a") as a, cluster.node("b") as b:
         for name, parts in zip("ab", (a, b), strict=True):
             services = SimpleNamespace(orchestration=parts.node["orchestration"])
