@@ -23,7 +23,7 @@ from novacron.orchestration.nodes.neighbours import (
 )
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.views import details, summary
-from novacron.tasks.references import find
+from novacron.tasks.references import as_name, find, is_name, may_be_prefix
 from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -96,7 +96,8 @@ class StrandedVms:
                 id: record
                 for id, record in records.items()
                 if matches_vm(reference, id, record.name)
-                and _matches_node(node, record.node, record.node_name)
+                and self._is_meant(reference, record.name)
+                and self._matches_node(node, record.node, record.node_name)
             }
 
         seen = self._peers.round_trips()
@@ -126,14 +127,36 @@ class StrandedVms:
         This applies with *node* too: a reinstalled host has the name of the lost node.
         """
         own = self._neighbours.own
-        if _matches_node(node, own.id, own.name) and self._inventory.matching(reference):
+        if self._matches_node(node, own.id, own.name) and any(
+            self._is_meant(reference, vm.name) for vm in self._inventory.matching(reference)
+        ):
             return True
         return any(
-            matches_vm(reference, vm["id"], vm["name"])
+            matches_vm(reference, vm["id"], vm["name"]) and self._is_meant(reference, vm["name"])
             for one in neighbours
-            if one.state == "answers" and _matches_node(node, one.node.id, one.node.name)
+            if one.state == "answers" and self._matches_node(node, one.node.id, one.node.name)
             for vm in one.vms
         )
+
+    def _is_meant(self, reference: str, name: str) -> bool:
+        """Return False if the VM *name* matches by an id prefix that is another VM's name."""
+        if not may_be_prefix(reference) or is_name(reference, name):
+            return True
+        return as_name(reference).lower() not in map(str.lower, self._vm_names().values())
+
+    def _vm_names(self) -> dict[str, str]:
+        """Return the names of the cluster's VMs by id."""
+        names = {id: record.name for id, record in self._catalog.view().items()}
+        for one in self._neighbours.cached():
+            names |= {vm["id"]: vm["name"] for vm in one.vms if one.state == "answers"}
+        return names | {id: vm.name for id, vm in self._inventory.vms.items()}
+
+    def _matches_node(self, reference: str, id: str, name: str) -> bool:
+        """Return whether *reference* is a node's name or else id prefix; an empty one matches any."""
+        if reference.lower() in ("", id, name.lower()):
+            return True
+        nodes = (self._neighbours.own, *self._peers.all_nodes())
+        return id.startswith(reference) and all(one.name.lower() != reference for one in nodes)
 
     async def resolve_id(self, reference: str) -> str:
         """Resolve a reference to a VM's id, preferring a stranded VM. Raises VmError."""
@@ -143,8 +166,7 @@ class StrandedVms:
                 return id
         elif id := await self.find(reference, live_first=False):
             return id
-        names = {id: record.name for id, record in self._catalog.view().items()}
-        names |= {id: vm.name for id, vm in self._inventory.vms.items()}
+        names = self._vm_names()
         ids = {id: id for id in names}
         return find(reference, ids, names.__getitem__, "VM", "novacron vm list")
 
@@ -260,8 +282,3 @@ class StrandedVms:
         if self._catalog.is_removed(record.node):
             return "was removed"
         return "has no record of the VM" if record.missing else "is unreachable"
-
-
-def _matches_node(reference: str, id: str, name: str) -> bool:
-    """Return whether *reference* is a node's name or id prefix; an empty one matches any."""
-    return reference.lower() == name.lower() or id.startswith(reference)

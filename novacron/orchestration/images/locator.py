@@ -23,7 +23,7 @@ from novacron.orchestration.images.records import (
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.peers import Node, Peers
 from novacron.record import Record
-from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, as_name, find
+from novacron.tasks.references import as_name, best_matches, find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Image
 from novacron.vm.storage.images.names import content_reference
@@ -259,7 +259,7 @@ def resolve(reference: str, copies: Sequence[Copy]) -> list[Copy]:
         found = [copy for copy in copies if copy.image.id == image.id]
     choices = ", ".join(sorted({unique_reference(group, copies) for group in group_copies(found)}))
     if at:
-        found = _on_node(node, found)
+        found = _on_node(node, found, {copy.node.id: copy.node.name for copy in copies})
         if not found:
             raise VmNotFoundError(f"there is no image {reference}", remedy=f"use one of: {choices}")
     if len({copy.image.sha256 for copy in found}) > 1:
@@ -271,14 +271,10 @@ def resolve(reference: str, copies: Sequence[Copy]) -> list[Copy]:
     return found
 
 
-def _on_node(node: str, copies: Sequence[Copy]) -> list[Copy]:
+def _on_node(node: str, copies: Sequence[Copy], node_names: Mapping[str, str]) -> list[Copy]:
     """Return the copies on *node*, preferring those it imported over shared-pool duplicates."""
-    there = [
-        copy
-        for copy in copies
-        if copy.node.name.lower() == node
-        or (len(node) >= MIN_ID_PREFIX_LENGTH and copy.node.id.startswith(node))
-    ]
+    meant = best_matches(node, node_names)
+    there = [copy for copy in copies if copy.node.id in meant]
     importers = {node, *(copy.node.name.lower() for copy in there)}
     return [copy for copy in copies if copy.importer.lower() in importers] or there
 

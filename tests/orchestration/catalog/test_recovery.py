@@ -300,3 +300,22 @@ async def test_image_locks_return_once_the_old_qemu_has_released_them(host):
         await parts.inventory.update(db.id, taken=Taken(node="a", node_name="a", at=1.0))
         await ended(parts, await parts.commands.start(OfVm(vm="db"), "test"))
         assert await locked_volume(parts.pools, db)
+
+
+@pytest.mark.slow
+async def test_a_name_wins_over_an_id_prefix_whichever_vm_is_stranded(cluster):
+    async with cluster("ab") as (a, b):
+        live, lost = (
+            await create(a.parts, "web", start=False),
+            await create(b.parts, "db", start=False),
+        )
+        live_named = await create(a.parts, lost.id[:6], start=False)
+        lost_named = await create(b.parts, live.id[:6], start=False)
+        await a.is_indexed(lost)
+        await a.is_indexed(lost_named)
+        await b.stop()
+        stranded = a.failover.stranded
+        assert await stranded.find(lost_named.name) == lost_named.id
+        assert await stranded.find(live_named.name, "b") is None
+        assert await stranded.resolve_id(live_named.name) == live_named.id
+        assert await stranded.resolve_id(lost.id[:7]) == lost.id
