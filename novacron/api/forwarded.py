@@ -67,8 +67,10 @@ class ForwardedCalls:
     async def _run_forwarded_operation(
         self, node: str, body: ForwardedRequest
     ) -> ForwardedResponse:
-        async def authorize_and_run_operation() -> JsonObject:
+        async def authorize_and_run_operation(facts: JsonObject) -> JsonObject:
             operation, caller, request = _parse_request(self._operations, node, body)
+            if RULES[operation.action].changes:
+                caller.facts = facts
             work = partial(self._run_in_callers_projects, operation, caller, request)
             target = _audit_target(operation, request)
             dry_run = operation.is_dry_run(body.request)
@@ -82,20 +84,24 @@ class ForwardedCalls:
     async def _run_in_callers_projects(
         self, operation: Operation, caller: Caller, request: BaseModel
     ) -> Response:
-        if (guard := self._streams.guard(operation, caller, request)) is None:
-            return await operation.handler(caller, request)
-        request = await guard.resolve_here(await guard.admit(request))
-        return guard.filter(await operation.handler(caller, request))
+        if guard := self._streams.guard(operation, caller, request):
+            request = await guard.resolve_here(await guard.admit(request))
+        request = await self._streams.names(operation, caller).resolve(request)
+        response = await operation.handler(caller, request)
+        self._streams.note_response(caller, operation.action, response)
+        return guard.filter(response) if guard else response
 
     async def _open_stream(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
         """Authorise a forwarded stream and return a single-use service name for opening it."""
 
-        async def register_single_use_stream() -> JsonObject:
+        async def register_single_use_stream(facts: JsonObject) -> JsonObject:
             """Authorise a peer's forwarded stream request and register a one-time service for it."""
             row, caller, request = _parse_request(self._stream_rows, node, body)
             await self._require_permission(row, caller, _audit_target(row, request))
             if guard := self._streams.guard(row, caller, request):
                 request = await guard.admit(request)
+            caller.target, caller.facts = _audit_target(row, request), facts
+            request = await self._streams.names(row, caller).resolve(request)
             service = f"operation.{secrets.token_hex(16)}"
             self._peers.serve_streams(
                 service, partial(self._serve_forwarded_stream, service, row, caller, request)
@@ -123,7 +129,7 @@ class ForwardedCalls:
         work = partial(self._streams.run, row, caller, request, remote)
         problem: JsonObject | None = None
         try:
-            await self._run_audited(row, caller, _audit_target(row, request), work)
+            await self._run_audited(row, caller, caller.target, work)
         except Exception as exc:
             problem = _encode_error(unwrap_group(exc))
         await remote.finish(problem)
@@ -190,7 +196,7 @@ class ForwardedCalls:
             target=caller.target or target,
             outcome=outcome,
             source=caller.via,
-            details={**_origin(caller), **({"dry_run": True} if dry_run else {})},
+            details={**_origin(caller), **caller.facts, **({"dry_run": True} if dry_run else {})},
         )
 
 
@@ -235,12 +241,13 @@ def _parse_request(
     return row, Caller(principal, via=node), request
 
 
-async def _respond(handler: Callable[[], Awaitable[JsonObject]]) -> ForwardedResponse:
-    """Run *handler* and wrap its result or its error in a response."""
+async def _respond(handler: Callable[[JsonObject], Awaitable[JsonObject]]) -> ForwardedResponse:
+    """Run *handler* and wrap its result or its error in a response, with the facts it has noted."""
+    facts: JsonObject = {}
     try:
-        return ForwardedResponse(answer=await handler())
+        return ForwardedResponse(answer=await handler(facts), facts=facts or None)
     except Exception as exc:
-        return ForwardedResponse(problem=_encode_error(exc))
+        return ForwardedResponse(problem=_encode_error(exc), facts=facts or None)
 
 
 def _encode_error(error: Exception) -> JsonObject:

@@ -462,7 +462,7 @@ class ApiGate:
                 "method": call.method[:16],
                 "status": call.status,
                 **_audit_user(call),
-                **_audit_project(call),
+                **_audit_subject(call),
                 **_audit_relay_and_refusal(call),
                 **self._token_name(call),
                 **({"dry_run": True} if call.dry_run else {}),
@@ -570,10 +570,15 @@ def _audit_user(call: ApiCall) -> dict[str, str]:
     return {"user": unquote(named.decode("latin-1"))[:100]} if named else {}
 
 
-def _audit_project(call: ApiCall) -> dict[str, str]:
-    """Return the call's project, without which the names in its path say too little."""
-    project = call.caller.principal.project if call.caller else ""
-    return {"project": project} if project else {}
+def _audit_subject(call: ApiCall) -> JsonObject:
+    """Return the call's project, and what the names in its path are known to mean by now."""
+    if (caller := call.caller) is None:
+        return {}
+    project = caller.principal.project
+    # The first record precedes every lookup, and is the only one after a crash.
+    if is_member(caller.principal.resources) and caller.scope.may_use(caller.scope.current):
+        project = caller.scope.current
+    return ({"project": project} if project else {}) | caller.facts
 
 
 def _audit_relay_and_refusal(call: ApiCall) -> dict[str, str]:

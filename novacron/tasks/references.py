@@ -91,11 +91,7 @@ def find(
             remedy=f"use an id or id prefix; `{listing}` lists them",
         )
     if matching:
-        raise VmInvalidError(
-            f"ambiguous id prefix {reference}",
-            why=f"{len(matching)} ids start with that prefix",
-            remedy="give more characters of the id, or the name",
-        )
+        raise ambiguous_prefix_error(reference, len(matching))
     import difflib  # Imported only on errors.
 
     names = {
@@ -105,6 +101,14 @@ def find(
     }
     near = difflib.get_close_matches(short_name(reference).lower(), names, 1)
     raise unknown_error(what, reference, listing, names[near[0]] if near else "")
+
+
+def ambiguous_prefix_error(reference: str, count: int) -> VmInvalidError:
+    return VmInvalidError(
+        f"ambiguous id prefix {as_name(reference)}",
+        why=f"{count} ids start with that prefix",
+        remedy="give more characters of the id, or the name",
+    )
 
 
 def unknown_error(what: str, reference: str, listing: str, similar: str = "") -> VmNotFoundError:

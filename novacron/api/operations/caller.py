@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from novacron.api.errors import ForbiddenError
 
@@ -20,6 +20,7 @@ class Caller:
     __slots__ = (
         "_scope",
         "credential",
+        "facts",
         "here",
         "person",
         "principal",
@@ -39,6 +40,7 @@ class Caller:
         """Whether the caller addressed this specific node, rather than any suitable one."""
         self.private = private  # Whether the connection is encrypted.
         self.target = ""  # The audit target, if the path does not identify it.
+        self.facts: dict[str, Any] = {}  # Further details for the audit record of the outcome.
         self.refusal: dict[str, str] | None = None  # See note_refusal.
         self.takes_json_text = False  # Whether a response may have a field as JsonText.
         # The gate sets these three; a forwarded call has none of them.
@@ -65,6 +67,10 @@ class Caller:
         """Format the caller as recorded in tasks and the audit log."""
         name = f"{self.principal.kind}:{self.principal.name}"
         return f"{name}@{self.via}" if self.via else name
+
+    def note_subject(self, name: str, id: str) -> None:
+        """Have the audit log say which VM or image the call has turned out to mean."""
+        self.facts.update(name=name, id=id)
 
     def note_refusal(self, error: NovaCronError, **details: str) -> None:
         """Have the gate audit the call as refused by *error*, whatever its status."""

@@ -134,10 +134,10 @@ class CallGuard(Group):
             yield
             return
         inventory = self._host.inventory
-        ids = {vm.id for vm in inventory.matching(reference)}
+        names = {vm.id: vm.name for vm in inventory.matching(reference)}
 
         def cancel_if_moved(before: Vm | None, after: Vm | None) -> None:
-            if after is not None and after.id in ids and not scope.allows(after.name):
+            if after is not None and after.id in names and not scope.allows(after.name):
                 moved.cancel()
 
         with trio.CancelScope() as moved:
@@ -147,4 +147,4 @@ class CallGuard(Group):
             finally:
                 inventory.observers.remove(cancel_if_moved)
         if moved.cancelled_caught:
-            raise unknown_error("VM", reference, "novacron vm list")
+            raise unknown_error("VM", min(names.values()), "novacron vm list")

@@ -27,7 +27,14 @@ from novacron.parsing.project_names import (
     short_name,
     with_project,
 )
-from novacron.tasks.references import is_within, matching_ids, may_be_id, pinned, unknown_error
+from novacron.tasks.references import (
+    is_within,
+    matching_ids,
+    may_be_id,
+    may_be_prefix,
+    pinned,
+    unknown_error,
+)
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.storage.images.names import is_catalog_name, stored_name
@@ -191,6 +198,7 @@ class References(Group):
         if len(usable) == 1:
             return min(usable)
         own = [(id, name) for id, name in await known() if project_of(name) in usable]
+        current = current if current in usable else min(usable)
         if any(name.lower() == full_name(current, text).lower() for _, name in own):
             return current
         found = {project_of(name) for id, name in own if id.startswith(text.lower())}
@@ -200,7 +208,7 @@ class References(Group):
                 why=f"it matches in the projects {', '.join(sorted(found))}",
                 remedy="give more characters of the id, or the name",
             )
-        return min(found, default=current if current in usable else min(usable))
+        return min(found, default=current)
 
     async def _known_vms(self) -> Iterable[tuple[str, str]]:
         found = {id: one.name for id, one in self._records.cluster.view(VMS).items()}
@@ -254,7 +262,9 @@ class References(Group):
         if not (names := self._shared("images")):
             return ""
         key, at, node = text.lower().partition("@")
-        images, name = await self._images(names), full_name(self._beside_subject, key)
+        # An own image that is not published yet must win over the id of a shared one.
+        images = await self._images(() if may_be_prefix(key) else names)
+        name = full_name(self._beside_subject, key)
         if SEPARATOR not in key and all(one.name.lower() != name for one in images):
             name = _shared_namesake(key, names) or name
         id = short_name(key)

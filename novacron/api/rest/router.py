@@ -32,6 +32,7 @@ from novacron.security.access.policy import RULES
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations import requests
+    from novacron.api.projects.guard import CallGuard
     from novacron.orchestration.failover.stranded import StrandedVms
 
 REMOTE_READ_TIMEOUT_SECONDS = 4.0  # Then a VM is read from the cluster state instead of its node.
@@ -117,7 +118,7 @@ class Router:
     ) -> Response:
         """Run an authorised operation on this node or its target node, and return the result."""
         caller: Caller = state["caller"]
-        handler, guard = operation.handler, None
+        guard = None
         if (shared := self._services.state) and (service := shared.started_service):
             # A caller must see what it has just changed, on whichever node.
             await service.collections.refresh(ATTENTION_SECONDS)
@@ -127,11 +128,7 @@ class Router:
 
             guard = CallGuard(self._services, caller, operation.action, operation.access)
             request = await guard.admit(request)
-        if operation.orchestrated or node:
-            await wait_for_orchestration(self._services)
-            handler = await self._select_handler(operation, caller, request, node)
-        if guard is not None and handler is operation.handler:
-            request = await guard.resolve_here(request)
+        handler, request = await self._route(operation, caller, request, node, guard)
         if operation.at_voter and not caller.via:
             relayed = await self._services.use_logins().relay.call(
                 operation.name, request, caller, first=operation.at_voter == "first"
@@ -144,7 +141,31 @@ class Router:
             response = await _poll_until_shutdown(handler, caller, request, state["stopping"])
         else:
             response = await handler(caller, request)
+        if RULES[operation.action].changes:
+            from novacron.api.audit_facts import note_response
+
+            note_response(self._services, caller, operation.action, response)
         return response if guard is None else guard.filter(response)
+
+    async def _route(
+        self, operation: Operation, caller: Caller, request: Any, node: str, guard: CallGuard | None
+    ) -> tuple[Handler, Any]:
+        """Return the call's handler and its request, whose names are resolved if it stays here."""
+        handler, names = operation.handler, None
+        if may_forward := operation.orchestrated or node:
+            await wait_for_orchestration(self._services)
+        if ":" in operation.access.fields or RULES[operation.action].changes:
+            # Imported lazily to keep boot and the first list fast.
+            from novacron.api.names import CallNames
+
+            names = CallNames(self._services, caller, operation)
+            request, node = await names.locate(request, node)
+        if may_forward:
+            handler = await self._select_handler(operation, caller, request, node)
+        if handler is operation.handler:
+            request = await guard.resolve_here(request) if guard else request
+            request = await names.resolve(request) if names else request
+        return handler, request
 
     async def _select_handler(
         self, operation: Operation, caller: Caller, request: Any, node: str
@@ -191,7 +212,12 @@ class Router:
             """Forward the API call to the node that it targets or that hosts its VM or task."""
             lasts = getattr(request, operation.lasts) if operation.lasts else 0.0
             return await forwarder.forward(
-                owner, operation.name, request, caller.principal, extra_seconds=lasts
+                owner,
+                operation.name,
+                request,
+                caller.principal,
+                extra_seconds=lasts,
+                facts=caller.facts,
             )
 
         async def forward_or_read_from_catalog(caller: Caller, request: Any) -> Response:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import trio
@@ -106,7 +106,10 @@ class ForwardedClientStream:
 
 
 async def relay(
-    stream: WebSocket | HttpUpload, remote: trio.abc.HalfCloseableStream, node: str = ""
+    stream: WebSocket | HttpUpload,
+    remote: trio.abc.HalfCloseableStream,
+    node: str,
+    on_text: Callable[[JsonObject], None],
 ) -> None:
     """Relay messages between a client and the *remote* *node* until either ends; raise its errors."""
     from novacron.orchestration.nodes.forwarder import PeerUnansweredError, error_from_problem
@@ -142,7 +145,8 @@ async def relay(
                 elif kind == BYTES:
                     await stream.send(content)  # type: ignore[union-attr]
                 elif kind == TEXT:
-                    await stream.send_json(json.loads(content))
+                    on_text(document := json.loads(content))
+                    await stream.send_json(document)
                 elif kind == PROBLEM:
                     failure = error_from_problem(json.loads(content)).on_node(node)
                     break

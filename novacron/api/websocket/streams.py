@@ -57,8 +57,9 @@ from novacron.security.access import resources
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
+    from novacron.api.names import CallNames
     from novacron.api.operations.caller import Caller
-    from novacron.api.operations.operation import Operation
+    from novacron.api.operations.operation import Operation, Response
     from novacron.api.projects.guard import CallGuard
     from novacron.orchestration.images.requests import SendImage
     from novacron.orchestration.imports import requests as import_requests
@@ -171,7 +172,8 @@ class Streams(Group):
             request.file,
             request.project or DEFAULT_PROJECT,
         )
-        await stream.send_json(self._task_response(task))
+        self.note_response(caller, "image.import", response := self._task_response(task))
+        await stream.send_json(response)
 
     @members(f"{IMPORT_FIELDS} size data_bytes foreign")
     async def import_vm(
@@ -195,7 +197,8 @@ class Streams(Group):
                 pool,
                 request.project or DEFAULT_PROJECT,
             )
-        await stream.send_json(self._task_response(task))
+        self.note_response(caller, "vm.create", response := self._task_response(task))
+        await stream.send_json(response)
 
     @members("vm:vm")
     async def export_vm(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:
@@ -312,9 +315,13 @@ class Streams(Group):
             request = await guard.admit(request)
             if caller.person is not None and (row.uploads or "{vm}" in row.path):
                 _confine_to_project_of(request, caller)
+        names = self.names(row, caller)
+        request, node = await names.locate(request, node)
         forwarder = await forwarder_for(self._orchestration, request, node)
         owner = await forwarder.find_owner(request, caller.principal, node) if forwarder else None
         caller.here = bool(node)
+        if owner is None:
+            request = await names.resolve(request)
 
         async def run_or_relay_stream(stream: WebSocket | HttpUpload) -> None:
             """Serve a client's stream on this node, or relay it to the node that it targets."""
@@ -323,10 +330,26 @@ class Streams(Group):
                 return
             from novacron.api.websocket.remote import relay
 
-            async with await forwarder.open(owner, row.name, request, caller.principal) as remote:
-                await relay(stream, remote, owner.name)
+            async with await forwarder.open(
+                owner, row.name, request, caller.principal, caller.facts
+            ) as remote:
+                await relay(
+                    stream, remote, owner.name, partial(self.note_response, caller, row.action)
+                )
 
         return run_or_relay_stream
+
+    def names(self, row: Operation | StreamOperation, caller: Caller) -> CallNames:
+        """Return what resolves the names in a call."""
+        from novacron.api.names import CallNames
+
+        return CallNames(self._services, caller, row)
+
+    def note_response(self, caller: Caller, action: str, response: Response) -> None:
+        """Have the audit log name the task that *response* announces, if any."""
+        from novacron.api.audit_facts import note_response
+
+        note_response(self._services, caller, action, response)
 
     def guard(
         self, row: Operation | StreamOperation, caller: Caller, request: BaseModel

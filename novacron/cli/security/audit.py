@@ -83,7 +83,10 @@ def show_audit_log(args: argparse.Namespace) -> int:
         response, columns = _fetch_cluster_audit_records(args), ("node", *columns)
     else:
         response = {"records": _read_latest_audit_records(args)}
-    shown = [{**record, "actor": _actor_and_user(record)} for record in response["records"]]
+    shown = [
+        {**record, "actor": _actor_and_user(record), "target": _target_and_name(record)}
+        for record in response["records"]
+    ]
     rows = [[record.get(column) for column in columns] for record in shown]
     return print_result(args, response, table(columns, rows, optional=("source",)))
 
@@ -131,6 +134,18 @@ def _fetch_cluster_audit_records(args: argparse.Namespace) -> dict[str, Any]:
     for name in sorted(damaged):
         warn(f"skipped corrupt records of {name}; run `novacron audit verify` on that node")
     return response
+
+
+def _target_and_name(record: dict[str, Any]) -> str:
+    """Format a record's target with the full name, unless that is how it was typed."""
+    target, details = str(record.get("target", "")), record.get("details")
+    if not isinstance(details, dict) or not (name := details.get("name")):
+        return target
+    if new_name := details.get("new_name"):
+        return f"{target} ({name} to {new_name})"
+    return (
+        target if name in target.split("/") or not target.startswith("/") else f"{target} ({name})"
+    )
 
 
 def _actor_and_user(record: dict[str, Any]) -> str:

@@ -117,7 +117,9 @@ class Inventory:
 
     def matching(self, reference: str) -> list[Vm]:
         """Return the VMs that match *reference* by id, else by name, else by id prefix."""
-        if reference not in self._vms and (named := self.vms_named(as_name(reference))):
+        if (whole := self._vms.get(short_name(reference))) and is_within(reference, whole.name):
+            return [whole]
+        if named := self.vms_named(as_name(reference)):
             return named
         by_id = (self._vms[id] for id in matching_ids(short_name(reference), self._vms))
         return [vm for vm in by_id if is_within(reference, vm.name)]

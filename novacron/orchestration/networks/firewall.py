@@ -96,9 +96,9 @@ class Firewalls:
             last = len(firewall.rules) + len(open_ports(firewall, vm.nics))
             if request.rule > last:
                 raise VmNotFoundError(
-                    f"{request.vm} has no firewall rule {request.rule}",
+                    f"{vm.name} has no firewall rule {request.rule}",
                     why=f"the last rule is number {last}" if last else "it has no rules",
-                    remedy=f"list them: novacron vm firewall {request.vm}",
+                    remedy=f"list them: novacron vm firewall {vm.name}",
                 )
             return without_rule(firewall, vm.nics, request.rule)
 

@@ -118,6 +118,8 @@ class ForwardedResponse(PeerMessage):
 
     answer: dict[str, Any] | None = None
     problem: dict[str, Any] | None = None
+    facts: dict[str, Any] | None = None
+    """What the names in a change have meant on that node, for the audit log of the first."""
 
 
 # Earlier releases test for the presence of a key, so unset fields are left out.

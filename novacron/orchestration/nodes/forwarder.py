@@ -68,6 +68,8 @@ MAX_LONG_POLLS: Final = 24
 POLL_INTERVAL_SECONDS: Final = 0.5
 WINDOW_BYTES: Final = 4 * MIB
 _MAX_CACHED_TASKS: Final = 4096
+_PEER_FACTS: Final = ("name", "id", "new_name", "new_id")
+"""All that another node may write into this node's audit log."""
 
 _BY_STATUS: Final[dict[int, type[NovaCronError]]] = {
     403: DeniedError,
@@ -148,8 +150,11 @@ class Forwarder:
         principal: Principal,
         *,
         extra_seconds: float = 0.0,
+        facts: JsonObject | None = None,
     ) -> JsonObject:
         """Forward an API *operation* to *node*, adding *extra_seconds* to the timeout.
+
+        *facts* gets the full name and the id of what a change has meant there.
 
         Raises the operation's error, or PeerUnansweredError (it may have been carried out).
         """
@@ -163,6 +168,7 @@ class Forwarder:
                 CALL,
                 _build_forwarded_request(operation, request, principal),
                 TIMEOUT_SECONDS + extra_seconds,
+                facts,
             )
         for task in (response.get("task"), *(response.get("tasks") or ())):
             if isinstance(task, dict) and "id" in task:
@@ -219,11 +225,20 @@ class Forwarder:
         return missing_from_timeout(node, timeout_seconds)
 
     async def open(
-        self, node: Node, stream: str, request: BaseModel, principal: Principal
+        self,
+        node: Node,
+        stream: str,
+        request: BaseModel,
+        principal: Principal,
+        facts: JsonObject | None = None,
     ) -> ByteStream:
         """Open an API *stream* on *node*. Raises the same errors as :meth:`forward`."""
         response = await self._call_peer(
-            node, STREAM, _build_forwarded_request(stream, request, principal), TIMEOUT_SECONDS
+            node,
+            STREAM,
+            _build_forwarded_request(stream, request, principal),
+            TIMEOUT_SECONDS,
+            facts,
         )
         return await self._peers.open_stream(node.id, str(response["service"]), WINDOW_BYTES)
 
@@ -233,6 +248,7 @@ class Forwarder:
         call: PeerCall[ForwardedRequest, ForwardedResponse],
         request: ForwardedRequest,
         timeout_seconds: float,
+        facts: JsonObject | None,
     ) -> JsonObject:
         try:
             response = await call.call(
@@ -250,6 +266,8 @@ class Forwarder:
                 why=str(exc),
                 remedy="check whether the operation took effect; `novacron nodes` shows which peers reach that node",
             ) from exc
+        if facts is not None and (told := response.facts):
+            facts.update({key: str(told[key])[:200] for key in _PEER_FACTS if key in told})
         if response.problem is not None:
             raise error_from_problem(response.problem).on_node(node.name)
         return response.answer or {}

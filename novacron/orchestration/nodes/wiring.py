@@ -16,6 +16,7 @@ from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.own import OwnHost
 from novacron.orchestration.nodes.renames import follow_renames
 from novacron.orchestration.nodes.scrubs import Scrubs
+from novacron.orchestration.nodes.vm_search import VmSearch
 from novacron.orchestration.spec_versions import serve_spec_version
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.versions import SPEC_VERSION
@@ -42,6 +43,7 @@ class NodeServices(FeatureServices):
         self.names = VmNameRegistry(
             host.inventory, host.admission.names, self.neighbours, peers, context.cluster
         )
+        self.vm_search = VmSearch(host.inventory, self.neighbours, context.cluster)
         self.forwarder = Forwarder(
             peers, self.neighbours, self.names, vms.vms, host.tasks, vms.trash_store
         )

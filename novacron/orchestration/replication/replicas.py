@@ -79,13 +79,13 @@ class Replicas:
         return {"replicas": found}
 
     async def delete(self, reference: str) -> responses.Deleted:
-        id = self._find_replica(reference).machine.id
+        id = self.find(reference).machine.id
         await self._replica_store.remove(id)
         return {"deleted": id}
 
     async def clone(self, request: CloneReplica, caller: str) -> Task:
         """Create an independent VM from a replica; this needs no fencing."""
-        original = self._find_replica(request.replica).machine
+        original = self.find(request.replica).machine
         arguments, name = CloneReplicaTask(id=original.id), name_beside(original.name, request.name)
         self._admission.check_new(name)
         await self._admission.names.check(name)
@@ -94,7 +94,7 @@ class Replicas:
 
     async def _run_clone_task(self, task: TaskContext, arguments: CloneReplicaTask) -> None:
         inventory, pools = self._inventory, self._pools
-        original = self._find_replica(arguments.id).machine
+        original = self.find(arguments.id).machine
         async with self._replica_store.open_replica(original) as (original, round):
             alone = {"replicate_seconds": 0, "on_node_loss": "wait", "move": None}
             clone = clone_record(original, task.task.subject, arguments.clone_id)
@@ -122,7 +122,8 @@ class Replicas:
         if step.machine.id not in self._inventory.vms:
             await self._provisioner.remove_files(step.machine)
 
-    def _find_replica(self, reference: str) -> Round:
+    def find(self, reference: str) -> Round:
+        """Look up a local replica by the name or id of its VM. Raises VmError."""
         known = {one.machine.id: one for one in self._replica_store.rounds()}
         listing = "novacron replica list --node NODE"
         return find(reference, known, lambda one: one.machine.name, "local replica of", listing)

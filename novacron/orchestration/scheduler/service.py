@@ -29,13 +29,13 @@ from novacron.orchestration.scheduler.candidates import (
     need_of,
 )
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
-from novacron.parsing.project_names import SEPARATOR
+from novacron.parsing.project_names import SEPARATOR, short_name
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk, pci_amounts
 from novacron.placement.processors import features
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
-from novacron.tasks.references import as_name
+from novacron.tasks.references import as_name, is_within
 from novacron.vm.devices.registry import required_packages
 from novacron.vm.errors import (
     ProjectQuotaError,
@@ -331,7 +331,8 @@ class Scheduler:
         for name in request.after:
             # Start order applies only among the VMs of one node.
             for one in neighbours:
-                if one.vms.vms_named(as_name(name)):
+                by_id = one.vms.get(short_name(name))
+                if one.vms.vms_named(as_name(name)) or (by_id and is_within(name, by_id["name"])):
                     return one.node.id
             return self._neighbours.own.id
         return ""

@@ -37,7 +37,7 @@ class GuestAccess:
             raise VmConflictError(
                 f"{vm.name} is paused", why=guest.why, remedy=f"novacron vm resume {vm.name}"
             )
-        stdin = _decode_stdin(request)
+        stdin = _decode_stdin(request, vm.name)
         ended = await guest.agent.run(request.command, stdin, request.timeout, guest.has_agent)
         as_text = request.encoding == "text"
         stdout, stderr = (
@@ -87,7 +87,7 @@ class GuestAccess:
         return vm, self._power.guest_of(vm)
 
 
-def _decode_stdin(request: Execute) -> bytes | None:
+def _decode_stdin(request: Execute, vm_name: str) -> bytes | None:
     if request.input is None:
         return None
     try:
@@ -97,7 +97,7 @@ def _decode_stdin(request: Execute) -> bytes | None:
             data = b64decode("".join(request.input.split()), validate=True)
     except ValueError as exc:
         raise VmInvalidError(
-            f"cannot pass standard input to {request.vm}",
+            f"cannot pass standard input to {vm_name}",
             why=f"invalid {request.encoding}",
             remedy="use the encoding text for text, and base64 for binary data",
         ) from exc

@@ -60,6 +60,13 @@ def test_show_prints_the_newest_and_filters(node: Booted) -> None:
     assert node.json("audit", "show", "--action", "node.")["records"][0]["seq"] == 1
 
 
+def test_show_adds_the_full_name_to_a_path(node: Booted) -> None:
+    for details in ({"name": "web"}, {"name": "shop_web"}, {"name": "web", "new_name": "blog_web"}):
+        node.security.audit.append_blocking("vm.edit", "ada", "/api/v1/vms/web", details=details)
+    shown = node.run("audit", "show", "--last", "3")
+    assert re.findall(r"\((.*)\)", shown) == ["shop_web", "web to blog_web"]
+
+
 def test_show_keeps_control_characters_off_the_terminal(node: Booted) -> None:
     node.security.audit.append_blocking("a", "\x1b[2Jevil", "t")
     assert "\x1b" not in node.run("audit", "show")

@@ -34,6 +34,12 @@ function renderActor(record) {
   return [h("span", { title: record.actor }, text), note([record.details.user, from && `from ${resolveNames(from)}`].filter(Boolean).join(" "))];
 }
 
+/** Return the full names that a call has meant, unless its target shows them. */
+function fullNames({ target, details }) {
+  if (details.new_name) return `${details.name} to ${details.new_name}`;
+  return target.startsWith("/") && !resolveNames(target).split("/").includes(details.name) && details.name;
+}
+
 const COLUMNS = [
   { title: "No.", minor: true, value: (record) => record.seq },
   { title: "Time", value: (record) => record.time, cell: (record) => dateTime(Date.parse(record.time) / 1000) },
@@ -44,7 +50,7 @@ const COLUMNS = [
     title: "Target",
     long: true,
     value: (record) => record.target,
-    cell: (record) => [h("span", { title: record.target }, resolveNames(record.target)), note(record.details.why)],
+    cell: (record) => [h("span", { title: record.target }, resolveNames(record.target)), note(record.details.why || fullNames(record))],
   },
   { title: "Actor", long: true, value: (record) => record.actor, cell: renderActor },
 ];

@@ -1,0 +1,85 @@
+"""Finds what a reference means among the VMs of all nodes, also of those that are down."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.nodes.names import VM_NAMES
+from novacron.orchestration.nodes.neighbours import Neighbours, Search
+from novacron.orchestration.peers import Node
+from novacron.parsing.project_names import short_name
+from novacron.record import Record
+from novacron.tasks.references import as_name, best_matches, is_name, matching_ids
+from novacron.vm.errors import VmUnresponsiveError
+
+LOAD_SECONDS: Final = 3.0
+
+
+class FoundVm(Record):
+    id: str
+    name: str
+    node: Node
+    is_confirmed: bool
+    """Whether its node has just reported it. Otherwise it is only on record."""
+
+
+class VmSearch:
+    def __init__(
+        self, inventory: Inventory, neighbours: Neighbours, cluster: ClusterRecords
+    ) -> None:
+        self._inventory = inventory
+        self._neighbours = neighbours
+        self._cluster = cluster
+
+    def is_known_prefix(self, reference: str) -> bool:
+        """Return whether the id of a VM begins with *reference*, without asking any node."""
+        reported = (one.vms.ids() for one in self._neighbours.cached())
+        known = (self._inventory.vms, self._cluster.view(VMS), *reported)
+        return any(matching_ids(short_name(reference), ids) for ids in known)
+
+    async def matching(self, reference: str) -> list[FoundVm]:
+        """Return the VMs with this name or, if no node has one, those with this id prefix.
+
+        Raises VmUnresponsiveError if neither the nodes nor the records can rule the name out.
+        """
+        await self._cluster.load(LOAD_SECONDS)
+        await self._cluster.refresh()
+        search = await self._neighbours.search(reference)
+        vms = self._on_record(reference, search)
+        for id, (one, name) in search.found.items():
+            if one.state == "answers" or id not in vms:
+                vms[id] = FoundVm(id, name, one.node, one.state == "answers")
+        for id, vm in self._inventory.vms.items():
+            vms[id] = FoundVm(id, vm.name, self._neighbours.own, True)
+        found = [vms[id] for id in best_matches(reference, {id: vm.name for id, vm in vms.items()})]
+        if self._cluster.is_starting and not any(is_name(reference, vm.name) for vm in found):
+            self._check_all_answered(reference, search)
+        return found
+
+    def _on_record(self, reference: str, search: Search) -> dict[str, FoundVm]:
+        """Return the VMs that no node has spoken for: theirs is silent, or has lost them."""
+        name, answered = as_name(reference), {self._neighbours.own.id, *search.answered}
+        records = self._cluster.view(VMS)
+        # A name is reserved before the catalog has its VM.
+        entry = self._cluster.view(VM_NAMES).get(name.lower())
+        return {
+            id: FoundVm(id, name, Node(holder.node, holder.node_name), False)
+            for id, holder in (entry.vms.items() if entry else ())
+            if holder.node not in answered and id not in records
+        } | {
+            id: FoundVm(id, record.name, Node(record.node, record.node_name), False)
+            for id, record in records.items()
+            if record.missing or record.node not in answered
+        }
+
+    def _check_all_answered(self, reference: str, search: Search) -> None:
+        nodes = [one.node for one in self._neighbours.cached()]
+        if silent := [node.name for node in nodes if node.id not in search.answered]:
+            raise VmUnresponsiveError(
+                f"cannot tell yet whether {as_name(reference)} is a VM's name or an id prefix",
+                why=f"this node has not loaded the cluster state, and cannot reach {', '.join(silent)}",
+                remedy="try again in a moment, or give the VM's whole id",
+            )
