@@ -139,7 +139,11 @@ class BackupLibrary:
     def away(self) -> list[VmAtSite]:
         """Return the VMs that have gone to a site that is still paired."""
         vms = away_vms(self.cluster).values()
-        return [VmAtSite(id=vm.id, name=vm.name, site=vm.site) for vm in vms if vm.is_paired]
+        return [
+            VmAtSite(id=vm.id, name=vm.name, site=vm.site, ancestors=vm.former.get("ancestors", {}))
+            for vm in vms
+            if vm.is_paired
+        ]
 
     def match(
         self, index: Index, source: str | None, usable: Projects = frozenset()

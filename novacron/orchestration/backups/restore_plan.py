@@ -58,23 +58,35 @@ def missing(selection: Selection, vms: Sequence[Lineage]) -> list[Choice]:
 
 
 def at_other_sites(selection: Selection, present: Present) -> dict[str, str]:
-    """Return by id why a missing VM is left out: it would run twice, or block another's way back."""
+    """Return by id the sites that have missing VMs, which would run twice if they were restored."""
+    away = _by_id_and_name(present.away)
+    return {c.vm.id: site for c in missing(selection, present.vms) if (site := _site_of(c, away))}
 
-    def by_id_and_name(vms: Sequence[VmAtSite]) -> dict[str, str]:
-        return {key: vm.site for vm in vms for key in (vm.id, vm.name.lower())}
 
-    now = by_id_and_name(present.away)
-    earlier = {seen.cluster: by_id_and_name(seen.outline.away) for seen in selection.clusters}
-    found = {}
-    for choice in missing(selection, present.vms):
-        id, name, then = choice.vm.id, choice.vm.name.lower(), earlier.get(choice.cluster, {})
-        if id in now:
-            found[id] = f"it has gone to site {now[id]}"
-        elif name in now:
-            found[id] = f"a VM of that name has gone to site {now[name]}"
-        elif choice.deleted and (site := then.get(id) or then.get(name)):
-            found[id] = f"site {site} had a VM of that name at the cluster's last backup"
-    return found
+def _by_id_and_name(vms: Sequence[VmAtSite]) -> dict[str, VmAtSite]:
+    return {key: vm for vm in vms for key in (vm.id, vm.name.lower())}
+
+
+def _site_of(choice: Choice, away: Mapping[str, VmAtSite]) -> str:
+    """A living namesake is another VM. A deleted one must not block the way back with its name."""
+    vm = away.get(choice.vm.id) or away.get(choice.vm.name.lower())
+    return vm.site if vm and (choice.deleted or choice.vm.id in (vm.id, *vm.ancestors)) else ""
+
+
+def _notes_on_sites(
+    selection: Selection, absent: Sequence[Choice], sites: Mapping[str, str]
+) -> Iterator[str]:
+    earlier = {seen.cluster: _by_id_and_name(seen.outline.away) for seen in selection.clusters}
+    for choice in absent:
+        name = choice.vm.name
+        if site := sites.get(choice.vm.id):
+            yield (
+                f"left out {name}: it has gone to site {site}; if that site is lost, promote the "
+                f"VM's copy, or run `novacron site revoke {site}` and then this command again"
+            )
+        # An outline leaves nothing out, because that site may have been lost since.
+        elif choice.deleted and (site := _site_of(choice, earlier.get(choice.cluster, {}))):
+            yield f"{name} counts as deleted, but had gone to site {site}, which may still run it"
 
 
 def _is_restored_as(choice: Choice, vm: Lineage) -> bool:
@@ -114,13 +126,10 @@ def plan(
         for one in existing
         if (vm := by_name.get(one.vm.name.lower())) and not _is_restored_as(one, vm)
     ]
-    reasons = at_other_sites(selection, present)
-    away = [one for one in absent if one.vm.id in reasons]
-    absent = [one for one in absent if one.vm.id not in reasons]
-    notes += [
-        f"left out {one.vm.name}: {reasons[one.vm.id]}; `novacron backup restore {one.backup.id[:8]}` restores it all the same"
-        for one in away
-    ]
+    sites = at_other_sites(selection, present)
+    notes += _notes_on_sites(selection, absent, sites)
+    away = [one for one in absent if one.vm.id in sites]
+    absent = [one for one in absent if one.vm.id not in sites]
     left_out = [one.vm.name for one in absent if one.deleted and skip_deleted]
     wanted = [
         (one, manifests[one.backup.id])

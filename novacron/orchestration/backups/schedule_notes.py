@@ -57,14 +57,16 @@ def notes_on_restore(
         listed = (schedule.vms or {}).get(original.id)
         if listed is None or schedule.paused or schedule.covers("", name, original.tags):
             continue
+        fate = census.fate(original.id, listed)
         keeps_name = name.lower() in (listed.lower(), original.name.lower())
         follows = keeps_name and project_of(name) == project_of(listed)
+        is_set_aside = fate.state == "here" and keeps_name and fate.name.lower() != name.lower()
         # Another project's schedule is not the caller's business.
         is_visible = may_cover(schedule.name, original.name)
-        if is_visible and not follows and census.fate(original.id, listed).state == "deleted":
+        if is_visible and (is_set_aside or (fate.state == "deleted" and not follows)):
             ended.append(schedule.name)
     if ended:
-        notes.append(f"unlike the deleted VM, {name} gets no backups by {_listed(sorted(ended))}")
+        notes.append(f"unlike the original, {name} gets no backups by {_listed(sorted(ended))}")
     return notes
 
 

@@ -24,9 +24,7 @@ class Lineage(Stored):
     ancestors: dict[str, float] = {}  # noqa: RUF012 - as in a VM's record
 
 
-class VmAtSite(Stored):
-    id: str
-    name: str
+class VmAtSite(Lineage):
     site: str
 
 

@@ -98,19 +98,25 @@ def test_a_vm_that_an_outline_lists_as_its_own_ancestor_is_restored(target):
 
 @pytest.mark.parametrize(("id", "name"), [("db", "renamed"), ("restored", "DB")])
 def test_a_vm_at_another_site_is_left_out_and_named(target, id, name):
-    away = [VmAtSite(id=id, name=name, site="dr")]
+    away = [VmAtSite(id=id, name=name, site="dr", ancestors={"db": 1})]
     target.back_up("db")
     target.back_up("web")
     target.has("db", "web")
-    by_records = target.plan(away=away)
+    plan = target.plan(away=away)
+    assert ([one.vm.name for one in plan.vms], plan.away) == (["web"], ["db"])
+    assert "site revoke dr" in plan.notes[0]
+
+    # A new cluster cannot know whether that site still exists.
     target.has("web", away=away)
-    for plan in (by_records, target.plan(), target.plan(skip_deleted=True)):
-        assert ([one.vm.name for one in plan.vms], plan.away, plan.left_out) == (
-            ["web"],
-            ["db"],
-            [],
-        )
-        assert "site dr" in plan.notes[0]
+    assert target.chosen() == [("web", 2, False), ("db", 1, True)]
+    for skip in (False, True):
+        assert "had gone to site dr" in target.plan(skip_deleted=skip).notes[0]
+
+
+def test_a_living_namesake_of_a_vm_at_another_site_is_restored(target):
+    target.back_up("db")
+    target.has("db")
+    assert target.chosen(away=[VmAtSite(id="other", name="db", site="dr")]) == [("db", 1, False)]
 
 
 def test_a_vm_returns_from_the_other_sites_backup_when_both_sites_are_lost(target):

@@ -111,6 +111,13 @@ async def test_a_schedule_follows_a_vm_that_is_restored_or_renamed_but_no_copy(a
     original = await create(a, "db", start=False)
     await set_schedule(a, vms=["db"])
     await back_up(a)
+    await a.vms.edit(EditVm(vm="db", name="broken"))
+    beside = await restore(a)
+    assert "db gets no backups by schedule nightly" in beside["warning"]
+    await until(lambda: named() == {original.id: "broken"})
+    await delete(a, beside["vm"]["id"])
+    await a.vms.edit(EditVm(vm="broken", name="db"))
+    await until(lambda: named() == {original.id: "db"})
     await delete(a, original.id)
     assert (
         "drill gets no backups by schedule nightly" in (await restore(a, name="drill"))["warning"]
