@@ -103,6 +103,7 @@ ALLOWED_BLOCKING = {
     ): "a command has no event loop",
     ("novacron/cli/security/token.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/watch.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/sites/protection.py", "time.sleep"): "a command has no event loop",
 }
 
 
