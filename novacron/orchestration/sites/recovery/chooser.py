@@ -30,6 +30,14 @@ class Chosen(Record):
     """The ids of the VMs that the request names one by one."""
     doubts: dict[str, Doubt]
     """What speaks against some of the named copies, by the VM's id."""
+    notes: dict[str, list[str]]
+    has_present: bool
+    """Whether a VM is left out because this site has it already."""
+
+    def check_not_empty(self) -> None:
+        """A test or promotion of nothing must not look like a success. Raises VmError."""
+        if not (self.copies or self.offered or self.has_present):
+            raise _nothing_left_error(self.report([]))
 
     def outcome(self, id: str, state: Literal["skipped", "failed"], why: str) -> Outcome:
         if id in self.offered:
@@ -50,7 +58,7 @@ class Chosen(Record):
             one.noting([self.doubts[one.id].why]) if one.id in self.doubts else one
             for one in outcomes
         )
-        return [*noted, *self.left_out]
+        return [one.noting(self.notes.get(one.id, ())) for one in (*noted, *self.left_out)]
 
 
 def subject_of(request: CopySelection) -> str:
@@ -73,7 +81,11 @@ class CopyChooser:
         await self._cluster.load()
         await self._cluster.refresh()
         pairing = self._sites.pairing(request.site).id if request.site else ""
-        copies = await self._copies_at(pairing, request.at)
+        held, at = (
+            await self._copies_at(pairing, request.at),
+            inf if request.at is None else request.at,
+        )
+        copies = eligibility.newest_of_each_vm(held, at)
         catalog = self._cluster.view(VMS)
         offered = {
             id: one
@@ -84,20 +96,28 @@ class CopyChooser:
         candidates = {one.vm_id: Candidate(one.vm_id, one.name, one.tags) for one in copies}
         for id in offered:
             candidates[id] = Candidate(id, catalog[id].name, tuple(catalog[id].spec["tags"]))
-        selected = select_with_namesakes(request, [*candidates.values()], "copy", self._names())
+        # Any copy selects its VM, or one site's tags could hide what another has sent.
+        others = (
+            Candidate(one.vm_id, one.name, one.tags) for one in held if one.vm_id not in offered
+        )
+        selected = select_with_namesakes(
+            request, [*others, *candidates.values()], "copy", self._names()
+        )
         offered = {id: one for id, one in offered.items() if id in selected.ids}
         copies = [one for one in copies if one.vm_id in selected.ids and one.vm_id not in offered]
         present = [outcome for copy in copies if (outcome := self._present(copy))]
         here = {*offered, *(one.id for one in present)}
         sites = {one.id: one.name for one in self._sites.pairings()}
-        known = Knowledge(self._primaries.all(), sites, inf if request.at is None else request.at)
+        known = Knowledge(self._primaries.all(), sites, at)
         absent = [copy for copy in copies if copy.vm_id not in here]
         names = {candidates[id].name.lower() for id in here}
         taken, left_out = eligibility.sort_out(absent, selected, known, names)
-        if not (taken or here):
-            raise _nothing_left_error(left_out)
+        notes = eligibility.notes_on_others(absent, held, known)
         doubts = {copy.vm_id: doubt for copy in taken if (doubt := known.doubt(copy))}
-        chosen = Chosen(taken, [*present, *left_out], offered, selected.named, doubts)
+        chosen = Chosen(
+            taken, [*present, *left_out], offered, selected.named, doubts, notes, bool(present)
+        )
+        chosen.check_not_empty()
         if not (request.pool_map or request.network_map):
             return chosen
         labels = await self._inspector.labels(copies, request.at)
@@ -106,12 +126,17 @@ class CopyChooser:
         return chosen.without(_unable_to_map(taken, labels))
 
     async def _copies_at(self, pairing: str, at: float | None) -> list[Copy]:
-        """Return a copy for each VM, with the name and tags of that time; the partner sets today's."""
+        """Return the copies with the name, tags and round of that time; the partner sets today's."""
         copies = live_copies(self._cluster.view(COPIES), pairing)
-        copies = eligibility.newest_of_each_vm(copies, inf if at is None else at)
         labels = {} if at is None else await self._inspector.labels(copies, at)
         return [
-            one.model_copy(update={"name": label.name, "tags": label.tags})
+            one.model_copy(
+                update={
+                    "name": label.name,
+                    "tags": label.tags,
+                    "latest_at": label.copied_at or one.latest_at,
+                }
+            )
             if (label := labels.get(one.key))
             else one
             for one in copies
@@ -133,8 +158,7 @@ class CopyChooser:
 
 
 def _nothing_left_error(left_out: Sequence[Outcome]) -> VmInvalidError | VmNotFoundError:
-    """A test or promotion of nothing must not look like a success."""
-    why = "\n".join(sorted({f"{one.name}: {one.why}" for one in left_out}))
+    why = "\n".join(sorted({f"{one.name}: {'; '.join((one.why, *one.notes))}" for one in left_out}))
     remedy = "see `novacron site status`; --at goes back to an earlier time"
     if any(one.state == "failed" for one in left_out):
         return VmInvalidError("the selection is ambiguous", why=why, remedy=remedy)

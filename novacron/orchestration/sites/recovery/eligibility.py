@@ -61,14 +61,33 @@ def left_out(copy: Copy, state: Literal["skipped", "failed"], why: str) -> Outco
     return Outcome(id=copy.vm_id, name=copy.name, node=copy.holder_name, state=state, why=why)
 
 
-def newest_of_each_vm(copies: Iterable[Copy], at: float) -> list[Copy]:
-    """Return for each VM the copy from the last site that had sent a round of it by *at*."""
+def newest_of_each_vm(copies: Sequence[Copy], at: float) -> list[Copy]:
+    """Return for each VM the copy with the latest round up to *at*.
 
-    def rank(copy: Copy) -> tuple[bool, int, float]:
+    Only while several sites claim to run the VM does the generation decide. It is that of the last
+    offer, and so says nothing of an earlier round, or of a VM that has just come back.
+    """
+    ended = {copy.vm_id for copy in copies if copy.ended_at is not None}
+
+    def rank(copy: Copy) -> tuple[bool, int, float, int]:
         has_round = copy.oldest_at is not None and copy.oldest_at <= at
-        return has_round, copy.generation, copy.latest_at or 0.0
+        claim = copy.generation if at == inf and copy.vm_id not in ended else 0
+        return has_round, claim, min(at, copy.latest_at or 0.0), copy.generation
 
     return [*{copy.vm_id: copy for copy in sorted(copies, key=rank)}.values()]
+
+
+def notes_on_others(
+    newest: Iterable[Copy], copies: Iterable[Copy], known: Knowledge
+) -> dict[str, list[str]]:
+    """Return, by the VM's id, a note on each of *copies* that has lost to one of *newest*."""
+    winners, notes = {copy.vm_id: copy for copy in newest}, defaultdict(list)
+    for copy in copies:
+        if (winner := winners.get(copy.vm_id)) and winner.key != copy.key:
+            notes[copy.vm_id].append(
+                f"this is its copy from site {known.site_of(winner)}; --from {known.site_of(copy)} chooses another"
+            )
+    return dict(notes)
 
 
 def sort_out(

@@ -131,6 +131,7 @@ class Label(PeerMessage):
     pools: tuple[str, ...] = ()
     """Empty from a holder of release b6d326f0, which ignores a request's maps."""
     networks: tuple[str, ...] = ()
+    copied_at: float | None = None
 
 
 class Labels(PeerMessage):
@@ -202,9 +203,9 @@ class Inspector:
         for key in request.keys:
             with contextlib.suppress(NovaCronError):  # It had no round yet.
                 copy = await self._copies.holder.read(key)
-                round, _ = await self._choose_round(copy, request)
+                round, copied_at = await self._choose_round(copy, request)
                 vm = (await self._copies.holder.stored(copy).manifest(round)).vm
-                found[key] = _label(vm)
+                found[key] = _label(vm).model_copy(update={"copied_at": copied_at})
         return Labels(by_key=found)
 
     async def inspect(self, copies: Sequence[Copy], request: Inspect) -> list[Finding]:

@@ -60,6 +60,8 @@ class Promotions:
         task.progress("asking the other sites")
         elsewhere, silent = await self._search.find(_senders(chosen))
         chosen = _without_moved(chosen, elsewhere, force=request.force)
+        if all(one.state == "skipped" for one in chosen.left_out):
+            chosen.check_not_empty()
         chosen, warnings = await self._check_silent(request, chosen)
         pairings = {*_senders(chosen).values()}
         by_id = {copy.vm_id: copy for copy in chosen.copies}

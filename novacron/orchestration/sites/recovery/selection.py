@@ -51,15 +51,17 @@ def select_with_namesakes(
             raise _nothing_error(f"no {kind} has the tag {tag}")
         found |= tagged
     names, named, by_id = {one.id: one.name for one in candidates}, set[str](), set[str]()
-    projects = {project_of(name) for name in names.values()}
+    projects = {project_of(one.name) for one in candidates}
     for reference in request.vms:
+        # A VM's copies from two sites may differ in their names.
+        names |= {one.id: one.name for one in candidates if is_name(reference, one.name)}
         ids = best_matches(reference, names, (*taken, *projects))
         if not ids and reference.lower() not in projects:
             raise _nothing_error(
                 f"no {kind} has the name {reference}, or is in a project of that name"
             )
         if not ids:
-            found |= {id for id, name in names.items() if project_of(name) == reference.lower()}
+            found |= {one.id for one in candidates if project_of(one.name) == reference.lower()}
         elif not is_name(reference, names[ids[0]]):
             _check_unambiguous(reference, ids)
             by_id.update(ids)

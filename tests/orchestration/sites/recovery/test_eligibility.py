@@ -70,6 +70,16 @@ def test_the_copy_from_the_latest_site_counts_once_it_has_a_round():
     assert newest_of_each_vm([OLD, sent], 22) == [OLD]
 
 
+def test_the_offer_of_a_vm_that_has_come_back_does_not_make_its_old_rounds_the_latest():
+    back = copy("aaaa", generation=9)
+    stay = copy("aaaa", first=30, last=40, pairing="dr", generation=5)
+    ended = stay.model_copy(update={"ended_at": 45})
+    assert newest_of_each_vm([back, ended], inf) == [ended]
+    assert newest_of_each_vm([back, stay], 42) == [stay]
+    # Both send, as after a promotion of which one has not heard.
+    assert newest_of_each_vm([back, stay], inf) == [back]
+
+
 def test_what_this_site_knows_of_a_vm_speaks_against_its_copy():
     def doubt(of=DB, at=inf, **record):
         primary = Primary(generation=5, name="db", since=50, **record)

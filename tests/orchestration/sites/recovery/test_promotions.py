@@ -144,6 +144,17 @@ async def test_a_third_site_promotes_only_what_no_partner_has(tmp_path):
         named = (await task(third, PROMOTE, vms=["web", "db"])).result
         assert ["site dr has the VM" in why for why in named["failed"]] == [True, True]
         assert set(host(third).inventory.vms) == {app}
+        await dr.call("PATCH", "vms/db", tags=[])
+        await dr.call("POST", "site-protections", site="third", vms=["db"])
+        await send_round(dr, "third", "db")
+        await until(lambda: all(copy.rounds for copy in view(third, COPIES).values()))
+        plan = await done(third, PROMOTE, tags=["prod"], force=True, dry_run=True)
+        [retagged] = [vm for vm in plan["vms"] if vm["id"] == db]
+        assert "from site dr; --from main" in retagged["notes"][-1]
+        await done(third, "vms/app", "DELETE")
+        await until(lambda: has_left(third, "app"))
+        nothing = await task(third, PROMOTE, all=True, site="main")
+        assert nothing.error["what"] == "all selected copies are left out"
         [twin] = (await done(third, PROMOTE, vms=["web"], force=True))["vms"]
         assert "nothing stops it there" in twin["notes"][-1]
         assert vm_of(third, "web")
