@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Access, Services
 
+MAX_LISTED_VMS: Final = 100
+"""A record whose details are too large loses all of them."""
 _WITH_SETTINGS: Final = ("project.create", "project.edit")
 """The actions whose values are recorded. Others may have secrets, as in a kernel's command line."""
 _ID_HELD_FIRST: Final = {
@@ -39,7 +41,8 @@ def note_request(caller: Caller, action: str, access: Access, request: BaseModel
         if not kind or not (value := getattr(request, field, None)):
             continue
         if field == "vms":
-            facts.setdefault("vms", [as_name(one) for one in value])
+            facts.setdefault("vms", [as_name(one) for one in value[:MAX_LISTED_VMS]])
+            facts["vm_count"] = len(value)
         elif kind in ("new", "name", "vm", "own-image"):
             if kind == "new" or field in ("network", "schedule") or not _looks_like_id(value):
                 facts.setdefault("name", as_name(value))

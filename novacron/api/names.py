@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Access, Services
+    from novacron.orchestration.identity.core import AwayVm
     from novacron.orchestration.nodes.vm_search import FoundVm
 
 _ON_ONE_NODES_IMAGES: Final = ("image.read", "image.delete")
@@ -112,10 +113,26 @@ class CallNames(Group):
         )
 
     async def _search(self, reference: str) -> list[FoundVm]:
-        """Return what *reference* means in the cluster; nothing on a node that is in none."""
+        """Return what *reference* means in the cluster; nothing on a node that is in none.
+
+        Raises VmNotFoundError if it is the name of a VM that has left for another site.
+        """
         if self._orchestration.context.is_standalone:
             return []
-        return await (await self._use(Nodes)).vm_search.matching(reference)
+        found = await (await self._use(Nodes)).vm_search.matching(reference)
+        if not _named(reference, found) and (away := self._at_other_site(reference)):
+            raise VmNotFoundError(
+                f"there is no VM {away.name} at this site",
+                why="the VM of that name has moved to another site",
+                remedy="see `novacron site status`; for the VM whose id begins like this, give more of its id",
+            )
+        return found
+
+    def _at_other_site(self, reference: str) -> AwayVm | None:
+        from novacron.orchestration.identity.census import away_vms
+
+        vms = away_vms(self._orchestration.context.cluster).values()
+        return next((vm for vm in vms if is_name(reference, vm.name)), None)
 
     async def _local_vm(self, reference: str) -> str:
         if self._is_local_prefix(reference) and (
@@ -146,10 +163,12 @@ class CallNames(Group):
         """A name stays one unless an id begins with it: ``--after`` and protections keep names."""
         if not may_be_prefix(reference) or self._orchestration.context.is_standalone:
             return reference
-        if not (await self._use(Nodes)).vm_search.is_known_prefix(reference):
+        search = (await self._use(Nodes)).vm_search
+        if not search.is_known_prefix(reference):
             return reference
-        named = _named(reference, await self._search(reference))
-        return _by_id(reference, _only(named).id) if named else reference
+        named = _named(reference, await search.matching(reference))
+        meant = _only(named) if named else self._at_other_site(reference)
+        return _by_id(reference, meant.id) if meant else reference
 
     async def _image(self, reference: str) -> str:
         """The handlers search only one node's images, those of one kind, or the published ones."""

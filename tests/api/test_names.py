@@ -15,10 +15,11 @@ from novacron.orchestration.component import Orchestration
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_search import VmSearch
 from novacron.orchestration.replication.component import VmReplication
+from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
 from tests.api.calling import on_record
 from tests.api.grpc.client import connected
 from tests.api.nodes import Node, Pair
-from tests.api.projects.teams import add_project, call, token, upload
+from tests.api.projects.teams import add_project, call, other_id, token, upload
 from tests.api.vm_layer import SMALL_VM, Vm, create_vm
 from tests.waiting import until
 
@@ -65,8 +66,18 @@ async def test_a_name_on_an_unreachable_node_is_no_id_prefix(pair: Pair) -> None
     assert await status(pair.a, "DELETE", f"/vms/{name}@a") == 404
     longer = f"/vms/{payroll['id'][:7]}"
     assert (await pair.a.get(longer))["name"] == "payroll"
-    with patch.object(ClusterRecords, "is_starting", PropertyMock(return_value=True)):
+    with patch.object(ClusterRecords, "is_synchronized", PropertyMock(return_value=False)):
         assert await status(pair.a, "DELETE", longer) == 503
+
+
+async def test_the_name_of_a_vm_at_another_site_is_no_id_prefix(node: Node, web: Vm) -> None:
+    cluster, name = node.real[Orchestration].context.cluster, web["id"][:6]
+    away, id = Primary(pairing="dr", generation=1, name=name, since=0), other_id(web["id"])
+    await (await cluster.start()).update(PRIMARIES, id, lambda _: away)
+    await until(lambda: id in cluster.view(PRIMARIES))
+    assert await status(node, "DELETE", f"/vms/{name}") == 404
+    assert await status(node, "POST", "/vms", SMALL_VM | {"name": "app", "after": [name]}) == 404
+    assert (await node.get(f"/vms/{web['id'][:7]}"))["name"] == "web"
 
 
 async def test_only_an_id_prefix_costs_a_search(pair: Pair) -> None:

@@ -141,7 +141,7 @@ def _target_and_name(record: dict[str, Any]) -> str:
     target, details = str(record.get("target", "")), record.get("details")
     if not isinstance(details, dict) or not (name := details.get("name")):
         return target
-    if new_name := details.get("new_name"):
+    if (new_name := details.get("new_name", name)) != name:
         return f"{target} ({name} to {new_name})"
     return (
         target if name in target.split("/") or not target.startswith("/") else f"{target} ({name})"

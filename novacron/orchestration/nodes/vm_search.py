@@ -55,7 +55,7 @@ class VmSearch:
         for id, vm in self._inventory.vms.items():
             vms[id] = FoundVm(id, vm.name, self._neighbours.own, True)
         found = [vms[id] for id in best_matches(reference, {id: vm.name for id, vm in vms.items()})]
-        if self._cluster.is_starting and not any(is_name(reference, vm.name) for vm in found):
+        if not self._cluster.is_complete and not any(is_name(reference, vm.name) for vm in found):
             self._check_all_answered(reference, search)
         return found
 
@@ -80,6 +80,6 @@ class VmSearch:
         if silent := [node.name for node in nodes if node.id not in search.answered]:
             raise VmUnresponsiveError(
                 f"cannot tell yet whether {as_name(reference)} is a VM's name or an id prefix",
-                why=f"this node has not loaded the cluster state, and cannot reach {', '.join(silent)}",
-                remedy="try again in a moment, or give the VM's whole id",
+                why=f"this node's records of the cluster may be outdated, and it cannot reach {', '.join(silent)}",
+                remedy="give the VM's name or its whole id, or try again once the cluster has a quorum",
             )

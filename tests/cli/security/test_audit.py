@@ -61,7 +61,11 @@ def test_show_prints_the_newest_and_filters(node: Booted) -> None:
 
 
 def test_show_adds_the_full_name_to_a_path(node: Booted) -> None:
-    for details in ({"name": "web"}, {"name": "shop_web"}, {"name": "web", "new_name": "blog_web"}):
+    for details in (
+        {"name": "web", "new_name": "web"},
+        {"name": "shop_web"},
+        {"name": "web", "new_name": "blog_web"},
+    ):
         node.security.audit.append_blocking("vm.edit", "ada", "/api/v1/vms/web", details=details)
     shown = node.run("audit", "show", "--last", "3")
     assert re.findall(r"\((.*)\)", shown) == ["shop_web", "web to blog_web"]

@@ -36,7 +36,7 @@ function renderActor(record) {
 
 /** Return the full names that a call has meant, unless its target shows them. */
 function fullNames({ target, details }) {
-  if (details.new_name) return `${details.name} to ${details.new_name}`;
+  if (details.new_name && details.new_name !== details.name) return `${details.name} to ${details.new_name}`;
   return target.startsWith("/") && !resolveNames(target).split("/").includes(details.name) && details.name;
 }
 
