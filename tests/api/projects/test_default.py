@@ -157,11 +157,13 @@ async def assert_short_names_follow_their_subject(pair: Pair, of_both: str) -> N
             task = await done(a, await client.post(path, json={"name": "back"}))
             assert task["result"]["name"] == "blog_back"
 
+            await call(a, "PATCH", "/projects/default", {"images": ["blog_image"]})
             response = await client.patch("/vms/blog_app", json={"name": "default_app"})
             assert response.json()["name"] == "app"
             chosen = {"Novacron-Project": "default"}
             response = await client.patch("/vms/blog_back", json={"name": "back"}, headers=chosen)
             assert response.json()["name"] == "back"
+            await call(a, "PATCH", "/projects/default", {"images": []})
             for name in ("app", "back"):
                 await done(a, await client.delete(f"/vms/{name}"))
 

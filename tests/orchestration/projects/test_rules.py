@@ -21,6 +21,7 @@ from novacron.orchestration.projects.core import (
 )
 from novacron.orchestration.projects.records import PROJECTS, HostAccess, Project
 from novacron.orchestration.projects.requests import CreateProject, EditProject
+from novacron.orchestration.replication.requests import CloneReplica
 from novacron.orchestration.requests import EditVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
@@ -36,7 +37,8 @@ from novacron.vm.versions import PROJECTS_SPEC_VERSION
 from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network
 from tests.orchestration.projects.shop import add_project, edit_project, new_vm, refused
-from tests.orchestration.qemu_host import MIB, create, do, until
+from tests.orchestration.qemu_host import MIB, bring, create, do, until
+from tests.orchestration.replicas import next_round
 
 NOT_ALLOWED = "project.not_allowed"
 OWN = {"kind": "private", "network": "shop_net"}
@@ -225,3 +227,14 @@ async def test_a_vm_keeps_its_identity_and_queues_in_another_project(a):
     for key in ("uuid", "guest_uuid", "generation_id", "nic_queues"):
         assert before[key]
         assert after[key] == before[key]
+
+
+@pytest.mark.slow
+async def test_a_replica_is_cloned_only_into_a_project_that_may_use_its_kernel(a, b, tmp_path):
+    await add_project(a, b, allows=("user-network",))
+    (kernel := tmp_path / "kernel").write_bytes(b"k" * 4096)
+    await bring(a, "linux", kernel)
+    await create(a, "db", start=False, kernel="linux", replicate_seconds=3600)
+    await next_round(a)
+    call = b.replicas.clone(CloneReplica(replica="db", name="shop_db"), "test")
+    assert "the image linux" in await refused(b, call, NOT_ALLOWED)
