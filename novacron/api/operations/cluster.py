@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -16,7 +17,7 @@ from novacron.orchestration.vms.component import Vms
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
-    from novacron.api.operations.node_vms import NodeVms
+    from novacron.api.operations.node_vms import DeletedVms, NodeVms
     from novacron.api.operations.remote_vms import EncodedVms
     from novacron.api.operations.requests import Nothing
     from novacron.orchestration.failover.requests import RecoverVm
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 class Cluster(Group):
     orchestrated = True
     _encoded: EncodedVms | None = None
+    _deleted: DeletedVms | None = None
 
     @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read")
     @members("fresh", shows="vms")
@@ -51,9 +53,9 @@ class Cluster(Group):
         failover = await self._orchestration.feature(VmFailover).use_if_up()
         stranded = await failover.stranded.list(neighbours, projects) if failover else []
         # Imported lazily to keep boot fast.
-        from novacron.api.operations import node_vms, remote_vms
+        from novacron.api.operations import remote_vms
 
-        neighbours = await node_vms.without_deleted(self._orchestration.context.cluster, neighbours)
+        neighbours = await self._without_deleted(neighbours)
         # Listed last: a returning node may have dropped a VM during the queries.
         own = remote_vms.without_leftovers(vms.list(projects), neighbours)
         merge: Callable[..., Any] = remote_vms.list_remote_vms
@@ -195,15 +197,24 @@ class Cluster(Group):
             rows.append(found if is_own else {**row, "condition": condition, **found})
         return {"nodes": rows, "condition": conditions.worst_of(rows)}
 
+    async def _without_deleted(self, neighbours: Sequence[Neighbour]) -> Sequence[Neighbour]:
+        # Imported lazily to keep boot fast.
+        from novacron.api.operations import node_vms
+
+        self._deleted = self._deleted or node_vms.DeletedVms()
+        return await self._deleted.drop_from(neighbours, self._orchestration.context.cluster)
+
     async def _locate_vms(self, asked: Sequence[Neighbour]) -> NodeVms:
         # Imported lazily to keep boot fast.
-        from novacron.api.operations.node_vms import NodeVms, without_deleted
+        from novacron.api.operations.node_vms import NodeVms
         from novacron.orchestration.identity.census import take_census
 
         context, nodes = self._orchestration.context, await self._use(Nodes)
-        neighbours = await without_deleted(context.cluster, asked)
+        neighbours = await self._without_deleted(asked)
         local = self._host.inventory.vms
-        census = take_census(context.cluster, context.own, local, neighbours, just_asked=True)
+        census = partial(
+            take_census, context.cluster, context.own, local, neighbours, just_asked=True
+        )
         return NodeVms(census, context.own.id, nodes.local_vms.list(), neighbours)
 
     @operation("node.remove", "DELETE /cluster/nodes/{node}")

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
+
+import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, takeover_key
@@ -15,56 +17,81 @@ from novacron.orchestration.nodes.vm_list import VmList
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.orchestration.cluster_records import ClusterRecords
-    from novacron.orchestration.identity.core import Census
+    from novacron.orchestration.identity.core import Census, KnownVm
     from novacron.orchestration.nodes.neighbours import Neighbour
 
 READ_SECONDS: Final = 0.5
+RETRY_SECONDS: Final = 30.0
+"""Without a quorum, only one list in this time waits for the notices."""
 
 
-async def without_deleted(
-    cluster: ClusterRecords, neighbours: Sequence[Neighbour]
-) -> Sequence[Neighbour]:
-    """Drop from the reports of lost nodes the VMs that were taken over, and then deleted.
+class DeletedVms:
+    """The VMs in the reports of lost nodes that were taken over, and then deleted.
 
     The catalog also lacks a VM that was created without a quorum, so only a notice is proof.
     """
-    catalog = cluster.view(VMS)
-    unrecorded = {
-        one.node.id: [id for id in one.vms.ids() if id not in catalog]
-        for one in neighbours
-        if one.state == "silent"
-    }
-    if not any(unrecorded.values()) or (service := cluster.service) is None:
-        return neighbours
-    notices = {*cluster.view(TAKEOVERS)}
-    with suppress(StateError):
-        listing = await service.store.list(TAKEN_PREFIX, within=READ_SECONDS)
-        notices.update(entry.key.removeprefix(TAKEN_PREFIX) for entry in listing.entries)
 
-    def without_taken(one: Neighbour) -> Neighbour:
-        node = one.node.id
-        taken = [id for id in unrecorded.get(node, ()) if takeover_key(node, id) in notices]
-        return one._replace(vms=one.vms.with_changes((), taken)) if taken else one
+    def __init__(self) -> None:
+        self._notices: set[str] = set()
+        self._retry_at = -math.inf
 
-    return [*map(without_taken, neighbours)]
+    async def drop_from(
+        self, neighbours: Sequence[Neighbour], cluster: ClusterRecords
+    ) -> Sequence[Neighbour]:
+        catalog = cluster.view(VMS)
+        unrecorded = {
+            one.node.id: [id for id in one.vms.ids() if id not in catalog]
+            for one in neighbours
+            if one.state == "silent"
+        }
+        self._notices = {key for key in self._notices if key.partition("/")[0] in unrecorded}
+        keys = {takeover_key(node, id) for node, ids in unrecorded.items() for id in ids}
+        self._notices |= keys & cluster.view(TAKEOVERS).keys()
+        if keys - self._notices:
+            found = await self._read_notices(cluster)
+            self._notices |= keys & found
+
+        def without_taken(one: Neighbour) -> Neighbour:
+            node = one.node.id
+            ids = [id for id in unrecorded.get(node, ()) if takeover_key(node, id) in self._notices]
+            return one._replace(vms=one.vms.with_changes((), ids)) if ids else one
+
+        return [*map(without_taken, neighbours)]
+
+    async def _read_notices(self, cluster: ClusterRecords) -> set[str]:
+        if (service := cluster.service) is None or trio.current_time() < self._retry_at:
+            return set()
+        try:
+            listing = await service.store.list(TAKEN_PREFIX, within=READ_SECONDS)
+        except StateError:
+            self._retry_at = trio.current_time() + RETRY_SECONDS
+            return set()
+        return {entry.key.removeprefix(TAKEN_PREFIX) for entry in listing.entries}
 
 
 class NodeVms:
-    """Takes each VM's node from the *census*, and its state from that node's list."""
+    """Takes each VM's node from the census, and its state from that node's list."""
 
     def __init__(
         self,
-        census: Census,
+        take_census: Callable[[], Census],
         own_id: str,
         own: Iterable[responses.VmSummary],
         neighbours: Sequence[Neighbour],
     ) -> None:
-        self._census = census
-        self._lists = {own_id: VmList(own)} | {one.node.id: one.vms for one in neighbours}
+        local = {vm["id"]: vm for vm in own}
+        self._lists: dict[str, VmList | dict[str, responses.VmSummary]] = {own_id: local}
+        self._lists.update((one.node.id, one.vms) for one in neighbours)
         self._up = {own_id, *(one.node.id for one in neighbours if one.state == "answers")}
-        self._ids: defaultdict[str, list[str]] = defaultdict(list)
-        for vm in census.vms.values():
-            self._ids[vm.node].append(vm.id)
+        self._ids = {own_id: [*local]} | {one.node.id: [*one.vms.ids()] for one in neighbours}
+        self._located: Iterable[KnownVm] = ()
+        # A census visits every record, and adds nothing if all nodes respond and agree.
+        listed = [id for ids in self._ids.values() for id in ids]
+        if self._up != self._ids.keys() or len(listed) != len(set(listed)):
+            self._located = take_census().vms.values()
+            self._ids = defaultdict(list)
+            for vm in self._located:
+                self._ids[vm.node].append(vm.id)
 
     def count(self, node: str) -> responses.CountedVms:
         """Count the VMs of a node; those of a lost one by their last known states."""
@@ -78,7 +105,7 @@ class NodeVms:
     def taken_from(self, lost: Neighbour) -> dict[str, str]:
         """Return the present node of each VM that has failed over in this loss, by their names."""
         found = {}
-        for vm in self._census.vms.values():
+        for vm in self._located:
             if vm.taken_from != lost.node.name or vm.node not in self._up:
                 continue
             listed = self._lists[vm.node].get(vm.id)

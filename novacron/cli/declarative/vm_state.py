@@ -10,7 +10,7 @@ import yaml
 from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.declarative import keys
 from novacron.cli.declarative.cluster import Cluster, View
-from novacron.cli.declarative.values import read_peer
+from novacron.cli.declarative.values import read_peer, write_rule
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS
@@ -170,7 +170,8 @@ def format_yaml(cluster: Cluster, vm: responses.Vm) -> str:
     rules = state.get("firewall", {}).get("rules", ())
     if any((rule["peer"] or "").endswith(_FOREIGN) for rule in rules):
         del state["firewall"]["rules"]
-        remark += "# Without the firewall's rules, because one names a VM of another project.\n"
+        remark += "# Without the firewall's rules, because one names a VM of another project:\n"
+        remark += "".join(f"#   {write_rule(rule)}\n" for rule in rules)
     state |= {"node": None, "cpu_model": state["cpu_model"] or None}
     state |= {"uuid": state["uuid"] or None, "vmgenid": vm.get("vmgenid")}
     if not state["disks"]:

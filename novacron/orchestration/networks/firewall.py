@@ -217,6 +217,7 @@ class Firewalls:
 
     def _view(self, vm: Vm, shows_vm: Callable[[str], bool] = bool) -> responses.VmFirewall:
         from novacron.orchestration.identity.census import take_census
+        from novacron.orchestration.identity.core import Census
         from novacron.orchestration.networks.effective_firewall import Directory
         from novacron.orchestration.networks.firewall_peers import name_peers
         from novacron.orchestration.networks.firewall_view import firewall_view
@@ -225,10 +226,12 @@ class Firewalls:
         names = {nic.vm_id: nic.vm_name for nic in topology.nics.values()}
         names |= {id: one.name for id, one in self._inventory.vms.items()}
         hidden = {id for id, name in names.items() if not shows_vm(name)}
-        notes: list[str] = []
-        if vm.firewall and any(rule.peer_vm for rule in vm.firewall.rules):
+        peers = {rule.peer_vm for rule in (vm.firewall or Firewall()).rules if rule.peer_vm}
+        # A census visits every VM, so only a peer that matches nothing is worth one.
+        census = Census({}, {})
+        if not peers <= names.keys():
             census = take_census(topology.cluster, self._own, self._inventory.vms)
-            names, notes = name_peers(vm, census, names, shows_vm)
+        names, notes = name_peers(vm, census, names, shows_vm)
         in_force = NicLedger(topology).in_force()
         reservations = {mac: nic for mac, nic in in_force.items() if nic.vm_id not in hidden}
         vms = {id: one for id, one in self._vms.all().items() if id not in hidden}

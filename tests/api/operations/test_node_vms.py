@@ -48,6 +48,8 @@ async def test_a_second_loss_lists_only_its_own_fail_overs(pair, monkeypatch):
     assert await rows() == ([2, 1], {"renamed": "a"})
     await cluster.service.store.put(f"{TAKEN_PREFIX}{pair.b.id}/{old.id}", pair.a.id.encode())
     assert await rows() == ([2, 0], {"renamed": "a"})
+    monkeypatch.delattr(node_vms.DeletedVms, "_read_notices")
+    assert await rows() == ([2, 0], {"renamed": "a"}), "a notice needs a quorum only once"
 
 
 async def test_a_recovered_and_deleted_vm_leaves_the_last_report(new_data_directory, tmp_path):
@@ -60,7 +62,9 @@ async def test_a_recovered_and_deleted_vm_leaves_the_last_report(new_data_direct
         await do(b.parts, b.parts.vms.delete, DeleteVm(vm="db", force=True))
         cluster = b.parts.context.cluster
         await until(lambda: len(cluster.view(VMS)) == 1)
-        [lost] = await node_vms.without_deleted(cluster, await b.parts.neighbours.query_all())
+        [lost] = await node_vms.DeletedVms().drop_from(
+            await b.parts.neighbours.query_all(), cluster
+        )
         assert [vm["name"] for vm in lost.vms] == ["web"]
 
 

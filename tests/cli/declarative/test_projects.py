@@ -273,7 +273,8 @@ async def test_a_moved_vm_is_shown_and_printed_without_its_former_neighbours(tmp
         cluster.ask("vms/web", "PATCH", name="blog_web")
         cluster.ask("vms/db", "PATCH", name="payroll")
         with cluster.using(member):
-            assert "updated" not in cluster.apply(cluster.as_yaml("web"))
+            assert "#   allow tcp:80 from a VM" in (printed := cluster.as_yaml("web"))
+            assert "updated" not in cluster.apply(printed)
             shown = cluster.apply(
                 "vms: {web: {state: stopped, firewall: {rules: []}}}", "--dry-run"
             )
