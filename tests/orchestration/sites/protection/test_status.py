@@ -79,10 +79,7 @@ async def shown(node, side, why="", **fields):
 
 
 async def create(node, name, **settings):
-    made = await node.call(
-        "POST", "vms", name=name, node=node.name, start=False, **TINY, **settings
-    )
-    assert (await host(node).tasks.wait_ended(made["task"]["id"])).state == "done"
+    await done(node, f"nodes/{node.name}/vms", name=name, start=False, **TINY, **settings)
     return vm_of(node, name)
 
 
