@@ -95,6 +95,7 @@ class CallGuard(Group):
             others=frozenset(name for name in known if not scope.may_use(name))
             if sees_default
             else frozenset(),
+            history_starts=self._records.history_starts(scope.usable or ()),
         )
 
     async def resolve_here(self, request: Request) -> Request:
@@ -107,7 +108,11 @@ class CallGuard(Group):
         scope, reference = self._caller.scope, str(value)
         if kind == "task":
             tasks = self._host.tasks.matching(reference)
-            ids = {one.id: one.id for one in tasks if scope.allows_task(one.kind, one.subject)}
+            ids = {
+                one.id: one.id
+                for one in tasks
+                if scope.allows_task(one.kind, one.subject, one.created_at)
+            }
             return find(reference, ids, lambda _: "", "task", "novacron task list")
         if kind == "entry":
             entries = (await self._use(Vms)).trash_store.entries()
@@ -134,10 +139,10 @@ class CallGuard(Group):
             yield
             return
         inventory = self._host.inventory
-        ids = {vm.id for vm in inventory.matching(reference)}
+        names = {vm.id: vm.name for vm in inventory.matching(reference)}
 
         def cancel_if_moved(before: Vm | None, after: Vm | None) -> None:
-            if after is not None and after.id in ids and not scope.allows(after.name):
+            if after is not None and after.id in names and not scope.allows(after.name):
                 moved.cancel()
 
         with trio.CancelScope() as moved:
@@ -147,4 +152,4 @@ class CallGuard(Group):
             finally:
                 inventory.observers.remove(cancel_if_moved)
         if moved.cancelled_caught:
-            raise unknown_error("VM", reference, "novacron vm list")
+            raise unknown_error("VM", min(names.values()), "novacron vm list")

@@ -19,7 +19,7 @@ from novacron.orchestration.networks.ledger import listen_addresses_overlap, por
 from novacron.orchestration.networks.records import GuestNetwork, NicRecord
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.record import Record
-from novacron.vm.backups.manifest import Lineage, Manifest
+from novacron.vm.backups.manifest import Lineage, Manifest, VmAtSite
 from novacron.vm.errors import VmError
 from novacron.vm.spec import Nic, Publish, Vm
 
@@ -32,6 +32,7 @@ class Present(Record):
     nics: Sequence[NicRecord] = ()
     schedules: Collection[str] = ()
     targets: Collection[str] = ()
+    away: Sequence[VmAtSite] = ()
 
 
 class PlannedVm(Record):
@@ -43,6 +44,7 @@ class Plan(Record):
     vms: Sequence[PlannedVm]  # in the order of their restores
     existing: Sequence[str]
     left_out: Sequence[str]
+    away: Sequence[str]
     networks: Sequence[CreateNetwork]
     schedules: Sequence[Schedule]
     """They still name VMs by their former ids."""
@@ -55,13 +57,50 @@ def missing(selection: Selection, vms: Sequence[Lineage]) -> list[Choice]:
     return [one for one in selection.choices if not {one.vm.id, one.vm.name.lower()} & taken]
 
 
+def at_other_sites(selection: Selection, present: Present) -> dict[str, str]:
+    """Return by id the sites that have missing VMs, which would run twice if they were restored."""
+    away = _by_id_and_name(present.away)
+    return {c.vm.id: site for c in missing(selection, present.vms) if (site := _site_of(c, away))}
+
+
+def _by_id_and_name(vms: Sequence[VmAtSite]) -> dict[str, VmAtSite]:
+    return {key: vm for vm in vms for key in (vm.id, vm.name.lower())}
+
+
+def _site_of(choice: Choice, away: Mapping[str, VmAtSite]) -> str:
+    """A living namesake is another VM. A deleted one must not block the way back with its name."""
+    vm = away.get(choice.vm.id) or away.get(choice.vm.name.lower())
+    return vm.site if vm and (choice.deleted or choice.vm.id in (vm.id, *vm.ancestors)) else ""
+
+
+def _notes_on_sites(
+    selection: Selection, absent: Sequence[Choice], sites: Mapping[str, str]
+) -> Iterator[str]:
+    earlier = {seen.cluster: _by_id_and_name(seen.outline.away) for seen in selection.clusters}
+    for choice in absent:
+        name = choice.vm.name
+        if site := sites.get(choice.vm.id):
+            yield (
+                f"left out {name}: it has gone to site {site}; if that site is lost, promote the "
+                f"VM's copy, or run `novacron site revoke {site}` and then this command again"
+            )
+        # An outline leaves nothing out, because that site may have been lost since.
+        elif choice.deleted and (site := _site_of(choice, earlier.get(choice.cluster, {}))):
+            yield f"{name} counts as deleted, but had gone to site {site}, which may still run it"
+
+
+def _is_restored_as(choice: Choice, vm: Lineage) -> bool:
+    # Under the name in the outline, which proves a move to another project since the backup.
+    return is_own(choice.backup._replace(vm_name=choice.vm.name), vm)
+
+
 def new_ids(selection: Selection, vms: Sequence[Lineage]) -> dict[str, str]:
     """Return the id of the one of *vms* that was restored for each former id."""
     by_name, alive = {vm.name.lower(): vm for vm in vms}, {vm.id for vm in vms}
     pairs = [
         (one.vm, vm.id)
         for one in selection.choices
-        if (vm := by_name.get(one.vm.name.lower())) and is_own(one.backup, vm)
+        if (vm := by_name.get(one.vm.name.lower())) and _is_restored_as(one, vm)
     ]
     chosen = {one.vm.id for one in selection.choices}
     found = {id: new for old, new in reversed(pairs) for id in old.ancestors if id not in chosen}
@@ -85,8 +124,12 @@ def plan(
     notes = [*selection.notes] + [
         f"another VM has the name {one.vm.name}; `novacron backup restore {one.backup.id[:8]} --name NEW` restores the former one"
         for one in existing
-        if (vm := by_name.get(one.vm.name.lower())) and not is_own(one.backup, vm)
+        if (vm := by_name.get(one.vm.name.lower())) and not _is_restored_as(one, vm)
     ]
+    sites = at_other_sites(selection, present)
+    notes += _notes_on_sites(selection, absent, sites)
+    away = [one for one in absent if one.vm.id in sites]
+    absent = [one for one in absent if one.vm.id not in sites]
     left_out = [one.vm.name for one in absent if one.deleted and skip_deleted]
     wanted = [
         (one, manifests[one.backup.id])
@@ -100,7 +143,8 @@ def plan(
     kept = [claims.keep(_as_last_seen(one, manifest.vm, notes)) for one, manifest in wanted]
     vms = [PlannedVm(one, claims.fill(vm)) for (one, _), vm in zip(wanted, kept, strict=True)]
     schedules = _paused_schedules(selection, present, target, notes)
-    return Plan(vms, [one.vm.name for one in existing], left_out, created, schedules, notes)
+    existing_names, away_names = ([one.vm.name for one in some] for some in (existing, away))
+    return Plan(vms, existing_names, left_out, away_names, created, schedules, notes)
 
 
 def _as_last_seen(choice: Choice, vm: Vm, notes: list[str]) -> Vm:
