@@ -7,6 +7,7 @@ copy during the downtime. ``docs/internals/migration-disks.md`` says who copies 
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import socket
 from collections.abc import (
@@ -33,7 +34,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
-from novacron.vm.storage import block_nodes, extent_copy, nbd
+from novacron.vm.storage import block_jobs, block_nodes, extent_copy, nbd
 from novacron.vm.storage.disk_survey import DiskSurvey
 
 SOCKET = "nbd"  # in the destination VM's run directory
@@ -233,6 +234,7 @@ async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: st
                 "target": f"{JOB_PREFIX}{mirror.name}",
                 "copy-mode": "write-blocking",
                 "auto-dismiss": False,
+                "speed": block_jobs.HELD_SPEED if mirror in tracked else 0,
                 **sync,
             },
             within=IO_TIMEOUT_SECONDS,
@@ -294,25 +296,62 @@ async def _wait_for_jobs(
     guest: Guest, tracked: Sequence[Mirror], progress: Callable[[int, int], None]
 ) -> int:
     """Wait until the jobs are ready, and return the bytes that they have copied."""
-    scanning = {JOB_PREFIX + mirror.name: mirror for mirror in tracked}
+    if tracked:
+        await _wait_scanned_and_idle(guest, tracked)
+        await _release_jobs(guest, tracked)
     while True:
         next_event = guest.next_event
         jobs = await _query_disk_mirror_jobs(guest)
         _raise_if_failed(guest, jobs)
-        for job in jobs:
-            # A job reports its total once it has scanned the disk.
-            if job["id"] in scanning and (job["total-progress"] or job["status"] == "ready"):
-                bitmap = _early_bitmap(scanning.pop(str(job["id"])))
-                # A transaction first waits for the writes in flight, which the job may not have seen.
-                actions = [{"type": "block-dirty-bitmap-disable", "data": bitmap}]
-                await guest.execute("transaction", {"actions": actions}, within=IO_TIMEOUT_SECONDS)
-        done_bytes = sum(int(str(job["current-progress"])) for job in jobs)
+        done_bytes = _sum_of(jobs, "current-progress")
         if jobs:
-            progress(done_bytes, sum(int(str(job["total-progress"])) for job in jobs))
+            progress(done_bytes, _sum_of(jobs, "total-progress"))
         if all(job["status"] == "ready" for job in jobs):
             return done_bytes
-        with trio.move_on_after(POLL_SECONDS if scanning else PROGRESS_SECONDS):
+        with trio.move_on_after(PROGRESS_SECONDS):
             await next_event.wait()
+
+
+async def _wait_scanned_and_idle(guest: Guest, tracked: Sequence[Mirror]) -> None:
+    """Wait until the held jobs have scanned their disks, and their first requests have ended.
+
+    Whatever its speed, a job starts up to 16 MiB at once. QEMU does not report these requests, but
+    they have most likely ended when the remaining bytes no longer fall.
+    """
+    ids = {JOB_PREFIX + mirror.name for mirror in tracked}
+    earlier_bytes = math.inf
+    while True:
+        jobs = await _query_disk_mirror_jobs(guest)
+        _raise_if_failed(guest, jobs)
+        held = [job for job in jobs if job["id"] in ids and job["status"] != "ready"]
+        # A job reports its total once it has scanned the disk.
+        if all(job["total-progress"] for job in held):
+            rest_bytes = _sum_of(held, "total-progress") - _sum_of(held, "current-progress")
+            if not 0 < rest_bytes < earlier_bytes:
+                return
+            earlier_bytes = rest_bytes
+        await trio.sleep(POLL_SECONDS)
+
+
+async def _release_jobs(guest: Guest, tracked: Sequence[Mirror]) -> None:
+    """Stop recording early writes, and let the jobs copy."""
+    # A transaction first waits for the writes in flight, which a job may not have seen. That blocks
+    # the guest, and beside a job that is copying it can last for hundreds of MiB.
+    actions = [
+        {"type": "block-dirty-bitmap-disable", "data": _early_bitmap(mirror)} for mirror in tracked
+    ]
+    await guest.execute("transaction", {"actions": actions}, within=IO_TIMEOUT_SECONDS)
+    for mirror in tracked:
+        unlimited = {"device": JOB_PREFIX + mirror.name, "speed": 0}
+        try:
+            await guest.execute("block-job-set-speed", unlimited, within=IO_TIMEOUT_SECONDS)
+        except QmpError:
+            _raise_if_failed(guest, await _query_disk_mirror_jobs(guest))
+            raise
+
+
+def _sum_of(jobs: Iterable[Mapping[str, object]], field: str) -> int:
+    return sum(int(str(job[field])) for job in jobs)
 
 
 def _raise_if_failed(guest: Guest, jobs: Iterable[Mapping[str, object]]) -> None:

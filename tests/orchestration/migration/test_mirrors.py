@@ -200,6 +200,32 @@ async def test_the_guest_waits_for_no_new_table_and_no_large_flush(hosts, pauses
     assert len(seen[1]) == 21
 
 
+@pytest.mark.slow
+async def test_no_job_copies_while_qemu_drains_the_disks(hosts, pauses, monkeypatch):
+    monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
+    monkeypatch.setattr(block_nodes, "TARGET_IS_ZERO_VERSION", (99, 0, 0))
+    drained = []
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", disk_bytes=GIB)
+        [guest] = a.power.guests.values()
+        await write(guest, "write -P 1 0 96M")
+        await write(guest, "flush")
+        execute = guest.execute
+
+        async def note_jobs(command, *arguments, **options):
+            if command == "transaction":
+                drained.extend(await execute("query-block-jobs"))
+            return await execute(command, *arguments, **options)
+
+        monkeypatch.setattr(guest, "execute", note_jobs)
+        seen = pauses(a, b)
+        await move(a, "b")
+    [job] = drained
+    assert (job["speed"], job["len"]) == (1, 96 * MIB)
+    assert job["offset"] < job["len"]
+    assert len(seen[1]) == 96 * MIB // (64 * KIB)
+
+
 def lose_early_writes(monkeypatch, b):
     """Have the jobs miss a write and a zeroing, whatever the release of QEMU."""
     monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
