@@ -297,6 +297,7 @@ async def _wait_for_jobs(
 ) -> int:
     """Wait until the jobs are ready, and return the bytes that they have copied."""
     if tracked:
+        progress(0, 0)
         await _wait_scanned_and_idle(guest, tracked)
         await _release_jobs(guest, tracked)
     while True:
