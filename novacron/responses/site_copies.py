@@ -91,9 +91,7 @@ class CopyAge(TypedDict):
         float | None, "The time that the latest round holds, by this site's clock."
     ]
     age_seconds: Annotated[float | None, "What a disaster would lose; null before the first round."]
-    lacks_grant: Annotated[
-        bool, "Whether the receiving site has not granted the VM's project or a network."
-    ]
+    lacks_grant: Annotated[bool, "Whether the receiving site grants projects, but not the VM's."]
 
 
 class SentCopy(CopyAge):

@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from novacron import responses
 
 POLL_SECONDS: Final = 0.5
+MAX_POLL_SECONDS: Final = 10.0
+"""A first copy can take hours, and the status of a large site is costly."""
 
 
 def _selected(args: argparse.Namespace) -> dict[str, object]:
@@ -107,8 +109,10 @@ def _wait_for_rounds(
 ) -> None:
     """Wait until each round has arrived, or has got its ``why``."""
     pending = {one["id"]: (one, at) for one in rounds if (at := one["requested_at"])}
+    pause = POLL_SECONDS
     while pending:
-        time.sleep(POLL_SECONDS)
+        time.sleep(pause)
+        pause = min(MAX_POLL_SECONDS, 1.25 * pause)
         status: responses.SiteOverview = client.get(f"site-status?site={quote_segment(site)}")
         sent = {copy["id"]: copy for copy in status["sent"]}
         for id, (requested, at) in [*pending.items()]:

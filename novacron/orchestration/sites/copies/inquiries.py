@@ -50,9 +50,11 @@ class Inquiries:
             held = await self._ask_holder(copies, inquiry)
             for copy in copies:
                 primary = self._cluster.view(PRIMARIES).get(copy.vm_id)
+                grant = rules.missing_grant(pairing, copy, primary)
                 recorded = {
                     "has_ended": copy.ended_at is not None,
-                    "missing_grant": rules.missing_grant(pairing, copy, primary),
+                    "missing_grant": grant.why,
+                    "lacks_grant": grant.is_fault,
                 }
                 found[copy.vm_id] = held[copy.vm_id].model_copy(update=recorded)
 

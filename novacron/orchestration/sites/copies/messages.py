@@ -94,6 +94,7 @@ class Acceptance(PeerMessage):
     shortage: Text = ""
     """Why the site could not start all the VMs that the sender protects there."""
     missing_grant: Text = ""
+    lacks_grant: bool = False
 
 
 class RoundNotes(Sender):
@@ -163,6 +164,7 @@ class CopyFinding(PeerMessage):
     """The id of its latest round; empty if there is none, or no copy."""
     has_ended: bool = False
     missing_grant: Text = ""
+    lacks_grant: bool = False
 
 
 class CopyFindings(PeerMessage):

@@ -164,13 +164,15 @@ class Reception:
             raise holder_lost_error(copy)
         if is_holder := copy.holder == self._own.id:
             await self._check_room(pairing, copy)
+        grant = rules.missing_grant(pairing, copy, primary)
         return Acceptance(
             holder=copy.holder,
             holder_name=copy.holder_name,
             is_holder=is_holder,
             clock=time.time(),
             shortage=self._capacity.recent_shortage(pairing.id),
-            missing_grant=rules.missing_grant(pairing, copy, primary),
+            missing_grant=grant.why,
+            lacks_grant=grant.is_fault,
         )
 
     async def _check_room(self, pairing: Pairing, copy: Copy) -> None:

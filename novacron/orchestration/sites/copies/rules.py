@@ -16,6 +16,7 @@ from novacron.orchestration.sites.copies.records import (
 from novacron.orchestration.sites.pairing.records import Grants, Pairing
 from novacron.parsing.project_names import project_of
 from novacron.parsing.text import format_size
+from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.storage.pool import LOCAL
@@ -92,8 +93,17 @@ def review(pairing: Pairing, proposal: Proposal, networks: Collection[str], used
     return warnings
 
 
-def missing_grant(pairing: Pairing, copy: Copy, primary: Primary | None) -> str:
-    """Return which grant a promotion of *copy* lacks, and how to give it, or ""."""
+class MissingGrant(Record):
+    why: str = ""
+    is_fault: bool = False
+    """Whether the site grants projects, but not the VM's. One that grants none means only to store
+    copies, and a promotion can map a network."""
+
+
+def missing_grant(pairing: Pairing, copy: Copy, primary: Primary | None) -> MissingGrant:
+    """Return which grant a promotion of *copy* lacks, and how to give it."""
+    if primary is not None and primary.seed_until and not copy.rounds:
+        return MissingGrant()  # The VM is only just leaving, and what it had is not recorded yet.
     former = primary.former if primary else None
     if not former or former.get("pairing") != pairing.id:
         former = {}
@@ -114,9 +124,12 @@ def missing_grant(pairing: Pairing, copy: Copy, primary: Primary | None) -> str:
             lacking += [f"{kind} {name}" for name in names]
             options.append(f"--{kind}s {','.join((*granted, *names))}")
     if not lacking:
-        return ""
+        return MissingGrant()
     why = f"the copy cannot be promoted without a grant of {' and '.join(lacking)}"
-    return f"{why}; {grant_hint(pairing, ' '.join(options))}"[:MAX_TEXT_CHARACTERS]
+    return MissingGrant(
+        f"{why}; {grant_hint(pairing, ' '.join(options))}"[:MAX_TEXT_CHARACTERS],
+        bool(pairing.grants.projects and projects.difference(pairing.grants.projects)),
+    )
 
 
 def check_not_own(pairing: Pairing, name: str, primary: Primary | None, *, is_own: bool) -> None:

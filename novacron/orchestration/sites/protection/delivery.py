@@ -31,7 +31,12 @@ from novacron.orchestration.sites.copies.records import PRIMARIES, Primary, copy
 from novacron.orchestration.sites.pairing.messages import MAX_ROOTS
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SitePeers, Sites
 from novacron.orchestration.sites.pairing.trust import root_hashes
-from novacron.orchestration.sites.protection.records import PROTECTIONS, Protection, protections_of
+from novacron.orchestration.sites.protection.records import (
+    PROTECTIONS,
+    Confirmation,
+    Protection,
+    protections_of,
+)
 from novacron.orchestration.sites.rounds.sender import Progress as Counters
 from novacron.orchestration.sites.rounds.sender import RoundSender, SentRound
 from novacron.orchestration.spec_versions import check_spec_supported
@@ -53,7 +58,7 @@ class Delivered(Record):
     holder_name: str
     clock_offset_seconds: float
     shortage: str
-    missing_grant: str
+    confirmation: Confirmation
 
 
 class Delivery:
@@ -111,9 +116,10 @@ class Delivery:
                 progress=counters,
                 urgent=handover is not None,
             )
-        return Delivered(
-            sent, accepted.holder_name, offset, accepted.shortage, accepted.missing_grant
+        confirmation = Confirmation(
+            round=sent.id, missing_grant=accepted.missing_grant, lacks_grant=accepted.lacks_grant
         )
+        return Delivered(sent, accepted.holder_name, offset, accepted.shortage, confirmation)
 
     async def _check_release(self, peers: SitePeers, accepted: Acceptance, vm: Vm) -> None:
         """Raise VmError if the holder is too old for *vm*: it would keep rounds that it cannot run."""

@@ -68,6 +68,8 @@ class Confirmation(SharedRecord):
     fault: str = ""
     """Why the copy cannot be relied on."""
     missing_grant: str = ""
+    lacks_grant: bool = False
+    """Whether that is a fault, and not only a warning."""
 
 
 class Progress(SharedRecord):

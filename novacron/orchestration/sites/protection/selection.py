@@ -41,15 +41,11 @@ def followed(
     """Return *protection* after the renames and restores of the VMs that are on *node*."""
     rivals = (one for one in existing if one.pairing == protection.pairing)
     taken = {id for one in rivals if one.name != protection.name for id in one.vms}
-    vms = {}
+    vms: dict[str, str] = {}
     for id, name in protection.vms.items():
-        [present] = census.follow({id: name})
-        vm = census.vms.get(present)
+        present = census.follow({id: name}, node)
         # A restored VM that was given a protection of its own keeps that one.
-        if vm is not None and vm.node == node and (vm.id == id or vm.id not in taken):
-            vms[vm.id] = vm.name
-        else:
-            vms[id] = name
+        vms |= {new: present[new] for new in present if new == id or new not in taken} or {id: name}
     return protection.model_copy(update={"vms": vms})
 
 

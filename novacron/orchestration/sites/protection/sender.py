@@ -178,11 +178,13 @@ class Sender:
             round=schedule.progress.round,
             fault=fault[:MAX_ERROR_CHARACTERS],
             missing_grant=finding.missing_grant,
+            lacks_grant=finding.lacks_grant,
         )
         if after != before:
             self._record(schedule, confirmation=after)
-        if bool(fault) != bool(before.fault) and not schedule.progress.error:
-            self._announce(site, duty[1], after.fault)
+            # A link or a holder that is down is reported once, and not for each of its copies.
+            if fault and not finding.fault:
+                self._announce(site, duty[1], after.fault)
 
     def _announce(self, site: str, vm: Vm, fault: str = "") -> None:
         if fault:
@@ -400,7 +402,7 @@ class Sender:
             schedule,
             copied_at=sent.taken_at,
             round=sent.id,
-            confirmation=Confirmation(round=sent.id, missing_grant=delivered.missing_grant),
+            confirmation=delivered.confirmation,
             holder_name=delivered.holder_name,
             shortage=delivered.shortage,
             sent_bytes=sent.wire_bytes,

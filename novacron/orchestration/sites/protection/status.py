@@ -198,7 +198,7 @@ class SiteReport:
             "protection": protection.name,
             "state": state,
             "why": "; ".join(filter(None, (why, grant))),
-            "lacks_grant": bool(grant),
+            "lacks_grant": bool(grant) and known.confirmed.lacks_grant,
             "every_seconds": view["every_seconds"],
             "copied_at": known.copied_at,
             "age_seconds": age,
@@ -250,7 +250,9 @@ class SiteReport:
         age = None if copy.latest_at is None else max(0.0, now - copy.latest_at)
         state, why = self._judge_held(pairing, copy, age)
         primary = self._cluster.view(PRIMARIES).get(copy.vm_id)
-        grant = "" if state in ("ended", "locked") else rules.missing_grant(pairing, copy, primary)
+        grant, lacks_grant = "", False
+        if state not in ("ended", "locked"):
+            grant, lacks_grant = rules.missing_grant(pairing, copy, primary)
         horizon = retention.horizon_seconds(
             copy.policy.keep_seconds, pairing.grants.min_history_seconds
         )
@@ -261,7 +263,7 @@ class SiteReport:
             "site": pairing.name,
             "state": state,
             "why": "; ".join(filter(None, (why, grant))),
-            "lacks_grant": bool(grant),
+            "lacks_grant": lacks_grant,
             "every_seconds": copy.policy.every_seconds,
             "copied_at": copy.latest_at,
             "age_seconds": age,

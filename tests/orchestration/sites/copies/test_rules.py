@@ -148,13 +148,21 @@ def test_only_a_site_that_the_sender_has_named_follows_it(monkeypatch):
 
 def test_a_copy_needs_grants_except_for_what_its_vm_had_here():
     held, partner = copy(name="shop_db", networks={"nic": "lan"}), pairing(projects=["default"])
-    assert "--projects default,shop --networks lan`" in rules.missing_grant(partner, held, None)
+    why, is_fault = rules.missing_grant(partner, held, None)
+    assert ("--projects default,shop --networks lan`" in why, is_fault) == (True, True)
+    for warned in (pairing(), pairing(projects=["shop"])):
+        why, is_fault = rules.missing_grant(warned, held, None)
+        assert ("network lan" in why, is_fault) == (True, False)
+    leaving = primary("p").model_copy(update={"seed_until": 1.0})
+    assert not rules.missing_grant(partner, held, leaving).why
     mapped = held.model_copy(update={"policy": Policy(**POLICY, network_map={"lan": "dr-lan"})})
-    assert not rules.missing_grant(pairing(projects=["shop"], networks=["dr-lan"]), mapped, None)
+    assert not rules.missing_grant(
+        pairing(projects=["shop"], networks=["dr-lan"]), mapped, None
+    ).why
     for site, lacks in (("p", False), ("third", True)):
         former = {"pairing": site, "name": "shop_old", "nics": [{"id": "nic"}]}
         record = primary(site).model_copy(update={"former": former})
-        assert bool(rules.missing_grant(partner, held, record)) == lacks
+        assert bool(rules.missing_grant(partner, held, record).why) == lacks
 
 
 def test_a_third_site_cannot_claim_a_vm_whose_id_it_knows():

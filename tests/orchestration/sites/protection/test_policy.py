@@ -55,6 +55,9 @@ def test_a_restored_vm_is_followed_by_its_own_node_unless_it_has_another_protect
     assert selection.followed(old, [old], census, "a").vms == {"id-new": "db"}
     assert selection.followed(old, [old], census, "b") == old
     assert selection.followed(old, [old, own], census, "a") == old
+    on_lost_node = Census({**census.vms, "id-db": KnownVm("id-db", "db", (), "b", "b", {})}, {})
+    assert selection.followed(old, [old], on_lost_node, "a").vms == {"id-db": "db", "id-new": "db"}
+    assert selection.followed(old, [old, own], on_lost_node, "a") == old
 
 
 def copy(change, link=None):

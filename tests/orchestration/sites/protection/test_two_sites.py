@@ -172,10 +172,7 @@ async def protecting(sites, vm):
     assert await sites.last_write(sites.dr_2, vm) >= before > first
 
     await sites.shown(sites.dr, "held", lambda one: one["state"] == "ok")
-    assert "without a grant of project default" in await sites.command(
-        sites.dr, "status --check", 1
-    )
-    await sites.dr.call("PATCH", "sites/main", projects=["default"], networks=["user"])
+    assert "without a grant of project default" in await sites.command(sites.dr, "status --check")
     assert "ssd on dr-2" in await sites.command(sites.dr, "status --check")
     listed = [json.loads(await sites.command(one, "rounds web --json")) for one in (main, sites.dr)]
     assert [one["held_here"] for one in listed] == [False, True]
