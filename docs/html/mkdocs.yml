@@ -132,6 +132,7 @@ nav:
       - reference/access.md
       - reference/quick-reference.md
       - reference/data-directory.md
+      - reference/disk-claims.md
       - reference/figures.md
       - reference/figures-clusters.md
       - reference/figures-large-disks.md

@@ -19,12 +19,11 @@ from novacron.orchestration.backups.requests import CreateBackup
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import BACKUP_KIND, Use, snapshot_name
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.storage.temporary_snapshots import (
-    BACKUP_PREFIX,
-    BACKUP_TASK,
     ReleaseSnapshot,
     TemporarySnapshots,
 )
@@ -45,7 +44,7 @@ OUTLINE_SECONDS: Final = 5.0
 
 
 class BackupTask(TaskArguments):
-    KIND = BACKUP_TASK
+    KIND = BACKUP_KIND
     vm: str
     target: str
     full: bool = False
@@ -122,7 +121,7 @@ class BackupCreation:
         writer = BackupWriter(
             self._pools, repository, index, byte_progress(task), full=arguments.full
         )
-        snapshot, bitmap = BACKUP_PREFIX + id[:8], bitmap_name(repository.name, id)
+        snapshot, bitmap = snapshot_name(Use.BACKUP, id), bitmap_name(repository.name, id)
         await task.record_undo(ReleaseSnapshot(id=vm.id, name=snapshot))
         async with self._snapshots.reading(vm, snapshot):
             task.progress(f"creating a snapshot of {vm.name}")

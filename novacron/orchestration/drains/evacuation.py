@@ -12,13 +12,13 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.drains.destinations import DrainDestinations, Placement
 from novacron.orchestration.drains.pace import ASSUMED_BYTES_PER_SECOND, DrainPace, PacedMigration
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import images_of
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
-from novacron.orchestration.storage.temporary_snapshots import cancel_backups
 from novacron.placement.hosts import disk
 from novacron.record import Record
 from novacron.tasks.children import run_child
@@ -136,7 +136,7 @@ class Evacuation:
             self._task.progress(f"migrating {names}", self._done, self._total, "VMs")
 
     async def _place(self, vm: Vm) -> tuple[Placement, PacedMigration | None]:
-        await cancel_backups(self._host.tasks, vm.id)
+        await self._host.power.claims.displace(Use.DRAIN, vm.id)
         fleet = await self._current_fleet()
         placement = await self._destinations.choose(vm, fleet)
         if (node := placement.node) is None:

@@ -18,9 +18,14 @@ from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.fence.ownership import VmOwnership
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import (
+    Use,
+    keeps_failover,
+    use_of_task,
+    yields_to_failover,
+)
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import failover_blocker
-from novacron.orchestration.vms.overlays import ROUND_TASKS
 from novacron.orchestration.vms.replica_status import Replicated
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.errors import VmUnavailableError
@@ -31,8 +36,6 @@ from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
 log = logging.getLogger("novacron.failover")
 
-POWER_TASKS: Final = frozenset({"vm.start", "vm.stop", "vm.restart"})
-"""Task kinds that do not change a VM's spec."""
 KILL_WAIT_SECONDS: Final = 5.0
 BUSY_POLL_SECONDS: Final = 0.25
 FROZEN_REASON: Final = "this node cannot reach a quorum, and another node may be running the VM"
@@ -40,15 +43,6 @@ NEWER_SPEC_LABEL: Final = "novacron.newer-spec"
 """A host label that no host has. Releases without spec versions refuse a VM that requires it."""
 IN_ROUND_LABEL: Final = "novacron.in-round"
 """Likewise, for the releases that do not know :attr:`Description.in_round`."""
-
-
-def keeps_failover(kind: str, vm: Vm | None) -> bool:
-    """Return whether another node may take *vm* over while a task of this kind holds it."""
-    if kind not in ROUND_TASKS or vm is None:
-        return kind in POWER_TASKS
-    # A takeover from a replica uses none of the files that a round to another site changes. Shared
-    # ones are merged by QEMU, which the watchdog stops; it would not stop a stopped VM's qemu-img.
-    return bool(vm.replicate_seconds) or vm.wanted == "running"
 
 
 class Description(Stored):
@@ -146,14 +140,14 @@ class HostedVms:
 
     def is_busy(self, id: str) -> bool:
         """Return whether a task or a replica promotion is changing what a takeover needs."""
-        if self._tasks.busy(id) in ROUND_TASKS and id not in self.promoting:
+        if yields_to_failover(self._tasks.busy(id)) and id not in self.promoting:
             vm = self._inventory.vms.get(id)
             return not all(keeps_failover(one.kind, vm) for one in self._tasks.active(id))
         return self._is_being_changed(id)
 
     def _is_being_changed(self, id: str) -> bool:
         kind = self._tasks.busy(id)
-        return (bool(kind) and kind not in POWER_TASKS) or id in self.promoting
+        return (bool(kind) and use_of_task(kind) is not Use.LAUNCH) or id in self.promoting
 
     def encode_spec(self, id: str) -> bytes | None:
         vm = self._inventory.vms.get(id)
@@ -178,7 +172,7 @@ class HostedVms:
             pool_ids=ids,
             pool_stamps={name: self._pools.stamp(self._pools.get(name)) for name in pools},
             node=self._own.id,
-            in_round=bool(pools) and self._tasks.busy(id) in ROUND_TASKS,
+            in_round=bool(pools) and yields_to_failover(self._tasks.busy(id)),
         ).encode()
 
     def failover_obstacle(self, vm: Vm) -> str:
@@ -315,7 +309,6 @@ class HostedVms:
             # Kill it at once, so that it cannot flush cached writes.
             await guest.kill()
         if vm is not None and vm.replicate_seconds:
-            await self._cancel_round_tasks(id)
             await self._trash_superseded(vm)
         # Without a record, nothing restarts the VM.
         await self._inventory.drop(id)
@@ -329,17 +322,10 @@ class HostedVms:
         if vm is not None:
             log.warning("VM removed from this node: another node owns it", extra={"vm": vm.name})
 
-    async def _cancel_round_tasks(self, id: str) -> None:
-        """Or a merge would continue while the disks move to the trash."""
-        for task in reversed(self._tasks.active(id)):
-            if task.kind in ROUND_TASKS:
-                with contextlib.suppress(NovaCronError), trio.move_on_after(KILL_WAIT_SECONDS):
-                    await self._tasks.cancel(task.id)
-
     async def _trash_superseded(self, vm: Vm) -> None:
         """Move a killed VM's disks to the trash after another node took over from its replica."""
-        replication = self._hooks.replication.loaded
-        async with replication.interrupted(vm.id) if replication else contextlib.nullcontext():
+        # A round's merge or a replica's round must not continue while the disks move.
+        async with self._power.claims.seized(Use.FAIL_OVER, vm.id):
             if record := self._replicas.by_vm.get(vm.id):
                 # That node may not have promoted the replica yet, so never ask it to remove it.
                 await self._replicas.save(

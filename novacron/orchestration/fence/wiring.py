@@ -16,9 +16,10 @@ from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.fence.cluster_fence import QUORUM_WAIT_SECONDS, ClusterFence
 from novacron.orchestration.fence.engine import Failover
-from novacron.orchestration.fence.hosted import POWER_TASKS, HostedVms, keeps_failover
+from novacron.orchestration.fence.hosted import HostedVms
 from novacron.orchestration.fence.ownership import VmOwnership
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use, keeps_failover, use_of_task
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import fencing_gaps
 from novacron.orchestration.host.power import check_not_handed_over
@@ -122,12 +123,11 @@ class FenceServices(FeatureServices):
             if (vm := self._host.inventory.vms.get(id)) and task.kind != "vm.settle":
                 # If the task was queued behind a migration, the destination may own the VM now.
                 check_not_handed_over(vm)
-            if (replication := self._context.hooks.replication.loaded) is not None:
-                await replication.pause_for_task(id)
+            await self._host.power.claims.grant(task, id)
             if id in self.fence.marked:
                 with trio.move_on_after(QUORUM_WAIT_SECONDS):
                     await self.fence.wait_settled(id)
-                if task.kind in POWER_TASKS:
+                if use_of_task(task.kind) is Use.LAUNCH:
                     continue
                 self.fence.deadline(id, task.subject)
                 assert self.fence.engine is not None

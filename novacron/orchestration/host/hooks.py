@@ -237,9 +237,11 @@ class HeldSiteCopy(Record):
 
 
 class ReplicationRounds(Protocol):
-    """Interrupts a VM's replication for a task, or when the VM has gone to another node."""
+    """How :mod:`novacron.orchestration.host.claims` displaces a replica's round, or waits for it."""
 
     async def pause_for_task(self, id: str) -> None: ...
+
+    async def wait_round(self, id: str) -> None: ...
 
     def interrupted(self, id: str) -> AbstractAsyncContextManager[None]: ...
 

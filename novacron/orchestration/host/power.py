@@ -14,6 +14,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host import cold_starts
 from novacron.orchestration.host.admission import Purpose, VmAdmission
+from novacron.orchestration.host.claims import DiskClaims
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Ports
@@ -74,6 +75,7 @@ class VmPower:
         self._nursery: trio.Nursery | None = None
         self.connect_port = Ports(context.hooks).connect
         self.hold = ShutdownHold()
+        self.claims = DiskClaims(inventory, tasks, context.hooks)
         self.guests: dict[str, Guest] = {}
         self.last_exit: dict[str, str] = {}
         """By VM id: a description of the last exit."""

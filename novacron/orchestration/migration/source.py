@@ -20,6 +20,7 @@ from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
 from novacron.orchestration.catalog.pool_records import read_pool_records
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import images_of
 from novacron.orchestration.host.power import check_not_handed_over
@@ -55,9 +56,7 @@ from novacron.orchestration.migration.routes import (
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.peers import Node
 from novacron.orchestration.spec_versions import check_spec_supported
-from novacron.orchestration.storage.temporary_snapshots import check_not_being_read
 from novacron.orchestration.storage.wiring import StorageServices
-from novacron.orchestration.vms.overlays import wait_for_round_tasks
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task, TaskContext
@@ -108,6 +107,7 @@ class MigrationSource:
         self._hypervisor = host.hypervisor
         self._power = host.power
         self._tasks = host.tasks
+        self._claims = host.power.claims
         self._releases = host.admission.releases
         self._provisioner = provisioner
         self._restores = storage.restores
@@ -115,7 +115,6 @@ class MigrationSource:
         self.bitmaps = BitmapTransfer(host, context.peers)
         self._copies = DiskCopies(host.pools)
         self._history = history
-        self._snapshots = storage.temporary_snapshots
         self._node_name = context.own.name
         self._storage = SharedStorage(host.pools, context.peers, storage.sharing)
         self.routes = Routes(ClusterRoute(context.peers, self._storage, history, self.bitmaps))
@@ -222,7 +221,7 @@ class MigrationSource:
 
     async def find_steady_vm(self, reference: str) -> Vm:
         """Wait out the tasks of a site's round or a backup, which freeze the guest and merge files."""
-        await wait_for_round_tasks(self._tasks, id := self._inventory.find_vm(reference).id)
+        await self._claims.wait_turn(Use.MOVE, id := self._inventory.find_vm(reference).id)
         return self._inventory.find_vm(id)
 
     async def build_offer(self, route: Route, vm: Vm, node: Node, *, offline: bool) -> Offer:
@@ -256,7 +255,7 @@ class MigrationSource:
                 why="; ".join(blockers),
                 remedy=f"remove the device; for an ISO: novacron vm edit {vm.name} --eject",
             )
-        check_not_being_read(whole, f"cannot migrate {vm.name}")
+        self._claims.check(Use.MOVE, whole, f"cannot migrate {vm.name}")
         needed = images_of(vm) | images_of(described)
         images = tuple(image for image in known.values() if image.id in needed)
         files, above = await transfer.snapshot_files(self._pools, vm, images)
@@ -351,7 +350,7 @@ class MigrationSource:
         node, route = Node(arguments.node, arguments.node_name), self.routes.to(arguments.site)
         peers, site = route.peers, arguments.site.pairing if arguments.site else ""
         check_not_handed_over(self._inventory.find_vm(arguments.id))
-        await self._snapshots.displace_rounds(task, arguments.id)
+        await self._claims.displace(Use.MOVE, arguments.id, task)
         await self._restores.clean_up_now(task, arguments.id)
         vm = self._inventory.find_vm(arguments.id)
         began = trio.current_time()

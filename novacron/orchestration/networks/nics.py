@@ -14,13 +14,14 @@ from novacron.errors import NovaCronError
 from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.networks.addresses import check_trunk, static_addressing
 from novacron.orchestration.networks.ledger import has_default_route
 from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.requests import NewNic
-from novacron.orchestration.vms.overlays import Overlays, wait_for_round_tasks
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.views import nic_view
 from novacron.parsing.project_names import full_name, project_of
 from novacron.tasks.queue import Task, TaskContext
@@ -82,6 +83,7 @@ class Nics:
         self._hypervisor = host.hypervisor
         self._admission = host.admission
         self._tasks = host.tasks
+        self._claims = host.power.claims
         self._power = host.power
         self._overlays = overlays
         self._topology = topology
@@ -243,7 +245,7 @@ class Nics:
             await self._admission.projects.check(edited, f"cannot change {edited.name}")
         if request.ips is None and request.mac is None:
             return await self._view((await self._settings.change(request.vm, with_changed_nic)).id)
-        await wait_for_round_tasks(self._tasks, self._inventory.find_vm(request.vm).id)
+        await self._claims.wait_turn(Use.EDIT, self._inventory.find_vm(request.vm).id)
         before = self._inventory.find_vm(request.vm)
         old = find_nic(before, request.nic)
         self._check_readdressable(before, old)

@@ -6,10 +6,10 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.host.record_size import check_record_growth
-from novacron.orchestration.vms.overlays import wait_for_round_tasks
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -24,6 +24,7 @@ class PortSettings:
     def __init__(self, host: Host, fence: Fence, sync: Callable[[], Awaitable[None]]) -> None:
         self._inventory = host.inventory
         self._tasks = host.tasks
+        self._claims = host.power.claims
         self._releases = host.admission.releases
         self._fence = fence
         self._sync = sync
@@ -42,7 +43,7 @@ class PortSettings:
 
         id = self._inventory.find_vm(reference).id
         while True:
-            await wait_for_round_tasks(self._tasks, id)
+            await self._claims.wait_turn(Use.EDIT, id)
             self._check_no_active_task(self._inventory.find_vm(id))
             with contextlib.suppress(_TaskBegunError):
                 vm = await self._inventory.modify(id, unless_busy)

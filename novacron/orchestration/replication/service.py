@@ -15,6 +15,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.controller import UNLIMITED, Controller, report_error
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import check_replicable
 from novacron.orchestration.host.fence import Fence
@@ -150,7 +151,7 @@ class Replication:
         if vm is None or trio.current_time() < rounds.began + vm.replicate_seconds:
             return None
         moves = vm.move is not None and vm.move.state != "arrived"
-        return None if moves or self._tasks.busy(id) else vm
+        return None if moves or self._power.claims.must_wait(Use.REPLICA, vm) else vm
 
     async def _reconcile(self, id: str) -> float | None:
         """Run a VM's replication round if one is due, or remove a replica that it no longer wants."""

@@ -13,13 +13,13 @@ import trio
 
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.power import POLL_INTERVAL_SECONDS, SETTLE_SECONDS
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON
 from novacron.orchestration.nodes.departures import Departures
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.shutdown import calls
-from novacron.orchestration.storage.temporary_snapshots import cancel_backups
 from novacron.orchestration.vms.autostart import Autostart
 from novacron.orchestration.vms.host_shutdown import (
     ShutdownOutcome,
@@ -127,7 +127,7 @@ class LocalShutdown:
         """Return None if there was no guest to shut down, as after a migration."""
         host, power = self._host, self._host.power
         with trio.move_on_after(timeout_seconds):
-            await cancel_backups(host.tasks, vm.id)
+            await power.claims.displace(Use.SHUTDOWN, vm.id)
             await power.wait_automatic_start(vm.id)
             while host.tasks.busy(vm.id) and self._hold.is_active:  # noqa: ASYNC110 - no event
                 await trio.sleep(POLL_INTERVAL_SECONDS)

@@ -15,6 +15,7 @@ import trio
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.storage.disks import (
     check_writable,
     find_disk,
@@ -23,10 +24,6 @@ from novacron.orchestration.storage.disks import (
 )
 from novacron.orchestration.storage.requests import MoveDisk
 from novacron.orchestration.storage.restores import VmRestores
-from novacron.orchestration.storage.temporary_snapshots import (
-    TemporarySnapshots,
-    check_not_being_read,
-)
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.entries import (
     displaced_disk,
@@ -79,7 +76,6 @@ class DiskMoves:
         host: Host,
         layers: Overlays,
         trash: TrashStore,
-        snapshots: TemporarySnapshots,
         restores: VmRestores,
     ) -> None:
         self._inventory = host.inventory
@@ -88,9 +84,9 @@ class DiskMoves:
         self._power = host.power
         self._admission = host.admission
         self._tasks = host.tasks
+        self._claims = host.power.claims
         self._overlays = layers
         self._trash = trash
-        self._snapshots = snapshots
         self._restores = restores
         host.tasks.register(MoveDiskTask, self._run)
         host.tasks.register_undo(SettleDisk, self._settle_disk)
@@ -110,7 +106,7 @@ class DiskMoves:
 
         check_writable(vm, disk, "move")
         what = f"cannot move disk {disk.name} of {vm.name}"
-        check_not_being_read(vm, what)
+        self._claims.check(Use.MOVE, vm, what)
         await self._pools.require_present([disk.pool, pool])
         new = disk.model_copy(
             update={"pool": pool, "file": new_name(vm.id, disk.name), "image": None}
@@ -123,7 +119,7 @@ class DiskMoves:
         return new
 
     async def _run(self, task: TaskContext, arguments: MoveDiskTask) -> None:
-        await self._snapshots.displace_rounds(task, arguments.id)
+        await self._claims.displace(Use.MOVE, arguments.id, task)
         guest = await self._overlays.reconciled_guest(arguments.id)
         vm, pool = self._inventory.find_vm(arguments.id), arguments.pool
         disk = find_disk_by_id(vm, arguments.disk)

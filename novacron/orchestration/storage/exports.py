@@ -12,6 +12,7 @@ import trio
 
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use, snapshot_name
 from novacron.orchestration.storage.capture import Capture
 from novacron.orchestration.storage.temporary_snapshots import (
     ReleaseSnapshot,
@@ -52,7 +53,7 @@ class VmExports:
     async def send(self, reference: str, caller: str) -> AsyncGenerator[bytes, None]:
         """Stream an archive of the VM's current state. Raises VmError, possibly midway."""
         vm = self._inventory.find_vm(reference)
-        name = f"export-{new_id()[:8]}"
+        name = snapshot_name(Use.EXPORT, new_id())
         client = self._clients[name] = _ExportClient()
         async with self._snapshots.reading(vm, name):
             try:

@@ -11,10 +11,10 @@ import trio
 
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import reader_of
 from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
-from novacron.orchestration.storage.temporary_snapshots import reader_of
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.entries import with_snapshot_added, without_snapshot
 from novacron.orchestration.vms.trash.store import pools_of_vm
@@ -293,7 +293,7 @@ def _check_not_export_snapshot(vm: Vm, snapshot: Snapshot, verb: str) -> None:
     if snapshot.temporary:
         raise VmConflictError(
             f"cannot {verb} the snapshot {snapshot.name} of {vm.name}",
-            why=f"the running {reader_of(snapshot.name)} reads the snapshot and will delete it afterwards",
+            why=f"the running {reader_of(snapshot.name).value} reads the snapshot and will delete it afterwards",
             remedy="wait for its task, or cancel it: novacron task list",
         )
 

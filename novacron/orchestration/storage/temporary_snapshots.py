@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
@@ -18,18 +18,17 @@ import trio
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use, reader_of, yields_to_failover
 from novacron.orchestration.storage.capture import Capture, capture
-from novacron.orchestration.vms.overlays import BACKUP_TASKS, ROUND_TASKS, SITE_PREFIX, Overlays
-from novacron.tasks.queue import TaskContext, Tasks
+from novacron.orchestration.vms.overlays import Overlays
+from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep, check_done
 from novacron.vm.devices.registry import writable_disks
-from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Snapshot, Vm
 
 SWEEP_INTERVAL_SECONDS = 60.0
-BACKUP_PREFIX = "backup-"  # of a snapshot's name; without this or SITE_PREFIX, it is an export's
-BACKUP_TASK = "backup.create"
 
 Preparation = Callable[[Vm, Guest | None], Awaitable[None]]
 Arguments = TypeVar("Arguments", "CreateExportSnapshot", "DeleteExportSnapshot")
@@ -49,19 +48,26 @@ class DeleteExportSnapshot(TaskArguments):
 
 
 class CreateBackupSnapshot(CreateExportSnapshot):
-    KIND = BACKUP_TASKS[0]
+    KIND = "backup.prepare"
 
 
 class DeleteBackupSnapshot(DeleteExportSnapshot):
-    KIND = BACKUP_TASKS[1]
+    KIND = "backup.cleanup"
 
 
 class CreateSiteSnapshot(CreateExportSnapshot):
-    KIND = ROUND_TASKS[0]
+    KIND = "site.prepare"
 
 
 class DeleteSiteSnapshot(DeleteExportSnapshot):
-    KIND = ROUND_TASKS[1]
+    KIND = "site.cleanup"
+
+
+_TASK_KINDS: dict[Use, tuple[type[CreateExportSnapshot], type[DeleteExportSnapshot]]] = {
+    Use.EXPORT: (CreateExportSnapshot, DeleteExportSnapshot),
+    Use.BACKUP: (CreateBackupSnapshot, DeleteBackupSnapshot),
+    Use.ROUND: (CreateSiteSnapshot, DeleteSiteSnapshot),
+}
 
 
 class ReleaseSnapshot(UndoStep):
@@ -82,15 +88,16 @@ class TemporarySnapshots:
         self._inventory = host.inventory
         self._pools = host.pools
         self._tasks = host.tasks
+        self._claims = host.power.claims
         self._overlays = overlays
         self._requests: dict[str, _Request] = {}
         self._readers: Counter[str] = Counter()
-        self._giving_way: dict[str, tuple[trio.CancelScope, trio.Event]] = {}
-        """All by the snapshot's name."""
+        """Both by the snapshot's name."""
         self.controller = Controller(
             "delete leftover temporary snapshots", self._sweep, resync=SWEEP_INTERVAL_SECONDS
         )
-        for create, delete in map(_task_kinds, ("", BACKUP_PREFIX, SITE_PREFIX)):
+        self._claims.register_remover(self._remove)
+        for create, delete in _TASK_KINDS.values():
             host.tasks.register(create, self._leased(self._create_snapshot))
             host.tasks.register(delete, self._leased(self._delete_snapshot), despite_rollback=True)
         host.tasks.register_undo(
@@ -104,7 +111,7 @@ class TemporarySnapshots:
 
         async def run(task: TaskContext, arguments: Arguments) -> None:
             work, vm = partial(handler, task, arguments), self._inventory.vms.get(arguments.id)
-            if vm is None or task.task.kind not in ROUND_TASKS:
+            if vm is None or not yields_to_failover(task.task.kind):
                 await work()
             else:
                 await self._overlays.fence.while_volumes_ours(vm, work)
@@ -123,23 +130,6 @@ class TemporarySnapshots:
                 with trio.CancelScope(shield=True), contained("delete a snapshot", vm.name):
                     await self._release(vm.id, name)
 
-    @contextlib.contextmanager
-    def giving_way(self, name: str) -> Iterator[trio.CancelScope]:
-        """Enclose the reading of a site's snapshot, which :meth:`displace_rounds` cancels."""
-        scope, ended = self._giving_way[name] = trio.CancelScope(), trio.Event()
-        try:
-            with scope:
-                yield scope
-        finally:
-            del self._giving_way[name]
-            ended.set()
-
-    async def displace_rounds(self, task: TaskContext, id: str) -> None:
-        """End the rounds to other sites of a VM that *task* holds, and delete their snapshots."""
-        for one in self._inventory.find_vm(id).snapshots:
-            if one.temporary and one.name.startswith(SITE_PREFIX):
-                await self._remove(task, id, one.name)
-
     async def create(
         self, vm: Vm, name: str, caller: str, bitmap: str = "", prepare: Preparation | None = None
     ) -> Capture:
@@ -149,7 +139,7 @@ class TemporarySnapshots:
         """
         request = self._requests[name] = _Request(bitmap, prepare)
         try:
-            arguments = _task_kinds(name)[0](id=vm.id, snapshot=name)
+            arguments = _TASK_KINDS[reader_of(name)][0](id=vm.id, snapshot=name)
             task = await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
             check_done(await self._tasks.wait_ended(task.id))
         finally:
@@ -204,7 +194,7 @@ class TemporarySnapshots:
         queued = {
             task.kind for task in self._tasks.active(id) if task.arguments.get("snapshot") == name
         }
-        create, delete = _task_kinds(name)
+        create, delete = _TASK_KINDS[reader_of(name)]
         if vm is None or delete.KIND in queued:
             return
         if create.KIND in queued or any(one.name == name for one in vm.snapshots):
@@ -225,53 +215,14 @@ class TemporarySnapshots:
                 for disk in writable_disks(snapshot.hardware or vm)
             ]
             await self._inventory.modify(vm.id, lambda now: _without_snapshot(now, name))
-            if reader := self._giving_way.get(name):
-                reader[0].cancel()
-                await reader[1].wait()
+            await self._claims.revoke(name)
             # Each round adds an overlay, so their merges cannot wait for the end of a long backup.
-            is_round = name.startswith(SITE_PREFIX)
-            await self._overlays.consolidate(vm.id, discarded, task, beside_readers=is_round)
-
-
-def _task_kinds(name: str) -> tuple[type[CreateExportSnapshot], type[DeleteExportSnapshot]]:
-    if name.startswith(BACKUP_PREFIX):
-        return CreateBackupSnapshot, DeleteBackupSnapshot
-    if name.startswith(SITE_PREFIX):
-        return CreateSiteSnapshot, DeleteSiteSnapshot
-    return CreateExportSnapshot, DeleteExportSnapshot
-
-
-def reader_of(name: str) -> str:
-    """Return what reads the temporary snapshot *name*, for messages."""
-    if name.startswith(SITE_PREFIX):
-        return "round"
-    return "backup" if name.startswith(BACKUP_PREFIX) else "export"
-
-
-def check_not_being_read(vm: Vm, what: str) -> None:
-    """Raise VmConflictError, with *what* as its summary, during an export or a backup of *vm*."""
-    # A round to another site gives way instead.
-    for reader in {reader_of(one.name) for one in vm.snapshots if one.temporary} - {"round"}:
-        raise VmConflictError(
-            what,
-            why=f"{vm.name} is being {'backed up' if reader == 'backup' else 'exported'}",
-            remedy=f"wait for the {reader}, or cancel it: novacron task list",
-        )
-
-
-async def cancel_backups(tasks: Tasks, vm_id: str) -> None:
-    """Cancel a VM's backups, and wait until their snapshots no longer prevent its migration."""
-    for task in reversed(tasks.unfinished()):
-        if task.kind == BACKUP_TASK and task.arguments["vm"] == vm_id:
-            with contextlib.suppress(VmConflictError):
-                await tasks.cancel(task.id)
-    for task in tasks.active(vm_id):
-        if task.kind == DeleteBackupSnapshot.KIND:
-            await tasks.wait_ended(task.id)
+            use = Use.ROUND_TASK if reader_of(name) is Use.ROUND else Use.MERGE
+            await self._overlays.consolidate(vm.id, discarded, task, use=use)
 
 
 def interrupted_error(vm_name: str, name: str) -> VmError:
-    reader = reader_of(name)
+    reader = reader_of(name).value
     return VmError(
         f"the {reader} of {vm_name} was interrupted",
         why="the client disconnected" if reader == "export" else "its task has ended",

@@ -43,7 +43,7 @@ class StorageServices(FeatureServices):
         self.snapshots = Snapshots(host, overlays, self.restores)
         self.disks = Disks(host, overlays, self.restores, store)
         self.temporary_snapshots = TemporarySnapshots(host, overlays)
-        self.disk_moves = DiskMoves(host, overlays, store, self.temporary_snapshots, self.restores)
+        self.disk_moves = DiskMoves(host, overlays, store, self.restores)
         self.clones = Clones(host, overlays, self.snapshots, reservations)
         self.exports = VmExports(host, self.temporary_snapshots)
         revival = FolderRecovery(host, self.restores, store, reservations)

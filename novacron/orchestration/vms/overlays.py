@@ -12,11 +12,12 @@ import trio
 
 from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use, Verdict, snapshots_met
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.record import Record
-from novacron.tasks.queue import TaskContext, Tasks
+from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
@@ -39,14 +40,6 @@ EXIT_SECONDS: Final = 5.0
 """How long a QEMU that has closed its monitor may take to exit."""
 FIRST_RETRY_SECONDS: Final = 5.0
 MAX_RETRY_SECONDS: Final = 900.0
-
-SITE_PREFIX: Final = "site-"
-"""Of the temporary snapshot that a round to another site reads."""
-ROUND_TASKS: Final = ("site.prepare", "site.cleanup")
-"""They create and delete that snapshot, all day and unasked, and change only the VM's overlays."""
-BACKUP_TASKS: Final = ("backup.prepare", "backup.cleanup")
-"""They do the same for a backup, which a schedule may begin at any time."""
-ROUND_WAIT_SECONDS: Final = 20.0
 
 
 class MergeOverlays(TaskArguments):
@@ -213,19 +206,19 @@ class Overlays:
         discarded: Iterable[Sequence[str]] = (),
         task: TaskContext | None = None,
         *,
-        beside_readers: bool = False,
+        use: Use = Use.MERGE,
     ) -> str:
         """Delete unreferenced *discarded* volumes (pool, name) and merge all unneeded overlays.
 
         Safe to interrupt. Returns why a merge was postponed for a later retry, or an empty string.
-        While a temporary snapshot is being read, it merges only above that one, and beside an
-        export or a backup only if *beside_readers*.
+        While a temporary snapshot is being read, it merges only above that one, and not at all if
+        *use* waits for its reader.
         """
         earlier = self._retries.get(id, _Retry(0.0, FIRST_RETRY_SECONDS / 2, frozenset()))
         volumes = earlier.discarded | {Volume(*one) for one in discarded}
         delay_seconds = min(2 * earlier.delay_seconds, MAX_RETRY_SECONDS)
         try:
-            await self._merge_unneeded_overlays(id, volumes, task, beside_readers=beside_readers)
+            await self._merge_unneeded_overlays(id, volumes, task, use=use)
         except BaseException as exc:
             self._retries[id] = _Retry(trio.current_time() + delay_seconds, delay_seconds, volumes)
             self.controller.enqueue(id)
@@ -247,7 +240,7 @@ class Overlays:
         task: TaskContext | None,
         *,
         delete_only: bool = False,
-        beside_readers: bool = False,
+        use: Use = Use.MERGE,
     ) -> None:
         def report_merge_progress(part: float) -> None:
             if task is not None:
@@ -259,7 +252,7 @@ class Overlays:
             self.fence.check_volumes_ours(vm)
             guest = await self.reconciled_guest(id)
             # An export reads its snapshot without holding the VM; deleting that snapshot merges.
-            delete_only = delete_only or (_is_being_exported(vm) and not beside_readers)
+            delete_only = delete_only or bool(snapshots_met(use, vm, Verdict.WAITS))
             refusals: list[VmError] = []
             try:
                 for pool in sorted({one.pool for one in (*volumes_of(vm), *discarded)}):
@@ -306,7 +299,7 @@ class Overlays:
         if vm is None:
             self._retries.pop(id, None)
             return
-        if self._tasks.busy(id) or _is_being_exported(vm):
+        if self._power.claims.must_wait(Use.MERGE, vm):
             return
         if self._pools.absence_error({one.pool for one in volumes_of(vm)} - self._pools.given_up):
             return
@@ -357,19 +350,6 @@ class _VolumeOwner:
     def paused(self) -> contextlib.AbstractAsyncContextManager[None]:
         assert self.guest is not None
         return overlays.paused(self.guest)
-
-
-async def wait_for_round_tasks(tasks: Tasks, id: str) -> None:
-    """Wait for a while if only a site's round or a backup holds the VM, instead of refusing a user."""
-    brief = (*ROUND_TASKS, *BACKUP_TASKS)
-    with trio.move_on_after(ROUND_WAIT_SECONDS):
-        while (active := tasks.active(id)) and all(one.kind in brief for one in active):
-            await tasks.wait_ended(active[0].id)
-
-
-def _is_being_exported(vm: Vm) -> bool:
-    """A round does not count: it can last for days, and the other site decides how long."""
-    return any(one.temporary and not one.name.startswith(SITE_PREFIX) for one in vm.snapshots)
 
 
 def _with_disk_files_replaced(hardware: HardwareOrVm, names: Mapping[Volume, str]) -> HardwareOrVm:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Reservations
@@ -22,7 +23,6 @@ from novacron.orchestration.vms.device_models import (
     check_same_models,
     with_checked_boot_order,
 )
-from novacron.orchestration.vms.overlays import wait_for_round_tasks
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
@@ -68,6 +68,7 @@ class VmService:
         self._power = host.power
         self._admission = host.admission
         self._tasks = host.tasks
+        self._claims = host.power.claims
         self._provisioner = provisioner
         self._commands = commands
         self._live_restores = context.hooks.live_restores
@@ -226,7 +227,7 @@ class VmService:
             model = await checked_cpu_model(self._hypervisor, request.cpu_model)
             request = request.model_copy(update={"cpu_model": model})
         while True:
-            await wait_for_round_tasks(self._tasks, id)
+            await self._claims.wait_turn(Use.EDIT, id)
             before = self._inventory.find_vm(id)
             self._check_no_active_task(before)
             after = apply_edit(before, request, self._inventory)

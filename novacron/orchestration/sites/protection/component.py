@@ -26,10 +26,10 @@ class SiteProtection(Feature["ProtectionServices"]):
         storage: Storage,
         replication: VmReplication,
     ) -> None:
+        # Replication loads first, so that a round can wait for that of a replica.
         super().__init__(orchestration, copies, storage, replication)
         self.copies = copies
         self._storage = storage
-        self._replication = replication
         orchestration.hooks.site_copies_on = self._copies_on
         orchestration.hooks.site_uses_of = self._uses_of
 
@@ -40,11 +40,7 @@ class SiteProtection(Feature["ProtectionServices"]):
         from novacron.orchestration.sites.protection.wiring import ProtectionServices
 
         return ProtectionServices(
-            self.host,
-            self.context,
-            self.copies.services,
-            self._storage.services,
-            self._replication.services,
+            self.host, self.context, self.copies.services, self._storage.services
         )
 
     def _copies_on(self, node: str) -> list[HeldSiteCopy]:

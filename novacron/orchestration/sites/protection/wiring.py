@@ -9,7 +9,6 @@ from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
-from novacron.orchestration.replication.wiring import ReplicationServices
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.protection.administration import Administration
 from novacron.orchestration.sites.protection.confirmations import Confirmations
@@ -33,7 +32,6 @@ class ProtectionServices(FeatureServices):
         context: NodeContext,
         copies: CopyServices,
         storage: StorageServices,
-        replication: ReplicationServices,
     ) -> None:
         self._copies = copies
         self.rounds = RoundSender(
@@ -41,7 +39,6 @@ class ProtectionServices(FeatureServices):
             storage.temporary_snapshots,
             storage.vms.overlays,
             Fence(context.hooks),
-            wait_for_replica=replication.replication.wait_round,
         )
         self.sender = Sender(host, context, Delivery(context, copies.sites, self.rounds))
         vms = KnownVms(host, context)

@@ -9,20 +9,20 @@ from __future__ import annotations
 import contextlib
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from functools import partial
-from typing import Final
 
 import trio
 from pydantic import JsonValue
 
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use, snapshot_name
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.sites.rounds.frames import Channel
 from novacron.orchestration.sites.rounds.transmission import Progress, transmitting
 from novacron.orchestration.storage.temporary_snapshots import TemporarySnapshots
-from novacron.orchestration.vms.overlays import SITE_PREFIX, Overlays
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.pacing.rates import Bucket
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
@@ -42,10 +42,6 @@ from novacron.vm.storage.bitmaps import site_bitmap
 from novacron.vm.storage.drivers import driver_for
 
 __all__ = ["Progress", "RoundDisplacedError", "RoundSender", "SentRound"]
-
-REPLICA_WAIT_SECONDS: Final = 600.0
-"""Taking a snapshot aborts the round of a local replica, which gets this long to finish.
-Each time that is not enough, it gets twice as long."""
 
 
 class RoundDisplacedError(VmConflictError):
@@ -77,17 +73,15 @@ class RoundSender:
         snapshots: TemporarySnapshots,
         overlays: Overlays,
         fence: Fence,
-        wait_for_replica: Callable[[str], Awaitable[None]] | None = None,
     ) -> None:
         self._inventory = host.inventory
         self._pools = host.pools
         self._power = host.power
         self._tasks = host.tasks
+        self._claims = host.power.claims
         self._snapshots = snapshots
         self._overlays = overlays
         self._fence = fence
-        self._wait_for_replica = wait_for_replica
-        self._replica_waits: dict[str, float] = {}
         host.tasks.register(Untrack, self._run_untrack)
 
     async def send(
@@ -111,7 +105,7 @@ class RoundSender:
         async with transmitting(channel, progress) as transmission:
             known = (await transmission.state()).parts
             if not (held or urgent):
-                await self._let_replica_finish(vm_id)
+                await self._claims.wait_turn(Use.ROUND, vm_id)
             opening = self._held if held else self._captured
             async with opening(vm_id, tracker, known) as (moment, frozen):
                 taken_at, images = time.time(), self._inventory.images
@@ -135,24 +129,14 @@ class RoundSender:
         sizes = progress.read_bytes, changed_bytes, channel.wire_bytes
         return SentRound(moment.id, taken_at, frozen, *sizes, compared)
 
-    async def _let_replica_finish(self, vm_id: str) -> None:
-        if self._wait_for_replica is None:
-            return
-        seconds = self._replica_waits.get(vm_id, REPLICA_WAIT_SECONDS)
-        with trio.move_on_after(seconds):
-            await self._wait_for_replica(vm_id)
-            self._replica_waits.pop(vm_id, None)
-            return
-        self._replica_waits[vm_id] = 2 * seconds
-
     @contextlib.asynccontextmanager
     async def _captured(
         self, vm_id: str, tracker: str, known: Mapping[str, KnownPart]
     ) -> AsyncIterator[tuple[Moment, bool]]:
         vm, id = self._inventory.find_vm(vm_id), secrets.token_hex(16)
-        name, prune = SITE_PREFIX + id[:8], partial(self._prune, tracker, known)
+        name, prune = snapshot_name(Use.ROUND, id), partial(self._prune, tracker, known)
         async with self._snapshots.reading(vm, name):
-            with self._snapshots.giving_way(name) as scope:
+            with self._claims.revocable(name) as scope:
                 bitmap = site_bitmap(tracker, id)
                 capture = await self._snapshots.create(vm, name, "", bitmap, prune)
                 yield Moment(id, capture.vm, capture.state), capture.frozen

@@ -5,7 +5,7 @@ import json
 import os
 import signal
 from hashlib import sha256
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -14,6 +14,7 @@ import trio.testing
 from novacron.files.stored import new_id
 from novacron.orchestration.ceph.requests import AddPool
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.host import claims
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.networks.port_settings import PortSettings
@@ -21,7 +22,6 @@ from novacron.orchestration.requests import EditVm, OfVm, StopVm
 from novacron.orchestration.sites.rounds import frames
 from novacron.orchestration.sites.rounds.sender import RoundDisplacedError, RoundSender
 from novacron.orchestration.storage.requests import AddDisk
-from novacron.orchestration.vms import overlays
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmError
@@ -43,13 +43,12 @@ pytestmark = pytest.mark.slow
 def patience(monkeypatch):
     """A stalled link carries no pings, for as long as the test works on the VM."""
     monkeypatch.setattr(frames, "SILENCE_SECONDS", 1200.0)
-    monkeypatch.setattr(overlays, "ROUND_WAIT_SECONDS", 1200.0)
+    monkeypatch.setattr(claims, "TASK_WAIT_SECONDS", 1200.0)
 
 
 def equip(parts):
     host, fence = parts.node[Orchestration].host, Fence(parts.context.hooks)
-    waiting = parts.replication.wait_round
-    parts.sender = RoundSender(host, parts.temporary_snapshots, parts.overlays, fence, waiting)
+    parts.sender = RoundSender(host, parts.temporary_snapshots, parts.overlays, fence)
     parts.copies = CopyStore(parts.pools, "local")
 
 
@@ -341,16 +340,3 @@ async def test_a_round_waits_for_the_repetition_of_a_replica_round_that_was_abor
     await a.replication.pause_for_task(vm.id)
     await a.replication.wait_round(vm.id)
     assert ended
-
-
-async def test_a_replica_gets_twice_as_long_until_its_round_completes(autojump_clock):
-    async def slow_round(id):
-        await trio.sleep(2000)
-
-    waited = []
-    rounds = RoundSender(Mock(), Mock(), Mock(), Mock(), slow_round)
-    for _ in range(4):
-        began = trio.current_time()
-        await rounds._let_replica_finish("db")
-        waited.append(trio.current_time() - began)
-    assert waited == [600, 1200, 2000, 600]
