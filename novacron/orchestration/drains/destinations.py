@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
@@ -76,7 +77,7 @@ class DrainDestinations:
         for candidate in sorted(decision.candidates, key=lambda one: one.host.id in far):
             host = candidate.host
             try:
-                size = await self._migration.plan(MigrateVm(vm=vm.id, to=host.id))
+                size = await self._migration.plan(MigrateVm(vm=vm.id, to=host.id), Use.DRAIN)
             except NovaCronError as exc:
                 refusals.append(f"{host.name}: {exc}")
                 may_change |= exc.retryable or isinstance(exc, NetworkError)

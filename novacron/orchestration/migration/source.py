@@ -178,10 +178,10 @@ class MigrationSource:
                 f"{vm.name} cannot migrate to {node.name}", why=why, remedy=exc.remedy
             ) from exc
 
-    async def plan(self, params: MigrateVm) -> int:
+    async def plan(self, params: MigrateVm, use: Use = Use.MOVE) -> int:
         """Return the bytes that the destination would store, or raise its refusal of the VM."""
         route = self.routes.to(None)
-        _, node, offer = await self._offer_for_request(route, params)
+        _, node, offer = await self._offer_for_request(route, params, use)
         response = await _send_offer(route, node, offer, dry_run=True)
         return bytes_to_store(offer, response, node.name)
 
@@ -190,29 +190,32 @@ class MigrationSource:
     ) -> responses.MovePlan:
         """Check whether a migration is possible, and estimate its size and duration."""
         route = self.routes.to(site)
-        vm, node, offer = await self._offer_for_request(route, params)
+        vm, node, offer = await self._offer_for_request(route, params, Use.MOVE)
         guest = self._power.guests.get(vm.id) if offer.running else None
         past = self._copies.past(node.id)
         return await dry_run(
             route, self._hypervisor, self._pools, params, node, offer, guest, past, patient=patient
         )
 
-    async def estimate_load(self, params: MigrateVm) -> MigrationLoad:
+    async def estimate_load(self, params: MigrateVm, use: Use) -> MigrationLoad:
         """Return the bytes that a migration would send."""
         route = self.routes.to(None)
-        vm, node, offer = await self._offer_for_request(route, params)
+        vm, node, offer = await self._offer_for_request(route, params, use)
         response = await _send_offer(route, node, offer, dry_run=True, report=True)
         guest = self._power.guests.get(vm.id)
         return await estimate_load(self._hypervisor, self._pools, node, offer, response, guest)
 
-    async def _offer_for_request(self, route: Route, params: MigrateVm) -> tuple[Vm, Node, Offer]:
+    async def _offer_for_request(
+        self, route: Route, params: MigrateVm, use: Use
+    ) -> tuple[Vm, Node, Offer]:
         """Return the VM, the destination node and the offer for a migration request."""
         retries = OFFER_RETRIES
         while True:
             vm = await self.find_steady_vm(params.vm)
             node = await route.find_node(params.to)
             try:
-                return vm, node, await self.build_offer(route, vm, node, offline=params.offline)
+                offer = await self._describe_vm(route, vm, node, use, offline=params.offline)
+                return vm, node, await route.complete(offer, node)
             except (VmError, OSError):
                 # A task that began meanwhile may have merged the files that were being read.
                 if not retries or self._inventory.vms.get(vm.id, vm) is vm:
@@ -227,7 +230,9 @@ class MigrationSource:
     async def build_offer(self, route: Route, vm: Vm, node: Node, *, offline: bool) -> Offer:
         return await route.complete(await self._describe_vm(route, vm, node, offline=offline), node)
 
-    async def _describe_vm(self, route: Route, vm: Vm, node: Node, *, offline: bool) -> Offer:
+    async def _describe_vm(
+        self, route: Route, vm: Vm, node: Node, use: Use = Use.MOVE, *, offline: bool
+    ) -> Offer:
         """Describe a VM for a migration offer. Raises VmError if it cannot leave this node."""
         check_not_handed_over(vm)
         check_arrival_recorded(vm)
@@ -255,7 +260,7 @@ class MigrationSource:
                 why="; ".join(blockers),
                 remedy=f"remove the device; for an ISO: novacron vm edit {vm.name} --eject",
             )
-        self._claims.check(Use.MOVE, whole, f"cannot migrate {vm.name}")
+        self._claims.check(use, whole, f"cannot migrate {vm.name}")
         needed = images_of(vm) | images_of(described)
         images = tuple(image for image in known.values() if image.id in needed)
         files, above = await transfer.snapshot_files(self._pools, vm, images)

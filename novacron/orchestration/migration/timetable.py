@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from novacron.dwcp.pba.forecasts import Band
 from novacron.errors import NovaCronError
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.migration.forecast import estimate_duration, link_band
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
@@ -38,7 +39,7 @@ class DrainTimeEstimator:
         if node is None:
             return None, None
         try:
-            load = await self._migration.estimate_load(MigrateVm(vm=vm, to=node.id))
+            load = await self._migration.estimate_load(MigrateVm(vm=vm, to=node.id), Use.DRAIN)
             band = self._probed.get(node.id)
             if band is None:
                 band, predicted = await link_band(

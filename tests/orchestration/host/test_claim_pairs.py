@@ -7,6 +7,7 @@ import trio
 
 from novacron.orchestration.backups.requests import AddBackupTarget, CreateBackup
 from novacron.orchestration.drains.requests import DrainNode
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.replication.blocks import ReplicaSender
 from novacron.orchestration.requests import EditVm, RestartVm
 from novacron.orchestration.sites.rounds import frames
@@ -89,6 +90,18 @@ class Uses:
             return "cancelled"
         except VmConflictError:
             return "refused"
+
+    async def is_planned(self, use):
+        """Return whether the dry run of a drain or a migration says that the VM would leave."""
+        if use == "drain":
+            [planned] = (await self.here.drains.plan(DrainNode()))["moves"]
+            return planned["node"] is not None
+        request = MigrateVm(vm="db", to=self.there.context.own.name)
+        try:
+            plan = await self.here.migration.dry_run(request, patient=False)
+        except VmConflictError:
+            return False
+        return all(check["fits"] for check in plan["checks"])
 
     async def replica(self):
         await next_round(self.here)
@@ -182,6 +195,9 @@ async def meet(uses, holder, newcomers, verdict, patch):
         else:
             nursery.start_soon(run, "holder", holder)
         await stall.reached.wait()
+        for use in {"drain", "migration"}.intersection(newcomers):
+            assert await uses.is_planned(use) == (verdict != "refused")
+            assert not stall.was_cancelled
         if verdict == "waits":
             for use in newcomers:
                 queued = len(uses.here.tasks.list())
