@@ -13,6 +13,7 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.backups.restore_placement import is_too_large
 from novacron.orchestration.backups.restores import RestoreTask, run_subtask
 from novacron.orchestration.host import Host
+from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
@@ -124,8 +125,7 @@ class RestoreNodes:
         except NetworkError as exc:
             raise _lost_track(node, exc) from exc
         try:
-            while view["state"] not in ENDED:
-                view = await self._next_view(node, view)
+            view = await self._wait_ended(node, view)
         except trio.Cancelled:
             if parent.cancelled:
                 with (
@@ -138,16 +138,13 @@ class RestoreNodes:
         check_done(done)
         return cast("responses.NewVmResult", done.result)
 
-    async def _next_view(self, node: Node, view: responses.Task) -> responses.Task:
-        request = OfRestore(task=view["id"], version=view["version"])
-        deadline = trio.current_time() + SILENCE_SECONDS
-        while True:
-            try:
-                return (await WATCH.call(self._peers, node.id, request)).view()
-            except NovaCronError as exc:
-                if trio.current_time() > deadline:
-                    raise _lost_track(node, exc) from exc
-            await trio.sleep(POLL_SECONDS)
+    async def _wait_ended(self, node: Node, begun: responses.Task) -> responses.Task:
+        async def watch(previous: responses.Task | None) -> responses.Task:
+            request = OfRestore(task=begun["id"], version=(previous or begun)["version"])
+            return (await WATCH.call(self._peers, node.id, request)).view()
+
+        patience, lost = Patience(SILENCE_SECONDS, POLL_SECONDS), partial(_lost_track, node)
+        return await follow_task(watch, lambda view: view["state"] in ENDED, patience, lost=lost)
 
     async def relink(self, node: Node, new_ids: Mapping[str, str]) -> None:
         """Make the restored VMs on *node* refer to each other, also those of an earlier run."""

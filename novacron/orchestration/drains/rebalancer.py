@@ -17,7 +17,9 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
-from novacron.orchestration.nodes.restarts import read_with_retry
+from novacron.orchestration.nodes import restarts
+from novacron.orchestration.nodes.forwarder import PeerUnansweredError
+from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
@@ -282,23 +284,25 @@ class Rebalancer:
     async def _wait_for_task(
         self, node: Node | None, task: responses.Task, principal: Principal
     ) -> responses.Task:
-        while task["state"] not in ENDED:
-            if node is None:
-                task = (await self._tasks.wait_ended(task["id"])).view()
-            else:
-                watch = WatchTask(task=task["id"], wait=LONG_POLL_SECONDS, version=task["version"])
-                response = await read_with_retry(
-                    partial(
-                        self._forwarder.forward,
-                        node,
-                        "task.read",
-                        watch,
-                        principal,
-                        extra_seconds=LONG_POLL_SECONDS,
-                    )
-                )
-                task = cast("responses.Task", response)
-        return task
+        if node is None:
+            return (await self._tasks.wait_ended(task["id"])).view()
+
+        async def watch(previous: responses.Task | None) -> responses.Task:
+            version = (previous or task)["version"]
+            request = WatchTask(task=task["id"], wait=LONG_POLL_SECONDS, version=version)
+            response = await self._forwarder.forward(
+                node, "task.read", request, principal, extra_seconds=LONG_POLL_SECONDS
+            )
+            return cast("responses.Task", response)
+
+        # The restart may begin at the end of a poll.
+        seconds = LONG_POLL_SECONDS + restarts.RESTART_SECONDS
+        return await follow_task(
+            watch,
+            lambda view: view["state"] in ENDED,
+            Patience(seconds, restarts.RETRY_SECONDS, restarts.RESTART_ERRORS),
+            lost=lambda exc: PeerUnansweredError(exc.what, why=exc.why, remedy=exc.remedy),
+        )
 
     async def _cancel_task_on_node(
         self, node: Node | None, task: str, principal: Principal

@@ -14,6 +14,7 @@ T = TypeVar("T")
 
 RESTART_SECONDS: Final = 120.0
 RETRY_SECONDS: Final = 1.0
+RESTART_ERRORS: Final = (NetworkError, TransientError, UnavailableError)
 
 
 async def read_with_retry(read: Callable[[], Awaitable[T]]) -> T:
@@ -22,7 +23,7 @@ async def read_with_retry(read: Callable[[], Awaitable[T]]) -> T:
     while True:
         try:
             return await read()
-        except (NetworkError, TransientError, UnavailableError) as exc:
+        except RESTART_ERRORS as exc:
             if deadline is None:
                 deadline = trio.current_time() + RESTART_SECONDS
             if trio.current_time() >= deadline:

@@ -15,6 +15,7 @@ from pydantic import Field
 from novacron.errors import NovaCronError
 from novacron.files.stored import Stored
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage, Request, Response
 from novacron.orchestration.peers import Node
 from novacron.record import Record
@@ -62,6 +63,10 @@ class StepState(PeerMessage):
     """Empty if the node does not know it."""
     report: dict[str, Any] | None = None
     """Set while it is paused."""
+
+    def is_at_rest(self) -> bool:
+        """Return whether the step has paused, ended or been lost."""
+        return self.report is not None or not self.task or self.task["state"] in ENDED
 
 
 BEGIN: Final = PeerCall("site.step.begin", Begin, OfTask)
@@ -135,27 +140,22 @@ class NodeSteps:
 
     async def wait(self, running: Running) -> dict[str, Any]:
         """Return the report with which a step pauses, or its result. Raises its error."""
-        heard_at, request = trio.current_time(), OfTask(task=running.task)
-        while True:
-            try:
-                state = await self.call(running.node.id, WATCH, self._watch, request)
-            except NovaCronError as exc:
-                if trio.current_time() > heard_at + SILENCE_SECONDS:
-                    raise VmUnresponsiveError(
-                        f"lost track of task {running.task[:8]} on {running.node.name}",
-                        why=exc.why or exc.what,
-                        remedy="see `novacron task list` on that node",
-                    ) from exc
-                await trio.sleep(POLL_SECONDS)
-                continue
-            heard_at = trio.current_time()
-            if state.report is not None:
-                return state.report
-            if not state.task:
-                raise VmNotFoundError(f"{running.node.name} has lost task {running.task[:8]}")
-            if (task := Task.model_validate(state.task)).state in ENDED:
-                check_done(task)
-                return task.result
+        state = await follow_task(
+            lambda _: self.call(running.node.id, WATCH, self._watch, OfTask(task=running.task)),
+            StepState.is_at_rest,
+            Patience(SILENCE_SECONDS, POLL_SECONDS),
+            lost=lambda exc: VmUnresponsiveError(
+                f"lost track of task {running.task[:8]} on {running.node.name}",
+                why=exc.why or exc.what,
+                remedy="see `novacron task list` on that node",
+            ),
+        )
+        if state.report is not None:
+            return state.report
+        if not state.task:
+            raise VmNotFoundError(f"{running.node.name} has lost task {running.task[:8]}")
+        check_done(task := Task.model_validate(state.task))
+        return task.result
 
     async def finish(self, running: Running) -> dict[str, Any]:
         """Release a paused step, and return its result."""

@@ -15,6 +15,7 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.identity.census import away_vms
+from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.peers import Node, PeerStartingError
 from novacron.orchestration.sites.copies.messages import LIST, OfCopy
 from novacron.orchestration.sites.copies.records import Handover, Primary
@@ -319,22 +320,22 @@ class Switches:
         return switch._replace(offer=switch.offer.model_copy(update=changes))
 
     async def _follow(self, switch: _Switch, node: str) -> Answer:
-        peers, heard_at = self._sites.peers(switch.site.id), trio.current_time()
-        while True:
-            try:
-                answer = await messages.TAKE.call(
-                    peers, node, switch.offer, timeout_seconds=CALL_SECONDS
-                )
-            except (NetworkError, PeerStartingError):
-                if trio.current_time() > heard_at + SILENCE_SECONDS:
-                    raise
-                switch.task.progress(f"waiting for site {switch.site.name} to answer")
-                await trio.sleep(RETRY_SECONDS)
-                continue
-            if answer.has_ended:
-                return answer
-            heard_at = trio.current_time()
-            switch.task.progress(f"at {switch.site.name}: {answer.progress[:100] or 'waiting'}")
+        peers, site = self._sites.peers(switch.site.id), switch.site.name
+
+        async def take(previous: Answer | None) -> Answer:
+            answer = await messages.TAKE.call(
+                peers, node, switch.offer, timeout_seconds=CALL_SECONDS
+            )
+            if not answer.has_ended:
+                switch.task.progress(f"at {site}: {answer.progress[:100] or 'waiting'}")
+            return answer
+
+        return await follow_task(
+            take,
+            lambda answer: answer.has_ended,
+            Patience(SILENCE_SECONDS, RETRY_SECONDS, (NetworkError, PeerStartingError)),
+            on_silence=lambda: switch.task.progress(f"waiting for site {site} to answer"),
+        )
 
     async def _conclude(self, switch: _Switch, answer: Answer, notes: list[str]) -> None:
         """Only the other site's record decides, and not what its task has reported."""
