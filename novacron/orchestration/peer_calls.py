@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Generic, TypeVar
 
+import trio
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from novacron.component import JsonObject
+from novacron.errors import NovaCronError
 from novacron.orchestration.peers import TIMEOUT_SECONDS, Peers
 from novacron.vm.errors import VmUnavailableError
 
@@ -26,6 +28,27 @@ Request = TypeVar("Request", bound=BaseModel)
 Response = TypeVar("Response", bound=BaseModel)
 Message = TypeVar("Message", bound=BaseModel)
 Caller = TypeVar("Caller")
+Callee = TypeVar("Callee")
+Result = TypeVar("Result")
+
+
+async def ask_each(
+    nodes: Iterable[Callee], ask: Callable[[Callee], Awaitable[Result]]
+) -> tuple[dict[Callee, Result], dict[Callee, NovaCronError]]:
+    """Run *ask* for all *nodes* at once; return the results and the failures, as they arrived."""
+    results: dict[Callee, Result] = {}
+    failures: dict[Callee, NovaCronError] = {}
+
+    async def ask_node(node: Callee) -> None:
+        try:
+            results[node] = await ask(node)
+        except NovaCronError as exc:
+            failures[node] = exc
+
+    async with trio.open_nursery() as nursery:
+        for node in nodes:
+            nursery.start_soon(ask_node, node)
+    return results, failures
 
 
 class PeerCall(Generic[Request, Response]):
@@ -55,6 +78,19 @@ class PeerCall(Generic[Request, Response]):
             node, self.method, self._message_to_json(request), within=timeout_seconds
         )
         return self._parse_message(self._response, body, "response")
+
+    async def call_each(
+        self,
+        peers: Peers,
+        nodes: Iterable[str],
+        request: Request,
+        *,
+        timeout_seconds: float = TIMEOUT_SECONDS,
+    ) -> tuple[dict[str, Response], dict[str, NovaCronError]]:
+        """Call all *nodes* at once; return the responses and the failures, both by node id."""
+        return await ask_each(
+            nodes, lambda node: self.call(peers, node, request, timeout_seconds=timeout_seconds)
+        )
 
     def serve(self, peers: Peers, handler: Callable[[str, Request], Awaitable[Response]]) -> None:
         """Register *handler*, which gets the calling node's id and its request."""

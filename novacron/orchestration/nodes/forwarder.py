@@ -41,7 +41,7 @@ from novacron.orchestration.nodes.missing import (
     missing_from_timeout,
 )
 from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbours
-from novacron.orchestration.peer_calls import Empty, PeerCall
+from novacron.orchestration.peer_calls import Empty, PeerCall, ask_each
 from novacron.orchestration.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
 from novacron.pacing.timeouts import hang_timeout
 from novacron.security import Principal
@@ -189,21 +189,14 @@ class Forwarder:
         self, operation: str, request: BaseModel, principal: Principal
     ) -> tuple[list[tuple[Node, JsonObject]], list[MissingNode]]:
         """Call *operation* on all other nodes; return the responses and the nodes without one."""
-        found: list[tuple[Node, JsonObject]] = []
-        missing: list[MissingNode] = []
-
-        async def forward_to_node(node: Node) -> None:
-            response = await self.try_forward(
+        results, _ = await ask_each(
+            self._peers.all_nodes(),
+            lambda node: self.try_forward(
                 node, operation, request, principal, QUERY_TIMEOUT_SECONDS
-            )
-            if isinstance(response, MissingNode):
-                missing.append(response)
-            else:
-                found.append((node, response))
-
-        async with trio.open_nursery() as nursery:
-            for node in self._peers.all_nodes():
-                nursery.start_soon(forward_to_node, node)
+            ),
+        )
+        found = [(node, got) for node, got in results.items() if not isinstance(got, MissingNode)]
+        missing = [got for got in results.values() if isinstance(got, MissingNode)]
         return found, sorted(missing, key=lambda one: one.node.name)
 
     async def try_forward(

@@ -304,21 +304,11 @@ class Replication:
         # A decision lists only the best few, but a migrated VM's replica may be on any node.
         order += sorted(nodes.keys() - set(order) - refusals.keys())
         held = {holder.id: True} if holder else {}
-
-        async def query_replica_held(node: str) -> None:
-            try:
-                request = FindRequest(id=vm.id)
-                held[node] = (
-                    await FIND.call(
-                        self._peers, node, request, timeout_seconds=REPLY_TIMEOUT_SECONDS
-                    )
-                ).held
-            except NovaCronError as exc:
-                refusals[node] = exc.why or exc.what
-
-        async with trio.open_nursery() as nursery:
-            for node in order:
-                nursery.start_soon(query_replica_held, node)
+        found, errors = await FIND.call_each(
+            self._peers, order, FindRequest(id=vm.id), timeout_seconds=REPLY_TIMEOUT_SECONDS
+        )
+        held |= {id: response.held for id, response in found.items()}
+        refusals |= {id: error.why or error.what for id, error in errors.items()}
         load = Counter(node for record in self._status.by_vm.values() for node in record.nodes)
         if able := [id for id in (*order, *held) if id in held and id in nodes]:
             lacking, failures = self._nodes_lacking_networks(vm), rounds.failures

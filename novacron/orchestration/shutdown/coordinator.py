@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from novacron.errors import NovaCronError
+from novacron.errors import NetworkError
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage, ask_each
 from novacron.orchestration.peers import Node
 from novacron.orchestration.shutdown import calls
 from novacron.orchestration.shutdown.local import LocalShutdown
@@ -223,27 +223,18 @@ class ShutdownCoordinator:
         request_for: Callable[[Node], Request],
     ) -> tuple[dict[Node, Response], dict[Node, str]]:
         """Call *nodes* at once, this one through *here*; return the responses and the failures."""
-        responses: dict[Node, Response] = {}
-        failures: dict[Node, str] = {}
 
-        async def call_node(node: Node) -> None:
+        async def call_node(node: Node) -> Response:
             with trio.move_on_after(CALL_SECONDS):
-                try:
-                    request = request_for(node)
-                    responses[node] = await (
-                        here(node.id, request)
-                        if node == self._own
-                        else call.call(self._peers, node.id, request)
-                    )
-                except NovaCronError as exc:
-                    failures[node] = f"{exc.what}: {exc.why}" if exc.why else exc.what
-                return
-            failures[node] = f"no response within {CALL_SECONDS:g} s"
+                if node == self._own:
+                    return await here(node.id, request_for(node))
+                return await call.call(self._peers, node.id, request_for(node))
+            raise NetworkError(f"no response within {CALL_SECONDS:g} s")
 
-        async with trio.open_nursery() as nursery:
-            for node in nodes:
-                nursery.start_soon(call_node, node)
-        return responses, failures
+        responses, errors = await ask_each(nodes, call_node)
+        return responses, {
+            node: f"{exc.what}: {exc.why}" if exc.why else exc.what for node, exc in errors.items()
+        }
 
 
 def shutdown_steps(statuses: Statuses) -> dict[str, int]:

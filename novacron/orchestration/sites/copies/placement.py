@@ -6,8 +6,6 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-import trio
-
 from novacron.errors import NovaCronError
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.peer_calls import Empty
@@ -47,19 +45,10 @@ class RoomSurvey:
     async def query(self) -> dict[Node, Room]:
         """Return the usable pools of each node that responds; an earlier release does not."""
         rooms = {self._own: await self.own_room()}
-
-        async def ask(node: Node) -> None:
-            with contextlib.suppress(NovaCronError):
-                rooms[node] = await ROOM.call(
-                    self._peers, node.id, Empty(), timeout_seconds=QUERY_SECONDS
-                )
-
         connected = self._peers.round_trips()
-        async with trio.open_nursery() as nursery:
-            for node in self._peers.all_nodes():
-                if node.id in connected:
-                    nursery.start_soon(ask, node)
-        return rooms
+        nodes = {node.id: node for node in self._peers.all_nodes() if node.id in connected}
+        found, _ = await ROOM.call_each(self._peers, nodes, Empty(), timeout_seconds=QUERY_SECONDS)
+        return rooms | {nodes[id]: room for id, room in found.items()}
 
 
 def usable_places(
