@@ -15,6 +15,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.controller import UNLIMITED, Controller, report_error
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import check_replicable
 from novacron.orchestration.host.fence import Fence
@@ -150,7 +151,7 @@ class Replication:
         if vm is None or trio.current_time() < rounds.began + vm.replicate_seconds:
             return None
         moves = vm.move is not None and vm.move.state != "arrived"
-        return None if moves or self._tasks.busy(id) else vm
+        return None if moves or self._power.claims.must_wait(Use.REPLICA, vm) else vm
 
     async def _reconcile(self, id: str) -> float | None:
         """Run a VM's replication round if one is due, or remove a replica that it no longer wants."""
@@ -303,21 +304,11 @@ class Replication:
         # A decision lists only the best few, but a migrated VM's replica may be on any node.
         order += sorted(nodes.keys() - set(order) - refusals.keys())
         held = {holder.id: True} if holder else {}
-
-        async def query_replica_held(node: str) -> None:
-            try:
-                request = FindRequest(id=vm.id)
-                held[node] = (
-                    await FIND.call(
-                        self._peers, node, request, timeout_seconds=REPLY_TIMEOUT_SECONDS
-                    )
-                ).held
-            except NovaCronError as exc:
-                refusals[node] = exc.why or exc.what
-
-        async with trio.open_nursery() as nursery:
-            for node in order:
-                nursery.start_soon(query_replica_held, node)
+        found, errors = await FIND.call_each(
+            self._peers, order, FindRequest(id=vm.id), timeout_seconds=REPLY_TIMEOUT_SECONDS
+        )
+        held |= {id: response.held for id, response in found.items()}
+        refusals |= {id: error.why or error.what for id, error in errors.items()}
         load = Counter(node for record in self._status.by_vm.values() for node in record.nodes)
         if able := [id for id in (*order, *held) if id in held and id in nodes]:
             lacking, failures = self._nodes_lacking_networks(vm), rounds.failures
