@@ -1,0 +1,1 @@
+"""A model of a VM's whole life, with all features at once."""

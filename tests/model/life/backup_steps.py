@@ -1,0 +1,178 @@
+"""Steps that back VMs up, and that restore them from a backup or the trash."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from typing import Any
+
+from tests.model.life.comparison import columns, differ
+from tests.model.life.model import Descent, Kept, Named, Site, Vm, short
+from tests.model.life.operators import Operator, name_taken, refused_for, step
+from tests.model.life.vm_steps import send_rounds, typed
+from tests.model.nodes import wait_for
+from tests.model.vault import TARGET
+
+_TARGET = f"backup-targets/{TARGET}"
+
+
+def _add_restored(operator: Operator, kept: Kept, name: str, view: Any) -> Vm:
+    old, site = kept.vm, kept.vm.site
+    vm = Vm(view["id"], name, site, view["node"], old.disks, old.pools, old.tags)
+    # Whether the guest keeps its identity depends on MAC addresses, which the model lacks.
+    replaced = old.descent.replaced | {old.id} if operator.record(vm).get("instance_id") else ()
+    vm.descent = Descent(old.descent.ancestors | {old.id}, frozenset(replaced), kept.backups)
+    assert vm.id != old.id, "a restored VM has the id of its original"
+    site.vms[vm.id] = vm
+    return vm
+
+
+@step
+def back_up(operator: Operator, vm: Vm) -> Kept:
+    result = operator.change(vm, "backup.create", "POST vms/{}/backups", {"target": TARGET})
+    return vm.site.add_backup(vm, result["backup"]["id"])
+
+
+@step
+def schedule(operator: Operator, site: Site, *vms: Vm) -> None:
+    names = [vm.name for vm in vms]
+    request = {"name": "named", "target": TARGET, "at": "02:00", "vms": names}
+    audit = {"action": "backup.schedule.set", "name": "named", "vms": names}
+    operator.call(site, "POST backup-schedules", request, audit=audit)
+    site.scheduled = {vm.id: Named(vm.name) for vm in vms}
+
+
+@step
+def night(operator: Operator, site: Site) -> None:
+    """Each schedule must back up each of its VMs once."""
+    cluster, known = operator.world.sites[site.name], {backup.id for backup in site.backups}
+    due = [(vm.id, name) for vm in site.vms.values() for name in site.schedules(vm)]
+
+    def new() -> list[Any]:
+        listed = cluster.first.get(f"{_TARGET}/backups")["backups"]
+        return [row for row in listed if row["id"] not in known]
+
+    cluster.set_night(time.time())
+    operator.wait_equal(
+        lambda: differ("the night's backups", columns(new(), "vm_id schedule"), due)
+    )
+    cluster.set_night(0)
+    for row in new():
+        site.add_backup(site.vms[row["vm_id"]], row["id"], row["schedule"])
+
+
+def _sources(operator: Operator, backup: Kept) -> list[dict[str, Any]]:
+    """Return the ways to ask for *backup*: its id, a name of which it is the latest, or a time."""
+    site, name = backup.vm.site, backup.vm.name
+    meant = {name: [other for other in site.backups if other.vm.name == name]}
+    meant |= {vm.name: site.own_backups(vm) for vm in site.vms.values()}
+    [row] = operator.host(site).get(f"{_TARGET}/backups?source={backup.id}")["backups"]
+    return [{"source": backup.id[:8]}] + [
+        {"source": name} | ({} if backup is backups[-1] else {"at": row["created_at"]})
+        for name, backups in meant.items()
+        if backup in backups
+    ] * 3
+
+
+def _restore(operator: Operator, backup: Kept, name: str, **options: Any) -> Vm:
+    source = operator.random.choice(_sources(operator, backup))
+    caller = operator.caller(name, backup.vm.name, source["source"])
+    request = (
+        source
+        | options
+        | ({} if name == backup.vm.name == source["source"] else {"name": typed(name, caller)})
+    )
+    request["source"] = short(source["source"]) if caller else source["source"]
+    audit = {"action": "backup.restore", "name": name, "backup": source["source"]}
+    result = operator.call(
+        backup.vm.site, f"POST {_TARGET}/restore", request, audit=audit, caller=caller
+    )
+    operator.expect(f"the backup for {source}", [result["backup"]["id"]], [backup.id])
+    return _add_restored(operator, backup, name, result["vm"])
+
+
+@step
+def restore(operator: Operator, backup: Kept, name: str, pool: str | None = None) -> Vm | None:
+    with refused_for(name_taken(backup.vm.site, name)):
+        vm = _restore(operator, backup, name, pool=pool)
+        vm.pools = {disk: pool or former for disk, former in vm.pools.items()}
+    return backup.vm.site.named(name)
+
+
+@step
+def restore_live(operator: Operator, backup: Kept, name: str) -> Vm:
+    vm = _restore(operator, backup, name, live=True)
+    wait_for(lambda: not operator.view(vm)["live_restore"])
+    operator.change(vm, "vm.stop", "POST vms/{}/stop", {"force": True})
+    return vm
+
+
+@step
+def restore_in_place(operator: Operator, vm: Vm) -> None:
+    """The former disks become the last entry of the trash."""
+    caller = operator.caller(vm.name)
+    usable = [b for b in vm.site.own_backups(vm) if not caller or b.vm.project == caller]
+    with refused_for(not usable and "no backup"):
+        route = "POST vms/{}/backups/restore"
+        result = operator.change(vm, "backup.replace", route, {"target": TARGET}, caller)
+        assert usable, f"{vm} got the disks of another VM: {result}"
+        vm.site.trash.append(vm.site.keep(vm, reason="restore"))
+        vm.disks = usable[-1].vm.disks
+        send_rounds(operator, vm)
+
+
+@step
+def restore_all(operator: Operator, site: Site) -> None:
+    """The VMs that the last backup saw come back, unless they or their names are here or away."""
+    listed, wanted, away = {vm.id for vm in site.outline}, {}, set()
+    for vm in site.outline:
+        own = [b for b in site.own_backups(vm) if b.vm.id not in listed - {vm.id}]
+        if not own or vm.id in site.vms or site.named(vm.name):
+            continue
+        if vm.id in site.away or any(left.name == vm.name for left, _ in site.away.values()):
+            away.add(vm.name)
+        else:
+            wanted[vm.name] = own[-1]
+    audit = {"action": "backup.restore_all"}
+    result = operator.call(site, f"POST {_TARGET}/restore-all", {"skip_deleted": True}, audit=audit)
+    restored = {row["name"]: row for row in result["vms"]}
+    found = [(name, row["backup"]["id"]) for name, row in restored.items()]
+    operator.expect("restore --all", found, [(name, kept.id) for name, kept in wanted.items()])
+    operator.expect("restore --all, away", away & {*result["away"]}, away)
+    for name, backup in wanted.items():
+        view = operator.world.hosts[restored[name]["node"]].get(f"vms/{name}")
+        _add_restored(operator, backup, name, view)
+
+
+def _take_from_trash(operator: Operator, kept: Kept, action: str, route: str, body: Any) -> Any:
+    vm, site = kept.vm, kept.vm.site
+    alike = [other for other in site.trash if other.vm.id == vm.id]
+    entries = operator.host(site).get("cluster/trash")["entries"]
+    entry = [row for row in entries if row["vm_id"] == vm.id][alike.index(kept)]
+    audit = {"action": action, "name": vm.name, "id": vm.id}
+    result = operator.call(site, route.format(entry["id"]), body, audit=audit, node=vm.node)
+    site.trash.remove(kept)
+    return result
+
+
+@step
+def restore_from_trash(operator: Operator, kept: Kept, name: str) -> Vm | None:
+    request = {"name": typed(name)}
+    with refused_for(name_taken(kept.vm.site, name)):
+        _take_from_trash(operator, kept, "trash.restore", "POST trash/{}/restore", request)
+        _add_restored(operator, kept, name, operator.world.hosts[kept.vm.node].get(f"vms/{name}"))
+    return kept.vm.site.named(name)
+
+
+@step
+def undo_restore(operator: Operator, vm: Vm, kept: Kept) -> None:
+    _take_from_trash(operator, kept, "trash.restore", "POST trash/{}/restore", {})
+    vm.site.trash.append(replace(kept, vm=replace(vm)))
+    vm.disks = kept.vm.disks
+    send_rounds(operator, vm)
+
+
+@step
+def purge(operator: Operator, *entries: Kept) -> None:
+    for kept in entries:
+        _take_from_trash(operator, kept, "trash.purge", "DELETE trash/{}", None)

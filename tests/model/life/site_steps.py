@@ -1,0 +1,126 @@
+"""Steps that copy VMs to other sites, and that take them there."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.model.life.model import TAG, Copy, Named, Site, Vm
+from tests.model.life.operators import Operator, name_taken, refused_for, step
+from tests.model.life.vm_steps import send_rounds
+from tests.model.life.world import ADMIN
+from tests.model.nodes import ApiError
+
+_POLICY = {"every_seconds": 86400, "pool_map": {}}
+Arrivals = dict[Vm, tuple[Site, str, dict[str, str]]]
+
+
+@step
+def protect(operator: Operator, vm: Vm, to: Site) -> None:
+    request = {"site": to.name, "protection": "named", "vms": [vm.name], **_POLICY}
+    audit = {"action": "site.protect", "vms": [vm.name]}
+    was_protected = to in vm.site.holders(vm)
+    operator.call(vm.site, "POST site-protections", request, audit=audit)
+    vm.site.protected[to][vm.id] = Named(vm.name)
+    if was_protected:  # The other site learns the maps from a round.
+        send_rounds(operator, vm)
+
+
+@step
+def unprotect(operator: Operator, vm: Vm, at: Site) -> None:
+    request = {"site": at.name, "vms": [vm.name]}
+    audit = {"action": "site.unprotect", "vms": [vm.name]}
+    operator.call(vm.site, "POST site-protections/remove", request, audit=audit)
+    del vm.site.protected[at][vm.id]
+
+
+@step
+def protect_tag(operator: Operator, site: Site, to: Site) -> None:
+    request = {"site": to.name, "protection": "tagged", "tags": [TAG], **_POLICY}
+    operator.call(site, "POST site-protections", request, audit={"action": "site.protect"})
+    site.protects_tag.add(to)
+
+
+@step
+def unprotect_tag(operator: Operator, site: Site, at: Site) -> None:
+    request = {"site": at.name, "tags": [TAG]}
+    operator.call(site, "POST site-protections/remove", request, audit={"action": "site.unprotect"})
+    site.protects_tag.remove(at)
+
+
+@step
+def discard(operator: Operator, site: Site, copy: Copy) -> None:
+    """If the VM is still protected, its site must notice, and send it again."""
+    vm = copy.vm
+    is_unique = sum(other.vm.name == vm.name for other in site.held.values()) == 1
+    route = f"DELETE site-copies/{vm.name if is_unique else vm.id}?site={vm.site}"
+    operator.call(site, route, audit={"action": "site.discard"})
+    del site.held[vm.site, vm.id]
+
+
+def _check_notes(operator: Operator, vm: Vm, to: Site, result: Any) -> None:
+    ending = [f"to site {site} stop" for site in vm.site.holders(vm) if site is not to]
+    ending += [f"{vm.name} gets no backups"] if vm.site.schedules(vm) else []
+    operator.expect("what ends", [text for text in ending if text in str(result)], ending)
+
+
+@step
+def switch(operator: Operator, to: Site, *vms: Vm) -> None:
+    """All or none."""
+    site, names = vms[0].site, [vm.name for vm in vms]
+    with refused_for(*(name_taken(to, name) for name in names)):
+        audit = {"action": "site.switch", "vms": names}
+        result = operator.call(site, f"POST sites/{to}/switch", {"vms": names}, audit=audit)
+        if result["failed"]:
+            raise ApiError({"detail": result["failed"]})
+        nodes = {row["id"]: row["node"] for row in result["vms"]}
+        operator.expect("site switch", nodes, [vm.id for vm in vms])
+        for vm in vms:
+            _check_notes(operator, vm, to, result)
+            site.give(vm, to, nodes[vm.id], {})
+
+
+@step
+def migrate_to_site(operator: Operator, vm: Vm, to: Site, node: str) -> None:
+    with refused_for(name_taken(to, vm.name)):
+        request = {"site": to.name, "to": node}
+        result = operator.change(vm, "site.migrate", "POST vms/{}/site-migration", request, ADMIN)
+        _check_notes(operator, vm, to, result)
+        vm.site.give(vm, to, node, {})
+
+
+@step
+def promote(operator: Operator, lost: Site, *orders: tuple[Site, dict[str, Any]]) -> None:
+    """While *lost* is cut off, each site promotes what its request selects. No VM may come twice."""
+    arrivals: Arrivals = {}
+    with operator.world.sites[lost.name].cut_off():
+        for site, request in orders:
+            arrivals |= _promote(operator, lost, site, request, arrivals)
+    for vm, arrival in arrivals.items():
+        lost.give(vm, *arrival)
+    operator.world.wait_connected()
+
+
+def _promote(
+    operator: Operator, lost: Site, site: Site, request: dict[str, Any], gone: Arrivals
+) -> Arrivals:
+    def is_selected(vm: Vm) -> bool:
+        is_tagged = "tags" in request and TAG in vm.tags
+        return vm.site is lost and (
+            "all" in request or is_tagged or vm.name in request.get("vms", ())
+        )
+
+    selected = [copy for copy in site.held.values() if is_selected(copy.vm)]
+    living = [lost.vms[copy.vm.id] for copy in selected if copy.state == "ok"]
+    coming = [vm for vm in living if vm not in gone and not site.named(vm.name)]
+    if any(sender is not lost for sender, _ in site.held):
+        request = request | {"site": lost.name}
+    try:
+        audit = {"action": "site.promote"}
+        rows = operator.call(site, "POST site-copies/promote", request, audit=audit)["vms"]
+    except ApiError as exc:
+        assert not living, f"site promote: refused, though it selects {living}: {exc}"
+        return {}
+    operator.expect("site promote, named", [row["id"] for row in rows], [c.vm.id for c in selected])
+    nodes = {row["id"]: row["node"] for row in rows if row["state"] not in ("skipped", "failed")}
+    assert nodes.keys() == {vm.id for vm in coming}, f"site promote: expected {coming}, not {rows}"
+    return {vm: (site, nodes[vm.id], request.get("pool_map", {})) for vm in coming}

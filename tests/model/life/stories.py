@@ -1,0 +1,68 @@
+"""Short lives, each of which once went wrong. They can follow each other in this order."""
+
+from __future__ import annotations
+
+from tests.model.life import backup_steps, project_steps, site_steps, vm_steps
+from tests.model.life.model import OWN, SHARED, TAG
+from tests.model.life.operators import Operator
+
+
+def names(operator: Operator) -> None:
+    main = operator.model.sites[0]
+    first = vm_steps.create(operator, main, "blog_web", "node-a", OWN)
+    second = vm_steps.create(operator, main, first.id[:4], "node-b", OWN)
+    vm_steps.delete(operator, second)
+    vm_steps.delete(operator, first)
+
+
+def new_team(operator: Operator) -> None:
+    project_steps.replace_project(operator, operator.model.sites[2], "blog")
+
+
+def backups(operator: Operator) -> None:
+    _, dr, third = operator.model.sites
+    vm = vm_steps.create(operator, third, "db", "node-e", OWN, SHARED)
+    site_steps.protect(operator, vm, dr)
+    site_steps.switch(operator, dr, vm)
+    project_steps.apply(operator, third, "default", "db")
+    backup_steps.back_up(operator, vm)
+    vm_steps.move_to_project(operator, vm, "shop_db")
+    vm_steps.delete(operator, vm)
+    backup_steps.restore_all(operator, dr)
+
+
+def lost_site(operator: Operator) -> None:
+    main, dr, third = operator.model.sites
+    site_steps.protect_tag(operator, main, dr)
+    for name, is_deleted in (("mail", True), ("web", True), ("web", False)):
+        vm = vm_steps.create(operator, main, name, "node-a", OWN)
+        vm_steps.tag(operator, vm, TAG)
+        if is_deleted:
+            vm_steps.delete(operator, vm)
+    site_steps.protect(operator, vm, third)
+    site_steps.discard(operator, third, third.held[main, vm.id])
+    site_steps.promote(operator, main, (dr, {"tags": [TAG]}), (third, {"all": True}))
+
+
+def successor(operator: Operator) -> None:
+    _, dr, third = operator.model.sites
+    vm = vm_steps.create(operator, third, "shop_mail", "node-e", OWN)
+    site_steps.protect(operator, vm, dr)
+    backup_steps.schedule(operator, third, vm)
+    backup = backup_steps.back_up(operator, vm)
+    vm_steps.delete(operator, vm)
+    vm = backup_steps.restore(operator, backup, vm.name)
+    backup_steps.night(operator, third)
+    site_steps.switch(operator, dr, vm)
+    backup_steps.restore_all(operator, third)
+
+
+def lost_host(operator: Operator) -> None:
+    vm = vm_steps.create(operator, operator.model.sites[0], "shop_web", "node-c", SHARED)
+    vm_steps.fail_over(operator, vm)
+    vm_steps.migrate(operator, vm, "node-c")
+
+
+STORIES = {
+    story.__name__: story for story in (names, new_team, backups, lost_site, successor, lost_host)
+}
