@@ -16,8 +16,9 @@ from tests.model.vault import TARGET
 _TARGET = f"backup-targets/{TARGET}"
 
 
-def _add_restored(operator: Operator, kept: Kept, name: str, view: Any) -> Vm:
+def _add_restored(operator: Operator, kept: Kept, name: str) -> Vm:
     old, site = kept.vm, kept.vm.site
+    view = operator.host(site).get(f"vms/{name}")
     vm = Vm(view["id"], name, site, view["node"], old.disks, old.pools, old.tags)
     # Whether the guest keeps its identity depends on MAC addresses, which the model lacks.
     replaced = old.descent.replaced | {old.id} if operator.record(vm).get("instance_id") else ()
@@ -88,7 +89,7 @@ def _restore(operator: Operator, backup: Kept, name: str, **options: Any) -> Vm:
         backup.vm.site, f"POST {_TARGET}/restore", request, audit=audit, caller=caller
     )
     operator.expect(f"the backup for {source}", [result["backup"]["id"]], [backup.id])
-    return _add_restored(operator, backup, name, result["vm"])
+    return _add_restored(operator, backup, name)
 
 
 @step
@@ -123,13 +124,14 @@ def restore_in_place(operator: Operator, vm: Vm) -> None:
 
 @step
 def restore_all(operator: Operator, site: Site) -> None:
-    """The VMs that the last backup saw come back, unless they or their names are here or away."""
+    """The VMs that the last backup saw come back, unless they are here or at another site."""
     listed, wanted, away = {vm.id for vm in site.outline}, {}, set()
     for vm in site.outline:
         own = [b for b in site.own_backups(vm) if b.vm.id not in listed - {vm.id}]
         if not own or vm.id in site.vms or site.named(vm.name):
             continue
-        if vm.id in site.away or any(left.name == vm.name for left, _ in site.away.values()):
+        namesakes = (left for left, _ in site.away.values() if left.name == vm.name)
+        if vm.id in site.away or any(vm.id in heir.descent.ancestors for heir in namesakes):
             away.add(vm.name)
         else:
             wanted[vm.name] = own[-1]
@@ -140,8 +142,9 @@ def restore_all(operator: Operator, site: Site) -> None:
     operator.expect("restore --all", found, [(name, kept.id) for name, kept in wanted.items()])
     operator.expect("restore --all, away", away & {*result["away"]}, away)
     for name, backup in wanted.items():
-        view = operator.world.hosts[restored[name]["node"]].get(f"vms/{name}")
-        _add_restored(operator, backup, name, view)
+        _add_restored(operator, backup, name)
+    for vm in site.vms.values():  # This command also links rules anew, which is not modelled.
+        vm.peer = vm.peer if vm.peer and vm.peer.id in site.vms else None
 
 
 def _take_from_trash(operator: Operator, kept: Kept, action: str, route: str, body: Any) -> Any:
@@ -160,7 +163,7 @@ def restore_from_trash(operator: Operator, kept: Kept, name: str) -> Vm | None:
     request = {"name": typed(name)}
     with refused_for(name_taken(kept.vm.site, name)):
         _take_from_trash(operator, kept, "trash.restore", "POST trash/{}/restore", request)
-        _add_restored(operator, kept, name, operator.world.hosts[kept.vm.node].get(f"vms/{name}"))
+        _add_restored(operator, kept, name)
     return kept.vm.site.named(name)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from itertools import permutations
 from typing import Any, TypeVar
 
 from tests.model.life import backup_steps, project_steps, site_steps, vm_steps
@@ -22,6 +23,7 @@ WEIGHTS = {
     "migrate": 4,
     "clone": 3,
     "delete": 7,
+    "allow_peer": 3,
     "fail_over": 1,
     "back_up": 7,
     "schedule": 3,
@@ -145,6 +147,11 @@ class Choices:
             new = vm_steps.create(operator, vm.site, vm.name, vm.node, *vm.pools.values())
             if vm.tags:
                 vm_steps.tag(operator, new, TAG)
+
+    def allow_peer(self) -> None:
+        pairs = (pair for site in self._model.sites for pair in permutations(site.vms.values(), 2))
+        vm, peer = self._any((a, b) for a, b in pairs if a.project == b.project)
+        vm_steps.allow_peer(self._operator, vm, peer)
 
     def fail_over(self) -> None:
         operator, main = self._operator, self._model.sites[0]

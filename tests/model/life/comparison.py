@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 import time
 from collections import Counter
@@ -49,7 +50,7 @@ class Comparison:
         return [
             *(self.copies, self.tasks, self.vms, self.names, self.counts, self.projects),
             *(self.members, self.trash, self.schedules, self.backups, self.backups_by_name),
-            *(self.alerts, self.disks),
+            *(self.firewalls, self.alerts, self.disks),
         ]
 
     def tasks(self, host: LifeHost) -> Differences:
@@ -123,6 +124,21 @@ class Comparison:
             columns(host.get("cluster/trash")["entries"], "vm_id vm node reason"),
             [(kept.vm.id, kept.vm.name, kept.vm.node, kept.reason) for kept in self._site.trash],
         )
+
+    def firewalls(self, host: LifeHost) -> Differences:
+        """A rule shows the present name of its peer, and a note says if that has left."""
+        site = self._site
+        for vm in (vm for vm in self._vms if vm.peer):
+            peer, note = site.vms.get(vm.peer.id), ""
+            if vm.peer.id in site.away:
+                peer, to = site.away[vm.peer.id]
+                note = f"site {to} runs"
+            elif not peer and (peer := site.heir(vm.peer.id, vm.peer.name)):
+                note = "was restored"
+            view = host.get(f"vms/{vm.name}/firewall")
+            notes = "".join(re.findall(r"site \w+ runs|was restored", str(view["notes"])))
+            found = [(rule["peer"].split()[0], notes) for rule in view["rules"]]
+            yield from differ(f"vm firewall {vm.name}", found, [((peer or vm.peer).name, note)])
 
     def alerts(self, host: LifeHost) -> Differences:
         rows = [a for a in host.get("cluster/alerts")["alerts"] if a["name"].startswith(ALERTS)]
@@ -258,10 +274,8 @@ class Comparison:
             state = row["end_reason"] if row["state"] == "ended" else row["state"]
             found.append((row["site"], row["id"], row["name"], row["tags"], state))
             pool = self._world.hosts[row["holder"]].pool(row["pool"])
-            for file in pool.glob(
-                f"site-copies/{self._pairings[row['site']]}/*/{row['id']}/history.db"
-            ):
-                contents.append((row["site"], row["id"], _sorted(latest_round(file.parent))))
+            files = pool.glob(f"site-copies/{self._pairings[row['site']]}/*/{row['id']}/history.db")
+            contents += [(row["site"], row["id"], _sorted(latest_round(f.parent))) for f in files]
         expected = [(c.vm.site.name, c.vm.id, c.vm.name, [*c.vm.tags], c.state) for c in copies]
         yield from differ("site status, held", found, expected)
         stored = [(copy.vm.site.name, copy.vm.id, _sorted(copy.vm.disks)) for copy in copies]

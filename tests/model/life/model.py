@@ -55,6 +55,8 @@ class Vm:
     managed_by: str | None = None
     taken_at: float = 0.0
     """When it failed over to its present node."""
+    peer: Vm | None = None
+    """The VM that its firewall names, as it was when the rule was set."""
 
     @property
     def project(self) -> str:
@@ -160,20 +162,23 @@ class Site:
         del self.vms[vm.id]
         self.trash += [self.keep(vm, reason="delete")] if trash else []
 
-    def _successor(self, id: str, name: str) -> Vm | None:
-        namesake = self.named(name)
-        if namesake and id in namesake.descent.ancestors:
+    def heir(self, id: str, name: str) -> Vm | None:
+        """Return the VM that was restored in place of a deleted one."""
+        if (namesake := self.named(name)) and id in namesake.descent.ancestors:
             return namesake
         beside = (vm for vm in self.vms.values() if vm.project == project_of(name))
-        if len(heirs := [vm for vm in beside if id in vm.descent.replaced]) == 1:
-            return heirs[0]
-        return namesake if namesake and namesake.descent.replaced else None
+        heirs = [vm for vm in beside if id in vm.descent.replaced]
+        return heirs[0] if len(heirs) == 1 else None
 
     def follow(self, named: dict[str, Named]) -> None:
+        """Without an heir, any VM will do that was restored under the name."""
+        restored = {vm.name: vm for vm in self.vms.values() if vm.descent.replaced}
         for id, entry in [*named.items()]:
             if id in self.vms:
                 entry.name = self.vms[id].name
-            elif id not in self.away and (vm := self._successor(id, entry.name)):
+            elif id in self.away:
+                continue
+            elif vm := self.heir(id, entry.name) or restored.get(entry.name):
                 named.setdefault(vm.id, named.pop(id)).name = vm.name
 
     def give(self, vm: Vm, to: Site, node: str, chosen: dict[str, str]) -> None:
@@ -185,6 +190,8 @@ class Site:
         self.trash.append(self.keep(old, reason="fail-over"))
         for site in holders:
             site.held[self, vm.id].state = "locked" if site is to else "moved"
+        if (history := self.held.get((to, vm.id))) and history.state == "locked":
+            history.state = "unprotected"  # Unless a round comes.
         for named in self.protected.values():
             if vm.id in named and named[vm.id].is_way_back:
                 del named[vm.id]

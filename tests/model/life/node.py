@@ -1,6 +1,6 @@
 """``python -m tests.model.life.node PLANT …``: a host's node, which polls often so that steps are short.
 
-The other arguments are those of tests/model/cluster/node.py. No lease or deadline is changed.
+The other arguments are those of tests/model/cluster/node.py. Leases keep their length.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from tests.model.plants import _replace
 
 PAUSES = {
     "sites.pairing.channel.REDIAL": RetryPolicy(delay=0.25, max_delay=0.5),
+    "sites.pairing.routes.WAIT_SECONDS": 0.5,
     "backups.runner.POLL_INTERVAL_SECONDS": 0.3,
     "backups.schedule_follower.RESYNC_SECONDS": 2.0,
     "sites.protection.confirmations.INTERVAL_SECONDS": 1.0,
@@ -27,9 +28,9 @@ PAUSES = {
 }
 
 if __name__ == "__main__":
-    for path, seconds in PAUSES.items():
+    for path, pause in PAUSES.items():
         module, _, name = path.rpartition(".")
-        _replace(import_module(f"novacron.orchestration.{module}"), name, seconds)
+        _replace(import_module(f"novacron.orchestration.{module}"), name, pause)
     if plant := sys.argv.pop(1):
         PLANTS[plant]()
     runpy.run_module("tests.model.cluster.node", run_name="__main__")

@@ -30,7 +30,7 @@ def apply(operator: Operator, site: Site, project: str, *names: str, prune: bool
         vm = site.named(full(project, name))
         images = images_of(operator, vm) if vm else ["base"]
         entries[name] = {"memory": "64M", "state": "stopped"}
-        entries[name] |= {"image": typed(image) for image in images}
+        entries[name] |= {"image": typed(images[0])} if images else {}
     absent = [name for name in listed if not site.named(name) and name not in away]
     is_refused = not held.isdisjoint(absent)
     host, root = operator.host(site), operator.world.sites[site.name].root

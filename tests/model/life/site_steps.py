@@ -94,6 +94,7 @@ def promote(operator: Operator, lost: Site, *orders: tuple[Site, dict[str, Any]]
     arrivals: Arrivals = {}
     with operator.world.sites[lost.name].cut_off():
         for site, request in orders:
+            operator.world.sites[site.name].wait_without(lost.name)
             arrivals |= _promote(operator, lost, site, request, arrivals)
     for vm, arrival in arrivals.items():
         lost.give(vm, *arrival)
@@ -118,7 +119,8 @@ def _promote(
         audit = {"action": "site.promote"}
         rows = operator.call(site, "POST site-copies/promote", request, audit=audit)["vms"]
     except ApiError as exc:
-        assert not living, f"site promote: refused, though it selects {living}: {exc}"
+        if any(vm not in gone for vm in living) or exc.code != "vm.not_found":
+            raise AssertionError(f"site promote: refused, with {living} selected: {exc}") from exc
         return {}
     operator.expect("site promote, named", [row["id"] for row in rows], [c.vm.id for c in selected])
     nodes = {row["id"]: row["node"] for row in rows if row["state"] not in ("skipped", "failed")}

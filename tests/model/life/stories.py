@@ -57,6 +57,39 @@ def successor(operator: Operator) -> None:
     backup_steps.restore_all(operator, third)
 
 
+def round_trip(operator: Operator) -> None:
+    """The VM comes home by way of the third site, and what it has left behind is restored."""
+    main, dr, third = operator.model.sites
+    vm = vm_steps.create(operator, third, "blog_db", "node-e", OWN)
+    for site in (dr, main, third):
+        site_steps.protect(operator, vm, site)
+        site_steps.switch(operator, site, vm)
+    backup_steps.back_up(operator, vm)
+    backup_steps.restore_from_trash(operator, third.trash[-1], "blog_old")
+
+
+def unprotected_return(operator: Operator) -> None:
+    _, dr, third = operator.model.sites
+    vm = vm_steps.create(operator, third, "blog_mail", "node-e", OWN)
+    vm_steps.tag(operator, vm, TAG)
+    site_steps.protect_tag(operator, third, dr)
+    site_steps.switch(operator, dr, vm)
+    site_steps.unprotect_tag(operator, third, dr)
+    site_steps.unprotect(operator, vm, third)
+    site_steps.migrate_to_site(operator, vm, third, "node-e")
+
+
+def second_restore(operator: Operator) -> None:
+    """The VM was restored once before, at another site."""
+    _, dr, third = operator.model.sites
+    vm_steps.delete(operator, vm_steps.create(operator, third, "app", "node-e", OWN), trash=True)
+    vm = backup_steps.restore_from_trash(operator, third.trash[-1], "app")
+    site_steps.migrate_to_site(operator, vm, dr, "node-d")
+    backup_steps.schedule(operator, dr, vm)
+    vm_steps.delete(operator, vm, trash=True)
+    backup_steps.restore_from_trash(operator, dr.trash[-1], "app-2")
+
+
 def lost_host(operator: Operator) -> None:
     vm = vm_steps.create(operator, operator.model.sites[0], "shop_web", "node-c", SHARED)
     vm_steps.fail_over(operator, vm)
@@ -64,5 +97,16 @@ def lost_host(operator: Operator) -> None:
 
 
 STORIES = {
-    story.__name__: story for story in (names, new_team, backups, lost_site, successor, lost_host)
+    story.__name__: story
+    for story in (
+        names,
+        new_team,
+        backups,
+        lost_site,
+        successor,
+        round_trip,
+        unprotected_return,
+        second_restore,
+        lost_host,
+    )
 }

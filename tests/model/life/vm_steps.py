@@ -8,7 +8,17 @@ from typing import Any
 
 from tests.model.disk_bytes import BLOCK_BYTES, Content, content_of, write_file
 from tests.model.life.contents import disk_files
-from tests.model.life.model import DISK_BYTES, IMAGES, SHARED, Copy, Site, Vm, project_of, short
+from tests.model.life.model import (
+    DISK_BYTES,
+    IMAGES,
+    SHARED,
+    Copy,
+    Site,
+    Vm,
+    full,
+    project_of,
+    short,
+)
 from tests.model.life.operators import Operator, name_taken, refused_for, step
 from tests.model.life.world import ADMIN
 from tests.model.nodes import wait_for
@@ -135,6 +145,21 @@ def clone(operator: Operator, vm: Vm, name: str) -> Vm | None:
 def delete(operator: Operator, vm: Vm, *, trash: bool = False) -> None:
     operator.change(vm, "vm.delete", f"DELETE vms/{{}}?trash={str(trash).lower()}")
     vm.site.remove(vm, trash=trash)
+
+
+@step
+def allow_peer(operator: Operator, vm: Vm, peer: Vm) -> None:
+    """The peer is in a guest network only while the rule is set, since the model has no addresses."""
+    name = full(vm.project, "net")
+    network = {"name": name, "subnets": ["10.20.0.0/24"], "encryption": "off", "nat": False}
+    operator.call(vm.site, "POST networks", network, audit={"action": "network.create"})
+    operator.change(peer, "vm.nic.add", "POST vms/{}/nics", {"network": name})
+    rules = [{"traffic": "icmp", "peer": short(peer.name)}]
+    operator.change(vm, "vm.firewall.edit", "PATCH vms/{}/firewall", {"rules": rules})
+    operator.change(peer, "vm.nic.remove", f"DELETE vms/{{}}/nics/{name}")
+    operator.call(vm.site, f"DELETE networks/{name}", audit={"action": "network.delete"})
+    vm.peer = replace(peer)
+    send_rounds(operator, vm)
 
 
 def can_fail_over(operator: Operator, vm: Vm) -> bool:

@@ -163,6 +163,12 @@ class Cluster(Site):
             "image", "import", str(file), "--kind=disk", "--pool", SHARED, "--name", name
         )
 
+    def wait_without(self, other: str) -> None:
+        def reaches(host: LifeHost) -> bool:
+            return host.get(f"site-status?site={other}")["sites"][0]["reachable"]
+
+        wait_for(lambda: not any(map(reaches, self.hosts)))
+
     @contextmanager
     def cut_off(self) -> Iterator[None]:
         """From the other sites. Connections are reset, so that nobody waits for a timeout."""
