@@ -150,7 +150,8 @@ class Reception:
         copy = await self._directory.find_or_create(pairing, offer)
 
         def accept(old: Copy | None) -> Copy:
-            rules.check_sender(old := old or copy, offer, primary)
+            old = rules.unlocked_for(old or copy, offer, primary)
+            rules.check_sender(old, offer, primary)
             stated = offer.model_dump(include=STATED)
             if abs(offset - old.clock_offset_seconds) > CLOCK_STEP_SECONDS:
                 stated["clock_offset_seconds"] = offset

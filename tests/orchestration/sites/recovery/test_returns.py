@@ -1,0 +1,46 @@
+"""What a stopped VM has left behind, when it comes home by an unusual way."""
+
+from __future__ import annotations
+
+import pytest
+
+from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES
+from novacron.orchestration.sites.recovery import hearing
+from tests.orchestration.sites.recovery.test_promotions import all_paired, copy_to, create
+from tests.orchestration.sites.recovery.test_two_sites import (
+    done,
+    has_left,
+    host,
+    send_round,
+    view,
+)
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+async def switch(source, target):
+    await copy_to(source, target.name)
+    await done(source, f"sites/{target.name}/switch", vms=["db"])
+    await until(lambda: has_left(source, "db") and not host(target).tasks.unfinished())
+
+
+async def held_from(node, site):
+    [copy] = (await node.call("GET", f"site-status?site={site}"))["held"]
+    return copy
+
+
+async def test_a_locked_copy_takes_rounds_once_its_vm_is_home_by_way_of_a_third_site(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(hearing, "ASK_INTERVAL_SECONDS", 0.2)
+    async with all_paired(tmp_path, "main", "dr", "third") as (main, dr, third):
+        id = await create(main, "db")
+        await switch(main, dr)
+        await switch(dr, third)
+        assert (await held_from(dr, "main"))["state"] == "locked"
+        await until(lambda: view(main, PRIMARIES)[id].is_passed_on)
+        await switch(third, main)
+        await until(lambda: view(dr, PRIMARIES)[id].is_passed_on)
+        await send_round(main, "dr", "db")
+        await until(lambda: not any(copy.locked for copy in view(dr, COPIES).values()))
