@@ -8,7 +8,14 @@ from typing import Final
 
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.sites.copies.bounds import MAX_MAPPINGS
-from novacron.orchestration.sites.copies.records import Copy, Policy, Primary
+from novacron.orchestration.sites.copies.records import (
+    COPIES,
+    Copy,
+    Ending,
+    Policy,
+    Primary,
+    copy_key,
+)
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.protection.records import (
     PROTECTIONS,
@@ -67,12 +74,26 @@ async def seed(
     """Make the disks of a stopped VM that has left the base of its copy. Raises NovaCronError."""
     own = protections_of(cluster.view(PROTECTIONS).values(), vm.id, vm.name, vm.tags)
     if record.pairing not in own and not record.round:
-        return  # It has migrated without a protection, and gets none.
+        # It has migrated without a protection, and gets none.
+        await _end_earlier_copy(cluster, vm.id, record)
+        return
     # The first round brings the real one.
     policy = reversed_policy(own[record.pairing].policy) if record.pairing in own else _ANY_POLICY
     async with copies.copies.seeding(copies.sites.pairing(record.pairing), vm, policy) as found:
         if found is not None:
             await rounds.seed(vm.id, record.pairing, found[0], record.round, limit_bytes=found[1])
+
+
+async def _end_earlier_copy(cluster: ClusterRecords, vm_id: str, record: Primary) -> None:
+    """The copy that once brought the VM here must not pass for current. A new round resumes it."""
+
+    def ended(old: Copy | None) -> Copy | None:
+        if old is None or old.ended_at is not None or old.generation >= record.generation:
+            return old
+        ending = Ending(reason="unprotected")
+        return old.model_copy(update={"ended_at": time.time(), "ending": ending})
+
+    await (await cluster.start()).update(COPIES, copy_key(record.pairing, vm_id), ended)
 
 
 def unprotected(cluster: ClusterRecords, vm: Vm) -> Vm:

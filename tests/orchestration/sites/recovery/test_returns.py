@@ -44,3 +44,14 @@ async def test_a_locked_copy_takes_rounds_once_its_vm_is_home_by_way_of_a_third_
         await until(lambda: view(dr, PRIMARIES)[id].is_passed_on)
         await send_round(main, "dr", "db")
         await until(lambda: not any(copy.locked for copy in view(dr, COPIES).values()))
+
+
+async def test_a_copy_ends_when_its_vm_migrates_home_without_a_protection(tmp_path):
+    async with all_paired(tmp_path, "main", "dr") as (main, dr):
+        await create(main, "db")
+        await switch(main, dr)
+        await main.call("POST", "site-protections/remove", site="dr", tags=["prod"])
+        await dr.call("POST", "site-protections/remove", site="main", vms=["db"])
+        await done(dr, "vms/db/site-migration", site="main")
+        await until(lambda: has_left(dr, "db"))
+        assert (await held_from(dr, "main"))["end_reason"] == "unprotected"
