@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import time
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
@@ -60,7 +59,8 @@ class FolderRecovery:
         assert entry.snapshot is not None
         # After a fail-over the original runs elsewhere, under its name and with its addresses.
         default = with_suffix(entry.vm.name, f"restored-{entry.id[:8]}")
-        vm = _as_new_vm(renamed(entry.vm, name or default), vm_id)
+        parted_at = (entry.folder or entry).created_at
+        vm = _as_new_vm(renamed(entry.vm, name or default), vm_id, parted_at)
         # A kept UUID bars the VM from older releases, which costs nothing if it is barred anyway.
         is_barred = required_version(vm) >= IDENTITY_SPEC_VERSION
         if is_barred or not await self._admission.releases.any_is_older(IDENTITY_SPEC_VERSION):
@@ -157,7 +157,7 @@ class FolderRecovery:
             self.store.forget(folder.id)
 
 
-def _as_new_vm(old: Vm, vm_id: str) -> Vm:
+def _as_new_vm(old: Vm, vm_id: str, parted_at: float) -> Vm:
     """Return a stopped copy of *old* with a new identity that cannot clash with the original."""
     every_hardware = [old, *(one.hardware for one in old.snapshots if one.hardware)]
     macs = {nic.id: new_mac() for hardware in every_hardware for nic in hardware.nics}
@@ -165,7 +165,8 @@ def _as_new_vm(old: Vm, vm_id: str) -> Vm:
         "id": vm_id,
         # The disks are already provisioned: cloud-init must not run again.
         "instance_id": old.instance_id or old.id,
-        "ancestors": old.ancestors_of_copy(time.time()),
+        # The original may have lived on, and its later backups are not of these disks.
+        "ancestors": old.ancestors_of_copy(parted_at),
         "snapshots": tuple(_snapshot_for_new_vm(one, vm_id, macs) for one in old.snapshots),
         "wanted": "stopped",
         "autostart": "last",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES
@@ -13,6 +15,7 @@ from tests.orchestration.sites.recovery.test_two_sites import (
     host,
     send_round,
     view,
+    vm_of,
 )
 from tests.waiting import until
 
@@ -55,3 +58,14 @@ async def test_a_copy_ends_when_its_vm_migrates_home_without_a_protection(tmp_pa
         await done(dr, "vms/db/site-migration", site="main")
         await until(lambda: has_left(dr, "db"))
         assert (await held_from(dr, "main"))["end_reason"] == "unprotected"
+
+
+async def test_old_disks_from_the_trash_claim_no_later_backups_of_their_vm(tmp_path):
+    async with all_paired(tmp_path, "main", "dr") as (main, dr):
+        id = await create(main, "db")
+        before = time.time()
+        await switch(main, dr)
+        after = time.time()
+        [entry] = (await main.call("GET", "trash"))["entries"]
+        await done(main, f"trash/{entry['id']}/restore", name="old")
+        assert before < vm_of(main, "old").ancestors[id] < after
