@@ -45,7 +45,10 @@ class KnownVm(Record):
 
     def stands_in_for(self, ancestor: str) -> bool:
         """Return whether every restore since *ancestor* kept the guest's identity, as no drill does."""
-        return self.ancestors[ancestor] >= self.ancestors.get(self.instance_id or "", math.inf)
+        if self.instance_id is None or self.instance_id == self.id:
+            return False
+        # A site does not know the ancestors from before the VM came to it, which are the oldest.
+        return self.ancestors[ancestor] >= self.ancestors.get(self.instance_id, -math.inf)
 
 
 class AwayVm(Record):
@@ -131,7 +134,8 @@ class Census:
 
     @cached_property
     def _stand_ins(self) -> Mapping[str, KnownVm]:
-        return {vm.name.lower(): vm for vm in self.vms.values() if vm.instance_id in vm.ancestors}
+        restored = (vm for vm in self.vms.values() if any(map(vm.stands_in_for, vm.ancestors)))
+        return {vm.name.lower(): vm for vm in restored}
 
     @cached_property
     def _descendants(self) -> Mapping[str, Sequence[KnownVm]]:

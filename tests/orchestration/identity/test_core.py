@@ -19,6 +19,8 @@ CASES = {
     "created again or cloned": ([vm("2", "db")], "deleted", {"1": "db"}),
     "restored": ([vm("2", "DB", "1", instance="1")], "restored", {"2": "DB"}),
     "restored twice, renamed": ([vm("3", "sql", "1", "2", instance="1")], "restored", {"3": "sql"}),
+    "restored at two sites": ([vm("2", "sql", "1", instance="0")], "restored", {"2": "sql"}),
+    "a drill that has come back": ([vm("2", "drill", "1", instance="2")], "deleted", {"1": "db"}),
     "a copy took its name": ([vm("2", "db", "1")], "restored", {"2": "db"}),
     "a drill": ([vm("2", "drill", "1")], "deleted", {"1": "db"}),
     "a restored drill": ([vm("3", "drill", "1", "2", instance="2")], "deleted", {"1": "db"}),
