@@ -185,6 +185,12 @@ class ForwardedCalls:
             )
         except NovaCronError as exc:
             log.error("cannot write a denied call to the audit log: %s", exc)
+        if action == "site.migrate":
+            raise ForbiddenError(
+                "cannot migrate the VM to another site through another node",
+                why="that needs an administrator, whose rights nodes do not forward",
+                remedy="run the command on the VM's node, which `novacron vm list` shows",
+            )
         raise ForbiddenError(f"{action} is not allowed", why=decision.why, remedy=decision.remedy)
 
     async def _write_audit_record(
