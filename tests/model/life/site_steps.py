@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from tests.model.life.model import TAG, Copy, Named, Site, Vm
 from tests.model.life.operators import Operator, name_taken, refused_for, step
 from tests.model.life.vm_steps import send_rounds
 from tests.model.life.world import ADMIN
-from tests.model.nodes import ApiError
+from tests.model.nodes import ApiError, wait_for
 
 _POLICY = {"every_seconds": 86400, "pool_map": {}}
 Arrivals = dict[Vm, tuple[Site, str, dict[str, str]]]
@@ -63,13 +64,27 @@ def _check_notes(operator: Operator, vm: Vm, to: Site, result: Any) -> None:
     operator.expect("what ends", [text for text in ending if text in str(result)], ending)
 
 
+def _once_heard(call: Callable[[], Any]) -> Any:
+    """A site refuses a VM that it gave to a third until it has next asked that one about it."""
+
+    def attempt() -> Any:
+        try:
+            return call()
+        except ApiError as exc:
+            if "has not reported that it has given it away" not in str(exc):
+                raise
+            return None
+
+    return wait_for(attempt, "the site to hear where the VM is")
+
+
 @step
 def switch(operator: Operator, to: Site, *vms: Vm) -> None:
     """All or none."""
     site, names = vms[0].site, [vm.name for vm in vms]
     with refused_for(*(name_taken(to, name) for name in names)):
-        audit = {"action": "site.switch", "vms": names}
-        result = operator.call(site, f"POST sites/{to}/switch", {"vms": names}, audit=audit)
+        route, audit = f"POST sites/{to}/switch", {"action": "site.switch", "vms": names}
+        result = _once_heard(lambda: operator.call(site, route, {"vms": names}, audit=audit))
         if result["failed"]:
             raise ApiError({"detail": result["failed"]})
         nodes = {row["id"]: row["node"] for row in result["vms"]}
@@ -82,8 +97,8 @@ def switch(operator: Operator, to: Site, *vms: Vm) -> None:
 @step
 def migrate_to_site(operator: Operator, vm: Vm, to: Site, node: str) -> None:
     with refused_for(name_taken(to, vm.name)):
-        request = {"site": to.name, "to": node}
-        result = operator.change(vm, "site.migrate", "POST vms/{}/site-migration", request, ADMIN)
+        route, request = "POST vms/{}/site-migration", {"site": to.name, "to": node}
+        result = _once_heard(lambda: operator.change(vm, "site.migrate", route, request, ADMIN))
         _check_notes(operator, vm, to, result)
         vm.site.give(vm, to, node, {})
 

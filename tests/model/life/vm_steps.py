@@ -149,14 +149,16 @@ def delete(operator: Operator, vm: Vm, *, trash: bool = False) -> None:
 
 @step
 def allow_peer(operator: Operator, vm: Vm, peer: Vm) -> None:
-    """The peer is in a guest network only while the rule is set, since the model has no addresses."""
+    """Both are in a guest network only while the rule is set, since the model has no addresses."""
     name = full(vm.project, "net")
     network = {"name": name, "subnets": ["10.20.0.0/24"], "encryption": "off", "nat": False}
     operator.call(vm.site, "POST networks", network, audit={"action": "network.create"})
-    operator.change(peer, "vm.nic.add", "POST vms/{}/nics", {"network": name})
+    for member in (peer, vm):
+        operator.change(member, "vm.nic.add", "POST vms/{}/nics", {"network": name})
     rules = [{"traffic": "icmp", "peer": short(peer.name)}]
     operator.change(vm, "vm.firewall.edit", "PATCH vms/{}/firewall", {"rules": rules})
-    operator.change(peer, "vm.nic.remove", f"DELETE vms/{{}}/nics/{name}")
+    for member in (peer, vm):
+        operator.change(member, "vm.nic.remove", f"DELETE vms/{{}}/nics/{name}")
     operator.call(vm.site, f"DELETE networks/{name}", audit={"action": "network.delete"})
     vm.peer = replace(peer)
     send_rounds(operator, vm)
