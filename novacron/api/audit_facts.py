@@ -76,7 +76,9 @@ def note_response(
         return
     facts["task"], kind, subject = task["id"], task["kind"], task["subject"]
     # Until an archive or a backup is read, its task may have a label in place of a name.
-    is_named = " " not in subject and (action == "vm.recover" or not _looks_like_id(subject))
+    is_new = short_name(subject) != short_name(facts.get("backup", subject))
+    is_certain = action == "vm.recover" or is_new or not _looks_like_id(subject)
+    is_named = " " not in subject and is_certain
     if is_named and action in ("vm.recover", "backup.restore", "image.import"):
         facts["name"] = subject
     if (fact := _ID_HELD_FIRST.get(kind)) and services.orchestration is not None:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
+
+import pytest
 
 from tests.api.calling import on_record, until
 from tests.api.nodes import Node, Pair
 from tests.api.projects.teams import add_project, call, token, upload
 from tests.api.vm_layer import create_vm, done, ended
+from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 
 
 def assert_facts(node: Node, action: str, **expected: Any) -> None:
@@ -72,3 +76,15 @@ async def test_new_names_and_a_projects_settings_are_recorded(node: Node) -> Non
     image = await upload(node, "shop_golden")
     await call(node, "DELETE", f"/cluster/images/{image['id'][:8]}")
     await assert_outcome(node, "image.delete", name="shop_golden", id=image["id"])
+
+
+async def test_a_restore_records_a_new_name_that_could_begin_an_id(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    isolate_restic(tmp_path, monkeypatch)
+    vault = {"location": str(quick_repository(tmp_path / "vault")), "password": PASSWORD}
+    await call(node, "POST", "/backup-targets", {"name": "vault", **vault})
+    await create_vm(node, "web")
+    await call(node, "POST", "/vms/web/backups", {"target": "vault"})
+    await call(node, "POST", "/backup-targets/vault/restore", {"source": "web", "name": "db01"})
+    await assert_outcome(node, "backup.restore", name="db01", backup="web")
