@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from dataclasses import replace
 from typing import Any
@@ -85,6 +86,8 @@ def _restore(operator: Operator, backup: Kept, name: str, **options: Any) -> Vm:
     )
     request["source"] = short(source["source"]) if caller else source["source"]
     audit = {"action": "backup.restore", "name": name, "backup": source["source"]}
+    if re.fullmatch("[0-9a-f]{4}", short(name)) and short(name) == short(source["source"]):
+        del audit["name"]  # Until the target is read, the source may be an id.
     result = operator.call(
         backup.vm.site, f"POST {_TARGET}/restore", request, audit=audit, caller=caller
     )

@@ -1,4 +1,4 @@
-"""``python -m tests.model.life.node PLANT …``: a host's node, which polls often so that steps are short.
+"""``python -m tests.model.life.node PLANTS …``: a host's node, which polls often so that steps are short.
 
 The other arguments are those of tests/model/cluster/node.py. Leases keep their length.
 """
@@ -31,6 +31,6 @@ if __name__ == "__main__":
     for path, pause in PAUSES.items():
         module, _, name = path.rpartition(".")
         _replace(import_module(f"novacron.orchestration.{module}"), name, pause)
-    if plant := sys.argv.pop(1):
+    for plant in sys.argv.pop(1).split():
         PLANTS[plant]()
     runpy.run_module("tests.model.cluster.node", run_name="__main__")

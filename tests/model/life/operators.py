@@ -113,6 +113,7 @@ class Operator:
 
 def _audit(host: LifeHost, caller: str, since: float, expected: dict[str, Any]) -> Differences:
     query = f"audit?limit=2&actor=token:{host.tokens[caller]['id']}&since={since - 0.001}"
+    query += f"&action={expected['action']}"
     wanted = [expected, {"action": expected["action"], "outcome": "started"}]
     records = ({**record["details"], **record} for record in host.get(query)["records"])
     found = [

@@ -159,6 +159,8 @@ def allow_peer(operator: Operator, vm: Vm, peer: Vm) -> None:
     operator.change(vm, "vm.firewall.edit", "PATCH vms/{}/firewall", {"rules": rules})
     for member in (peer, vm):
         operator.change(member, "vm.nic.remove", f"DELETE vms/{{}}/nics/{name}")
+    hosts = operator.world.sites[vm.site.name].hosts
+    wait_for(lambda: not any(host.get(f"networks/{name}")["nic_count"] for host in hosts))
     operator.call(vm.site, f"DELETE networks/{name}", audit={"action": "network.delete"})
     vm.peer = replace(peer)
     send_rounds(operator, vm)

@@ -47,7 +47,7 @@ add rule ip cut links drop"""
 
 class LifeHost(SiteHost):
     fault = ""
-    """The one of plants.py that its node has."""
+    """The names of the plants that its node has, separated by spaces."""
     tokens: dict[str, Any]
     records, check_log = Node.records, Node.check_log
     _connection: http.client.HTTPSConnection | None = None
