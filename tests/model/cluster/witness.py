@@ -18,7 +18,7 @@ from novacron.vm.qemu.command_line import CONSOLE_LOG
 
 POLL_SECONDS = 0.25
 _GUEST = Path(__file__).with_name("guest.c")
-_LINE = re.compile(rb"([#!.<=])([0-9a-f]{8}) ([0-9a-f]{8}) ([0-9a-f]{8})\n")
+_LINE = re.compile(rb"([#!.<=?+])([0-9a-f]{8}) ([0-9a-f]{8}) ([0-9a-f]{8})\n")
 _LAYOUT = "SECTIONS { . = 0x7c00; .all : { *(.boot) *(.text* .rodata* .data* .bss*) } }"
 _COMPILE = (
     "cc -m16 -march=i586 -Os -Wall -Werror -ffreestanding -fno-pic -fno-stack-protector "

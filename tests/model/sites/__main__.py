@@ -18,11 +18,11 @@ from tests.model.sites.steps import WEIGHTS, Steps
 from tests.model.sites.world import World
 
 
-def run(seed: int, count: int, only: Collection[str] = ()) -> None:
+def run(seed: int, count: int, only: Collection[str] = (), *, is_full: bool = False) -> None:
     logs = Path(tempfile.mkdtemp(prefix=f"novacron-sites-{seed}-"))
     print(f"seed {seed}; after a failure, the logs stay in {logs}", flush=True)
     with ExitStack() as stack:
-        world = World(stack, seed, logs)
+        world = World(stack, seed, logs, is_full=is_full)
         steps = Steps(world, seed, only)
         try:
             steps.set_up()
@@ -35,6 +35,8 @@ def run(seed: int, count: int, only: Collection[str] = ()) -> None:
     writes = sum(len(boot.stamps) for vm in world.vms for boot in vm.boots)
     print(f"{count} steps passed, with {writes} writes and {world.oracle.checks} disks compared:")
     print(dict(sorted(steps.tally.items())))
+    if is_full:
+        print(f"{world.oracle.tpm_checks} boots found the right word in their TPM")
 
 
 def main() -> int:
@@ -42,10 +44,11 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="default: new")
     parser.add_argument("--steps", type=int, default=100)
     parser.add_argument("--only", choices=WEIGHTS, action="append", default=[], help="these steps")
+    parser.add_argument("--full", action="store_true", help="with backups, Ceph and TPMs")
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        run(args.seed, args.steps, args.only)
+        run(args.seed, args.steps, args.only, is_full=args.full)
     except Exception:
         print(traceback.format_exc(limit=-6), f"FAILED; repeat with --seed {args.seed}")
         return 1

@@ -4,13 +4,18 @@
  * It has two more marks, which carry something else in place of the time stamp:
  *   <  at boot: the identity of the boot that wrote the counter
  *   =  at boot and every few numbers: the CRC-32 of the whole disk
+ * With a TPM it also stores a word there every few numbers:
+ *   ?  at boot and before it stores: the word that the TPM has
+ *   +  after it has stored: the TPM's error, or 0
  */
 #define run run_counter
 #include "../cluster/guest.c"
 #undef run
+#include "tpm.c"
 
 enum { SECTOR = 512, BLOCK = 4096, FIRST_BLOCK = 8, BLOCKS = 1016, NUMBERS_PER_CHECK = 20 };
 enum { DISK_BYTES = (FIRST_BLOCK + BLOCKS) * BLOCK, COUNTER_SECTOR = DATA_SECTOR - 1 };
+enum { NUMBERS_PER_WORD = 10 };
 enum { FROM_DISK, TO_DISK, CHAINED = 1, DEVICE_WRITES = 2 };
 
 /* The emulator checks no segment limits, so real mode reaches all memory. */
@@ -100,12 +105,20 @@ void run(void)
     number = sector->number;
     tell('<', sector->writer);
     tell_checksum();
+    if (has_tpm()) {
+        tell('?', tpm_load());
+        tpm_define();
+    }
     while (!(IN(uint16_t, ACPI_STATUS) & POWER_BUTTON)) {
         sector->number = ++number;
         sector->writer = identity;
         transfer(TO_DISK, COUNTER_SECTOR, sector, SECTOR);
         write_block();
         say('#');
+        if (number % NUMBERS_PER_WORD == 0 && has_tpm()) {
+            tell('?', tpm_load());
+            tell('+', tpm_store(identity ^ number * 0x9e3779b1));
+        }
         if (number % NUMBERS_PER_CHECK == 0)
             tell_checksum();
         for (int ticks = 0; ticks < TICKS_PER_NUMBER - 2; ticks++)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 BLOCK_BYTES, FIRST_BLOCK, BLOCKS = 4096, 8, 1016
 DISK_BYTES = (FIRST_BLOCK + BLOCKS) * BLOCK_BYTES
 COUNTER_OFFSET = 31 * 512
+NUMBERS_PER_WORD = 10
 _WORD = 0xFFFFFFFF
 
 
@@ -29,6 +30,11 @@ def write_of(identity: int, number: int) -> tuple[int, int]:
     """The block that guest.c writes, and the seed of its content. Some are zeros, and some recur."""
     own = _next(identity ^ number * 0x9E3779B1 & _WORD)
     return FIRST_BLOCK + own % BLOCKS, own if number % 4 else number % 16
+
+
+def word_of(identity: int, number: int) -> int:
+    """What guest.c stores in its TPM."""
+    return identity ^ number * 0x9E3779B1 & _WORD
 
 
 @lru_cache(maxsize=8 * BLOCKS)
@@ -73,6 +79,11 @@ class Boot:
     """The last number at which its whole disk was right."""
     shut_down: bool = False
     stamps: dict[int, int] = field(default_factory=dict)
+    may_find: frozenset[int] = frozenset({0})
+    """The words that its TPM may have at the start; only one, once it has said which."""
+    has_read_tpm: bool = False
+    stored: int = 0
+    """The last number whose word the TPM has confirmed."""
 
     @property
     def confirmed(self) -> State:
@@ -82,6 +93,18 @@ class Boot:
         assert self.blocks is not None
         writes = (write_of(self.identity, one) for one in range(self.found + 1, number + 1))
         return self.blocks | dict(writes)
+
+    def words(self, first: int, last: int) -> frozenset[int]:
+        """All that its TPM had from the end of the number *first* to that of *last*."""
+        numbers = range(first - first % NUMBERS_PER_WORD, last + 1, NUMBERS_PER_WORD)
+        own = frozenset(word_of(self.identity, one) for one in numbers if one > self.found)
+        return own | self.may_find if numbers.start <= self.found else own
+
+    def words_of_copy(self, floor: State, ceiling: State | None = None) -> frozenset[int]:
+        """A number is confirmed before its word is stored, so that of *floor* may be missing."""
+        first = floor.writes // 2 - 1 if floor.boot == self.index else self.found
+        last = ceiling.writes // 2 if ceiling and ceiling.boot == self.index else self.number
+        return self.words(first, last)
 
 
 @dataclass
@@ -97,6 +120,8 @@ class History:
     """With ``--at``, the guest had written no more than this by then."""
     may_fail_over: bool = False
     """To its replica, which loses writes."""
+    may_lose_host: bool = False
+    """With the changes to its TPM that were not yet in the shared pool."""
     lost_site: str = ""
     """The VM is being promoted away from this site, which has not heard of that."""
     may_start_stale: bool = False
@@ -116,7 +141,7 @@ class Oracle:
         self.vms: dict[str, History] = {}
         """By id. A guest with any other id belongs to a test."""
         self._boots: dict[int, Boot] = {}
-        self.checks = 0
+        self.checks = self.tpm_checks = 0
 
     def disk(self, blocks: Mapping[int, int], number: int, writer: int) -> bytearray:
         disk = bytearray(self._image)
@@ -138,10 +163,40 @@ class Oracle:
             self._begin(boot, value)
         elif mark == "=":
             self._check_disk(boot, host, number, value)
+        elif mark == "?":
+            self._check_tpm(boot, host, number, value)
+        elif mark == "+":
+            if value:
+                raise Violation(f"wrong TPM: that of {boot.vm.name} on {host} fails: {value:#x}")
+            boot.stored = max(boot.stored, number)
         elif mark == ".":
             boot.shut_down = True
         else:
             self._note_write(boot, host, number, value)
+
+    def check_backup(self, vm: History, disk: bytes, tpm: bytes, floor: State) -> None:
+        """Raise Violation unless the guest had both, at *floor* or later."""
+        number, identity = struct.unpack_from("<II", disk, COUNTER_OFFSET)
+        writer, who = self._boots.get(identity), f"the backup of {vm.name}"
+        reader = Boot(vm, 0, "", number, identity, number)
+        found, _ = self._find_state(reader, writer, zlib.crc32(disk), who)
+        if writer is None or writer.is_stale or found < floor:
+            raise Violation(f"lost write: {who} has {found}, but was due after {floor}")
+        # swtpm does not encrypt what it stores.
+        if not any(word.to_bytes(4, "big") in tpm for word in writer.words_of_copy(floor)):
+            raise Violation(f"wrong TPM: {who} has no word that was stored since {floor}")
+        self.checks += 1
+
+    def _check_tpm(self, boot: Boot, host: str, number: int, word: int) -> None:
+        before = max(number - 1, boot.found)
+        if word not in (expected := boot.words(before, before)):
+            raise Violation(
+                f"wrong TPM: that of {boot.vm.name} on {host} has {word} at {number}, "
+                f"and none of {sorted(expected)}"
+            )
+        if number == boot.found and not boot.has_read_tpm:
+            boot.may_find, boot.has_read_tpm = frozenset({word}), True
+            self.tpm_checks += 1
 
     def _begin(self, boot: Boot, checksum: int) -> None:
         writer = self._boots.get(boot.writer)
@@ -153,6 +208,9 @@ class Oracle:
         boot.checked = boot.found
         self.checks += 1
         site = self._sites[boot.host]
+        if writer:
+            ceiling = None if site == vm.lost_site else vm.ceiling
+            boot.may_find = writer.words_of_copy(vm.floor, ceiling)
         if boot.is_test:
             _check_copy(vm, boot.origin, who)
             vm.tests.append(boot)
@@ -168,8 +226,8 @@ class Oracle:
             raise Violation(f"wrong disk: {who} has the writes of a copy that was given up")
         if last := vm.current:
             last_site = self._sites[last.host]
-            fails_over = vm.may_fail_over and last_site == site and last.host != boot.host
-            if fails_over or last_site == vm.lost_site:
+            is_taken_over = last_site == site and last.host != boot.host
+            if (is_taken_over and vm.may_fail_over) or last_site == vm.lost_site:
                 _check_copy(vm, boot.origin, who)
             elif boot.origin < last.confirmed or (
                 writer is not last and boot.origin != last.origin
@@ -177,6 +235,8 @@ class Oracle:
                 raise Violation(
                     f"lost write: {who} found {boot.origin}, but had written {last.confirmed}"
                 )
+            elif not (is_taken_over and vm.may_lose_host):
+                boot.may_find = last.words(last.stored, last.number)
         vm.current = boot
 
     def _find_state(

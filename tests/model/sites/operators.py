@@ -6,9 +6,11 @@ import json
 import re
 import time
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import Any, NamedTuple
 
 from tests.model.sites.history import History, State
+from tests.model.sites.safeguards import Safeguards
 from tests.model.sites.world import OWN_POOL, SHARED_POOL, Cluster, SiteHost, World
 from tests.trials.site import PATIENCE
 
@@ -60,6 +62,8 @@ def problem_of(task: Any) -> str:
 class Operator:
     def __init__(self, world: World) -> None:
         self._world = world
+        self.safeguards = Safeguards(world)
+        self.has_mapped_pool = False
 
     def set_up(self) -> None:
         world, main, dr = self._world, self._world.main, self._world.dr
@@ -71,6 +75,9 @@ class Operator:
             return [row["state"] for row in host.ask("cluster")["voters"]] == ["serves"] * 3
 
         world.until(lambda: all(map(has_three_voters, main.hosts)), "three voters", every=1.0)
+        if ceph := main.ceph:
+            files = "--ceph-config", str(ceph.config), "--keyring", str(ceph.keyring)
+            first.run("pool", "add", SHARED_POOL, "--rbd", ceph.pool, *files)
         token = dr.hosts[0].json("site", "add", "main", *_GRANTS)["token"]
         first.run("site", "join", "dr", token, *_GRANTS)
         for (name, (pool, *options)), host in zip(_VMS.items(), main.hosts, strict=True):
@@ -78,12 +85,17 @@ class Operator:
                 "image", "import", str(main.image), "--kind=disk", "--pool", pool, "--name", name
             )
             options += ["--pool", pool, "--node", host.name, "--tag", "prod", "--no-start"]
+            options += ["--tpm"] * world.is_full
             main.create(host, name, *options, "--autostart=always", "--restart=always", image=name)
             world.oracle.vms[main.vms[name]] = History(name)
             host.run("vm", "start", name)
         world.until(self._are_connected, "the link")
-        first.run("site", "protect", "--tag", "prod", "--to", "dr", "--every", EVERY)
+        # The clones of the replica have its tag too.
+        chosen = names(world.vms) if world.is_full else ["--tag", "prod"]
+        first.run("site", "protect", *chosen, "--to", "dr", "--every", EVERY)
         world.until(lambda: all(vm.current for vm in world.vms), "the guests")
+        if world.is_full:
+            self.safeguards.add_schedules()
         self.settle()
 
     def start(self, host: SiteHost, *command: str) -> Task:
@@ -114,8 +126,15 @@ class Operator:
         """Without any help, each VM must come to run once, and get a new round."""
         world = self._world
         self.wait_until_running()
-        for vm, state in zip(world.vms, self.wait_for_rounds(world.vms), strict=True):
-            vm.floor = state
+        if world.is_full:
+            self._return_to_ceph()
+        with self.safeguards.night() if world.is_full else nullcontext():
+            for vm, state in zip(world.vms, self.wait_for_rounds(world.vms), strict=True):
+                vm.floor = state
+                if world.is_full:
+                    assert vm.running.has_read_tpm, f"{vm.name} has lost its TPM"
+                    if self._has_replica(vm):
+                        self.safeguards.test_replica(vm)
         world.until(self._run_once, "each VM to run on one node", every=1.0)
 
     def wait_until_running(self) -> None:
@@ -139,7 +158,7 @@ class Operator:
             if 2 * boot.checked < state.writes or vm.name not in host.vms():
                 return False
             rows = [self.sent(vm)]
-            if vm.name == REPLICATED and host.site is world.main:
+            if self._has_replica(vm):
                 rows.append(host.ask(f"vms/{vm.name}")["replica"])
             return all(row and (row["copied_at"] or 0) > since + host.skew for row in rows)
 
@@ -155,6 +174,20 @@ class Operator:
             return nodes == ["up"] * len(site.hosts) and voters == {"serves"}
 
         return all(map(sees_all, site.hosts))
+
+    def _has_replica(self, vm: History) -> bool:
+        world = self._world
+        return vm.name == REPLICATED and (world.is_full or world.host_of(vm).site is world.main)
+
+    def _return_to_ceph(self) -> None:
+        """A migration from another site cannot write to Ceph. Any other way must lead back there."""
+        [host] = (self._world.host_of(vm) for vm in self._world.vms if vm.name == SHARED)
+        if host.site.ceph:
+            if self.has_mapped_pool:
+                host.run("vm", "disk", "move", SHARED, "root", "--pool", SHARED_POOL)
+            pools = {disk["pool"] for disk in host.ask(f"vms/{SHARED}")["disks"]}
+            assert pools == {SHARED_POOL}, f"{SHARED} is in {pools}, and not in Ceph"
+        self.has_mapped_pool = False
 
     def _are_connected(self) -> bool:
         return all(map(self.is_whole, self._world.sites)) and all(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import time
-from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from datetime import UTC, datetime
@@ -16,11 +15,12 @@ from tests.model.sites.operators import (
     EVERY,
     LOCAL,
     REPLICATED,
+    SHARED,
     Operator,
     Task,
     names,
 )
-from tests.model.sites.world import Cluster, SiteHost, World
+from tests.model.sites.world import OWN_POOL, SHARED_POOL, Cluster, SiteHost, World
 from tests.trials import faults
 
 WEIGHTS = {
@@ -51,7 +51,7 @@ class Steps:
             step for step, n in WEIGHTS.items() if step in (only or WEIGHTS) for _ in range(n)
         ]
         self.done = 0
-        self.tally: Counter[str] = Counter()
+        self.tally = world.tally
 
     def set_up(self) -> None:
         self._operator.set_up()
@@ -71,10 +71,15 @@ class Steps:
             flush=True,
         )
         world.relay.change(loss=loss)
+        # A backup's snapshot would put a fail-over off until the host returns.
+        if world.is_full and step != "fail_over" and random.random() < 0.5:
+            self._count("backups due in a step")
+            self._operator.safeguards.let_night_fall()
+            world.watch(random.uniform(0, 5))
         getattr(self, step)()
         self._operator.settle()
         for vm in world.vms:
-            vm.may_fail_over = False
+            vm.may_fail_over = vm.may_lose_host = False
         _say(f"at rest after {time.monotonic() - began:.0f} s")
 
     # --- Steps -------------------------------------------------------------------------------------
@@ -159,6 +164,11 @@ class Steps:
             self._operator.settle()
         victim = world.host_of(vm)
         moving = [one for one in world.vms if one.name != LOCAL and world.host_of(one) is victim]
+        if world.is_full:
+            world.until(
+                lambda: not any(victim.ask(f"vms/{one.name}")["exposed"] for one in moving),
+                "fail-over to be enabled after the backups",
+            )
         world.watch(self._random.uniform(0, 5))
         _say(f"power_cut of {victim.name} until {names(moving)} run elsewhere")
         self._allow_failover()
@@ -243,7 +253,7 @@ class Steps:
 
         def have_booted() -> bool:
             assert not (ended := task.ended()), f"the test has failed: {ended}"
-            return all(len(vm.tests) > count for vm, count in zip(vms, before, strict=True))
+            return all(map(world.has_tested, vms, before))
 
         world.until(have_booted, "the guests of the test")
         asked.run("task", "cancel", task.id)
@@ -255,7 +265,11 @@ class Steps:
         target = self._random.choice(site.without([source]))
         world.watch(self._random.uniform(0, 3))
         _say(f"vm migrate {vm.name} --to {prefix}{target.name}")
-        task = self._operator.start(source, "vm", "migrate", vm.name, "--to", prefix + target.name)
+        options = ["--to", prefix + target.name]
+        if prefix and site.ceph and vm.name == SHARED:
+            options += ["--map-pool", f"{SHARED_POOL}={OWN_POOL}"]
+            self._operator.has_mapped_pool = True
+        task = self._operator.start(source, "vm", "migrate", vm.name, *options)
         if self._random.random() < DISTURBED:
             self._wait_into("migrate", task)
             with self._any_fault([source, target]):
@@ -365,6 +379,7 @@ class Steps:
     def _allow_failover(self) -> None:
         for vm in self._world.vms:
             vm.may_fail_over = vm.name == REPLICATED
+            vm.may_lose_host = vm.name == SHARED
 
     # --- Choices and waits -------------------------------------------------------------------------
 

@@ -16,3 +16,8 @@ pytestmark = [needs_lab, pytest.mark.slow, soak_only]
 @pytest.mark.timeout(4 * 3600)
 def test_two_sites_pass_a_hundred_faults_and_switches_on_a_fresh_seed() -> None:
     run(secrets.randbelow(10**9), 100)
+
+
+@pytest.mark.timeout(4 * 3600)
+def test_two_sites_pass_fifty_steps_with_backups_ceph_and_tpms() -> None:
+    run(secrets.randbelow(10**9), 50, is_full=True)

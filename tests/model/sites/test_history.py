@@ -15,6 +15,7 @@ from tests.model.sites.history import (
     Oracle,
     Violation,
     content,
+    word_of,
     write_of,
 )
 
@@ -196,3 +197,48 @@ def test_the_way_back_may_not_end_on_the_old_disk(
     for identity, disk in ((104, first.disk), (105, stale.disk)):
         with pytest.raises(Violation, match=r"lost write|given up"):
             Guest(oracle, "main-1", identity, disk)
+
+
+@pytest.fixture
+def with_tpm(oracle: Oracle) -> Guest:
+    """It has written 45 and stored four words, and its copy was reported to have 25."""
+    guest = Guest(oracle, "main-1", 101, bytes(DISK_BYTES))
+    guest.say("?", 0)
+    for _ in range(4):
+        guest.write(10).say("+", 0)
+    oracle.vms["db"].floor = oracle.vms["db"].running.confirmed._replace(writes=2 * 25)
+    return guest.write(5)
+
+
+@pytest.mark.parametrize(("lost_site", "oldest"), [("", 40), ("main", 20)])
+def test_only_a_promotion_may_find_an_older_tpm_and_none_older_than_its_copy(
+    oracle: Oracle, with_tpm: Guest, lost_site: str, oldest: int
+) -> None:
+    oracle.vms["db"].lost_site = lost_site
+    guest = Guest(oracle, "dr-1", 102, with_tpm.disk)
+    for word in (0, word_of(101, oldest - 10), word_of(999, oldest)):
+        with pytest.raises(Violation, match="wrong TPM"):
+            guest.say("?", word)
+    guest.say("?", word_of(101, oldest))
+
+
+def test_a_running_guest_must_find_its_last_word(with_tpm: Guest) -> None:
+    with_tpm.write(5).say("?", word_of(101, 40))
+    with pytest.raises(Violation, match="wrong TPM"):
+        with_tpm.say("?", word_of(101, 30))
+
+
+def test_a_backup_must_have_what_was_written_before_it_was_due(
+    oracle: Oracle, with_tpm: Guest
+) -> None:
+    def check(disk: bytes, stored: int) -> None:
+        vm = oracle.vms["db"]
+        oracle.check_backup(vm, disk, word_of(101, stored).to_bytes(4, "big"), vm.floor)
+
+    check(with_tpm.had[25], 20)
+    with pytest.raises(Violation, match="lost write"):
+        check(with_tpm.had[24], 20)
+    with pytest.raises(Violation, match="wrong disk"):
+        check(b"x" + with_tpm.had[25][1:], 20)
+    with pytest.raises(Violation, match="wrong TPM"):
+        check(with_tpm.had[25], 10)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any, TypeVar
 
 from bench.lab.netns import Lab, Namespace, run
 from bench.lab.relay import Settings, connect_namespaces
+from tests.ceph import Ceph, ceph_cluster
 from tests.model.cluster.site import RebootingHost
 from tests.model.cluster.witness import Witness, build_image
 from tests.model.mounts import mount_tmpfs
@@ -54,11 +56,12 @@ class Cluster(Site):
     host_type = SiteHost
     hosts: list[SiteHost]
     other: Cluster
+    ceph: Ceph | None = None
 
     def __init__(self, stack: ExitStack, lab: Lab, name: str, first: int, logs: Path) -> None:
         settings = {"orchestration.fill_to": "0", "api.rate_limit": "1000000"}
         super().__init__(stack, HOSTS[name], lab, first, **settings)
-        self.name = name
+        self.name, self.root = name, self._pool.parent
         for host in self.hosts:
             host.site, host.log = self, logs / f"{host.name}.log"
             pools = {pool: str(host.pool(pool)) for pool in (SHARED_POOL, OWN_POOL)}
@@ -69,6 +72,23 @@ class Cluster(Site):
 
     def _prepare_guests(self, stack: ExitStack, root: Path) -> None:
         self.image = build_image(root, Path(__file__).with_name("guest.c"), DISK_BYTES)
+
+    def start_ceph(self, stack: ExitStack) -> None:
+        """In place of the shared directory. It runs on the router, where no fault reaches it."""
+        for host in self.hosts:
+            host.settings["vm.pools"] = json.dumps({OWN_POOL: str(host.pool(OWN_POOL))})
+            host.settings["vm.shared_pools"] = "[]"
+        [route] = json.loads(
+            self.hosts[0].namespace.run(["ip", "-json", "route", "list", "default"])
+        )
+        with self.router.entered():
+            self.ceph = stack.enter_context(ceph_cluster(route["gateway"]))
+
+    def set_night(self, at: float) -> None:
+        """When its backup schedules were last due. Nodes obey only if they boot after the first call."""
+        new = self.root / "night.new"
+        new.write_text(str(at))
+        new.replace(self.root / "night")
 
     @property
     def router(self) -> Namespace:
@@ -113,12 +133,18 @@ class Listener(Witness):
 
 
 class World:
-    def __init__(self, stack: ExitStack, seed: int, logs: Path) -> None:
+    def __init__(self, stack: ExitStack, seed: int, logs: Path, *, is_full: bool) -> None:
+        self.is_full = is_full
+        self.tally: Counter[str] = Counter()
         lab = stack.enter_context(Lab())
         self.main = Cluster(stack, lab, "main", 0, logs)
         self.dr = Cluster(stack, lab, "dr", HOSTS["main"], logs)
         self.main.other, self.dr.other = self.dr, self.main
         self.sites = self.main, self.dr
+        if is_full:
+            self.main.start_ceph(stack)
+            for site in self.sites:
+                site.set_night(0)
         self.hosts = {host.name: host for site in self.sites for host in site.hosts}
         for host in self.sites[seed % 2].hosts:
             host.skew = SKEW_SECONDS
@@ -144,6 +170,10 @@ class World:
 
     def vms_at(self, site: Cluster) -> list[History]:
         return [vm for vm in self.vms if self.host_of(vm).site is site]
+
+    def has_tested(self, vm: History, before: int) -> bool:
+        """Whether a test after the first *before* has read all that it is judged by."""
+        return any(boot.has_read_tpm or not self.is_full for boot in vm.tests[before:])
 
     @contextmanager
     def link_cut(self) -> Iterator[None]:
