@@ -146,7 +146,7 @@ class BackupCreation:
 
     async def _check_still_owned(self, vm: Vm, snapshot: str) -> None:
         """Raise VmError if another node may have merged into the snapshot while it was read."""
-        self._fence.deadline(vm.id, vm.name)
+        await self._fence.confirm_lease(vm.id, vm.name)
         await self._fence.confirm_owner(vm.id)
         now = self._inventory.vms.get(vm.id)
         if now is None or all(one.name != snapshot for one in now.snapshots):

@@ -47,6 +47,20 @@ class Fence:
                 await self.wait_settled(id)
             self.deadline(id, name)
 
+    async def deadline_for_start(self, id: str, name: str) -> float | None:
+        """Like :meth:`deadline`, but wait for a claim that is under way, which must succeed."""
+        try:
+            return self.deadline(id, name)
+        except VmUnavailableError:
+            if (leases := self._hook.loaded) is None or leases.doubt(id):
+                raise
+            with trio.move_on_after(SETTLE_SECONDS):
+                await self.wait_settled(id)
+            # A VM that was given up to another node meanwhile has no deadline either.
+            if (deadline := self.deadline(id, name)) is None:
+                raise
+            return deadline
+
     def check_volumes_ours(self, vm: Vm) -> float | None:
         """Like :meth:`deadline`, but only if the node that takes *vm* over uses the same volumes."""
         if vm.on_node_loss != "restart" or vm.replicate_seconds:

@@ -264,7 +264,7 @@ class VmPower:
             incoming=incoming,
             paused=paused,
             disks_only=disks_only,
-            deadline=self._fence.deadline(vm.id, vm.name),
+            deadline=await self._fence.deadline_for_start(vm.id, vm.name),
         )
 
     async def _wait_for_qemu_start(self, vm: Vm, guest: Guest) -> None:

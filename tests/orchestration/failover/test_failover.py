@@ -27,12 +27,12 @@ from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.fence.keys import SPEC_PREFIX
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.locks import locked_volume
-from novacron.orchestration.requests import DeleteVm, EditVm
+from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, StopVm
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.storage import pool_identity
 from novacron.vm.storage.volumes import directory_of
 from tests.orchestration.projects.shop import edit_project, new_vm, refused
-from tests.orchestration.qemu_host import FEATURES, Host, create, disk_path, state, until
+from tests.orchestration.qemu_host import FEATURES, Host, create, disk_path, do, state, until
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.sharing import NEEDS_WHOLE_STATE, following, state_of
 from tests.orchestration.twins import Switchboard
@@ -314,18 +314,49 @@ async def test_a_round_to_another_site_waits_for_a_claim_that_is_under_way(
     new_data_directory, tmp_path, etcd
 ):
     async with sharing(new_data_directory, tmp_path, etcd) as (nodes, _):
-        parts, marked = nodes[0].parts, trio.Event()
-        [guest], mark = parts.power.guests.values(), parts.fence.mark_for_failover
-
-        async def note_mark(id):
-            await mark(id)
-            marked.set()
-
-        parts.fence.mark_for_failover = note_mark
-        await parts.fence.engine.release_vm(guest.id, guest.name)
-        await marked.wait()
+        parts = nodes[0].parts
+        [guest] = parts.power.guests.values()
+        await claim_again(parts, guest)
         await Fence(parts.context.hooks).confirm_lease(guest.id, guest.name)
         assert parts.fence.deadline(guest.id, guest.name)
+
+
+async def claim_again(parts, vm):
+    """Return in the middle of the claim that follows each task."""
+    marked, mark = trio.Event(), parts.fence.mark_for_failover
+
+    async def note_mark(id):
+        await mark(id)
+        marked.set()
+
+    parts.fence.mark_for_failover = note_mark
+    await parts.fence.engine.release_vm(vm.id, vm.name)
+    await marked.wait()
+
+
+@pytest.mark.slow
+async def test_a_start_waits_for_a_claim_that_is_under_way(new_data_directory, tmp_path, etcd):
+    async with sharing(new_data_directory, tmp_path, etcd) as ((node, *_), _):
+        parts, start_qemu = node.parts, node.parts.power._start_qemu
+
+        async def start_in_claim(vm, **options):
+            await claim_again(parts, vm)
+            return await start_qemu(vm, **options)
+
+        await do(parts, parts.commands.stop, StopVm(vm="web", force=True))
+        parts.power._start_qemu = start_in_claim
+        await do(parts, parts.commands.start, OfVm(vm="web"))
+        assert node.runs()
+
+
+@pytest.mark.slow
+async def test_a_backup_waits_for_a_claim_that_is_under_way(new_data_directory, tmp_path, etcd):
+    async with sharing(new_data_directory, tmp_path, etcd) as ((node, *_), _):
+        parts, vm = node.parts, node.parts.inventory.find_vm("web")
+        await claim_again(parts, vm)
+        # It gets as far as to look for its snapshot.
+        with pytest.raises(VmConflictError, match="cannot back up web"):
+            await parts.backups.creation._check_still_owned(vm, "missing")
 
 
 async def test_a_node_that_restarts_without_a_quorum_shows_a_vm_as_paused_only_once_it_is(
