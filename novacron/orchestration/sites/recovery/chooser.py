@@ -96,9 +96,12 @@ class CopyChooser:
         candidates = {one.vm_id: Candidate(one.vm_id, one.name, one.tags) for one in copies}
         for id in offered:
             candidates[id] = Candidate(id, catalog[id].name, tuple(catalog[id].spec["tags"]))
-        # Any copy selects its VM, or one site's tags could hide what another has sent.
+        # Any current copy selects its VM, or one site's tags could hide what another has sent.
+        # The name of one that has ended may be another VM's by now.
         others = (
-            Candidate(one.vm_id, one.name, one.tags) for one in held if one.vm_id not in offered
+            Candidate(one.vm_id, one.name, one.tags)
+            for one in held
+            if one.vm_id not in offered and (one.ended_at is None or one.ended_at > at)
         )
         selected = select_with_namesakes(
             request, [*others, *candidates.values()], "copy", self._names()

@@ -64,14 +64,21 @@ def left_out(copy: Copy, state: Literal["skipped", "failed"], why: str) -> Outco
 def newest_of_each_vm(copies: Sequence[Copy], at: float) -> list[Copy]:
     """Return for each VM the copy with the latest round up to *at*.
 
-    Only while several sites claim to run the VM does the generation decide. It is that of the last
-    offer, and so says nothing of an earlier round, or of a VM that has just come back.
+    The generation decides first, because a site may send rounds until it hears of a promotion. But
+    it is that of the last offer, and so says nothing of an earlier round, or of a VM that has come
+    back and has had no round since.
     """
-    ended = {copy.vm_id for copy in copies if copy.ended_at is not None}
+    ended = {
+        copy.vm_id: copy.generation
+        for copy in sorted(copies, key=lambda copy: copy.generation)
+        if copy.ended_at is not None
+    }
 
     def rank(copy: Copy) -> tuple[bool, int, float, int]:
         has_round = copy.oldest_at is not None and copy.oldest_at <= at
-        claim = copy.generation if at == inf and copy.vm_id not in ended else 0
+        # A generation is the time at which it began, in ms.
+        is_current = ended.get(copy.vm_id, 0) < copy.generation <= (copy.latest_at or 0.0) * 1000
+        claim = copy.generation if at == inf and (is_current or copy.vm_id not in ended) else 0
         return has_round, claim, min(at, copy.latest_at or 0.0), copy.generation
 
     return [*{copy.vm_id: copy for copy in sorted(copies, key=rank)}.values()]

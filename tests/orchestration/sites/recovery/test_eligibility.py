@@ -71,13 +71,22 @@ def test_the_copy_from_the_latest_site_counts_once_it_has_a_round():
 
 
 def test_the_offer_of_a_vm_that_has_come_back_does_not_make_its_old_rounds_the_latest():
-    back = copy("aaaa", generation=9)
+    back = copy("aaaa", generation=45_000)
     stay = copy("aaaa", first=30, last=40, pairing="dr", generation=5)
     ended = stay.model_copy(update={"ended_at": 45})
     assert newest_of_each_vm([back, ended], inf) == [ended]
     assert newest_of_each_vm([back, stay], 42) == [stay]
     # Both send, as after a promotion of which one has not heard.
     assert newest_of_each_vm([back, stay], inf) == [back]
+
+
+def test_rounds_from_a_site_that_had_not_heard_of_a_promotion_do_not_win():
+    abandoned = copy("aaaa", last=44, ended_at=45)
+    promoted = copy("aaaa", first=30, last=40, pairing="dr", generation=28_000)
+    assert newest_of_each_vm([abandoned, promoted], inf) == [promoted]
+    # The first site is lost and never ends its copy, and the second deletes the VM.
+    deleted = promoted.model_copy(update={"ended_at": 45})
+    assert newest_of_each_vm([copy("aaaa", generation=5), deleted], inf) == [deleted]
 
 
 def test_what_this_site_knows_of_a_vm_speaks_against_its_copy():
