@@ -18,7 +18,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes import restarts
-from novacron.orchestration.nodes.forwarder import PeerUnansweredError
+from novacron.orchestration.nodes.forwarder import TIMEOUT_SECONDS, PeerUnansweredError
 from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
 from novacron.orchestration.nodes.wiring import NodeServices
@@ -295,8 +295,8 @@ class Rebalancer:
             )
             return cast("responses.Task", response)
 
-        # The restart may begin at the end of a poll.
-        seconds = LONG_POLL_SECONDS + restarts.RESTART_SECONDS
+        # A silent node is noticed only when its poll has timed out.
+        seconds = LONG_POLL_SECONDS + TIMEOUT_SECONDS + restarts.RESTART_SECONDS
         return await follow_task(
             watch,
             lambda view: view["state"] in ENDED,

@@ -189,6 +189,10 @@ async def meet(uses, holder, newcomers, verdict, patch):
     if holder == "replica":
         await next_round(uses.here)
     stall = Stall(*uses.step_of(holder), patch)
+    def count_tasks():
+        """Without those that an earlier newcomer may add late."""
+        return sum(not task.kind.endswith(".prepare") for task in uses.here.tasks.list())
+
     async with trio.open_nursery() as nursery:
         if holder == "replica":
             await hurry(uses.here)
@@ -200,10 +204,10 @@ async def meet(uses, holder, newcomers, verdict, patch):
             assert not stall.was_cancelled
         if verdict == "waits":
             for use in newcomers:
-                queued = len(uses.here.tasks.list())
+                queued = count_tasks()
                 nursery.start_soon(run, use, use)
                 if use not in ("replica", "round"):  # These may wait without a task.
-                    await until(lambda n=queued: len(uses.here.tasks.list()) > n, f"a {use} task")
+                    await until(lambda n=queued: count_tasks() > n, f"a {use} task")
             await trio.sleep(1)
             assert results == {}
         else:

@@ -37,8 +37,11 @@ async def copy_in_every_way(sites, vm):
         nursery.start_soon(back_up, parts, "web")
         nursery.start_soon(sites.round, sites.main, vm)
     await until(lambda: (state(parts, "web")["replica"]["copied_at"] or 0) > began, "a replica")
+    in_backup = last_write(await restored(parts, "web"))
+    store = sites.main_2.parts.replication.replica_store
+    await until(lambda: len(store.rounds()) == 1, "the removal of the restored VM's replica")
     return (
-        last_write(await restored(parts, "web")),
+        in_backup,
         await sites.last_write(sites.dr_2, vm),
         last_write(await replica(sites.main_2.parts)),
     )
