@@ -189,6 +189,7 @@ async def meet(uses, holder, newcomers, verdict, patch):
     if holder == "replica":
         await next_round(uses.here)
     stall = Stall(*uses.step_of(holder), patch)
+
     def count_tasks():
         """Without those that an earlier newcomer may add late."""
         return sum(not task.kind.endswith(".prepare") for task in uses.here.tasks.list())
