@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Access, Services
 
+MAX_LISTED_VMS: Final = 100
+"""A record whose details are too large loses all of them."""
 _WITH_SETTINGS: Final = ("project.create", "project.edit")
 """The actions whose values are recorded. Others may have secrets, as in a kernel's command line."""
 _ID_HELD_FIRST: Final = {
@@ -39,7 +41,8 @@ def note_request(caller: Caller, action: str, access: Access, request: BaseModel
         if not kind or not (value := getattr(request, field, None)):
             continue
         if field == "vms":
-            facts.setdefault("vms", [as_name(one) for one in value])
+            facts.setdefault("vms", [as_name(one) for one in value[:MAX_LISTED_VMS]])
+            facts["vm_count"] = len(value)
         elif kind in ("new", "name", "vm", "own-image"):
             if kind == "new" or field in ("network", "schedule") or not _looks_like_id(value):
                 facts.setdefault("name", as_name(value))
@@ -73,7 +76,9 @@ def note_response(
         return
     facts["task"], kind, subject = task["id"], task["kind"], task["subject"]
     # Until an archive or a backup is read, its task may have a label in place of a name.
-    is_named = " " not in subject and (action == "vm.recover" or not _looks_like_id(subject))
+    is_new = short_name(subject) != short_name(facts.get("backup", subject))
+    is_certain = action == "vm.recover" or is_new or not _looks_like_id(subject)
+    is_named = " " not in subject and is_certain
     if is_named and action in ("vm.recover", "backup.restore", "image.import"):
         facts["name"] = subject
     if (fact := _ID_HELD_FIRST.get(kind)) and services.orchestration is not None:

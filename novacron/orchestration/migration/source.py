@@ -20,6 +20,7 @@ from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
 from novacron.orchestration.catalog.pool_records import read_pool_records
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import images_of
 from novacron.orchestration.host.power import check_not_handed_over
@@ -55,9 +56,7 @@ from novacron.orchestration.migration.routes import (
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.peers import Node
 from novacron.orchestration.spec_versions import check_spec_supported
-from novacron.orchestration.storage.temporary_snapshots import check_not_being_read
 from novacron.orchestration.storage.wiring import StorageServices
-from novacron.orchestration.vms.overlays import wait_for_round_tasks
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task, TaskContext
@@ -108,6 +107,7 @@ class MigrationSource:
         self._hypervisor = host.hypervisor
         self._power = host.power
         self._tasks = host.tasks
+        self._claims = host.power.claims
         self._releases = host.admission.releases
         self._provisioner = provisioner
         self._restores = storage.restores
@@ -115,7 +115,6 @@ class MigrationSource:
         self.bitmaps = BitmapTransfer(host, context.peers)
         self._copies = DiskCopies(host.pools)
         self._history = history
-        self._snapshots = storage.temporary_snapshots
         self._node_name = context.own.name
         self._storage = SharedStorage(host.pools, context.peers, storage.sharing)
         self.routes = Routes(ClusterRoute(context.peers, self._storage, history, self.bitmaps))
@@ -179,10 +178,10 @@ class MigrationSource:
                 f"{vm.name} cannot migrate to {node.name}", why=why, remedy=exc.remedy
             ) from exc
 
-    async def plan(self, params: MigrateVm) -> int:
+    async def plan(self, params: MigrateVm, use: Use = Use.MOVE) -> int:
         """Return the bytes that the destination would store, or raise its refusal of the VM."""
         route = self.routes.to(None)
-        _, node, offer = await self._offer_for_request(route, params)
+        _, node, offer = await self._offer_for_request(route, params, use)
         response = await _send_offer(route, node, offer, dry_run=True)
         return bytes_to_store(offer, response, node.name)
 
@@ -191,29 +190,32 @@ class MigrationSource:
     ) -> responses.MovePlan:
         """Check whether a migration is possible, and estimate its size and duration."""
         route = self.routes.to(site)
-        vm, node, offer = await self._offer_for_request(route, params)
+        vm, node, offer = await self._offer_for_request(route, params, Use.MOVE)
         guest = self._power.guests.get(vm.id) if offer.running else None
         past = self._copies.past(node.id)
         return await dry_run(
             route, self._hypervisor, self._pools, params, node, offer, guest, past, patient=patient
         )
 
-    async def estimate_load(self, params: MigrateVm) -> MigrationLoad:
+    async def estimate_load(self, params: MigrateVm, use: Use) -> MigrationLoad:
         """Return the bytes that a migration would send."""
         route = self.routes.to(None)
-        vm, node, offer = await self._offer_for_request(route, params)
+        vm, node, offer = await self._offer_for_request(route, params, use)
         response = await _send_offer(route, node, offer, dry_run=True, report=True)
         guest = self._power.guests.get(vm.id)
         return await estimate_load(self._hypervisor, self._pools, node, offer, response, guest)
 
-    async def _offer_for_request(self, route: Route, params: MigrateVm) -> tuple[Vm, Node, Offer]:
+    async def _offer_for_request(
+        self, route: Route, params: MigrateVm, use: Use
+    ) -> tuple[Vm, Node, Offer]:
         """Return the VM, the destination node and the offer for a migration request."""
         retries = OFFER_RETRIES
         while True:
             vm = await self.find_steady_vm(params.vm)
             node = await route.find_node(params.to)
             try:
-                return vm, node, await self.build_offer(route, vm, node, offline=params.offline)
+                offer = await self._describe_vm(route, vm, node, use, offline=params.offline)
+                return vm, node, await route.complete(offer, node)
             except (VmError, OSError):
                 # A task that began meanwhile may have merged the files that were being read.
                 if not retries or self._inventory.vms.get(vm.id, vm) is vm:
@@ -222,13 +224,15 @@ class MigrationSource:
 
     async def find_steady_vm(self, reference: str) -> Vm:
         """Wait out the tasks of a site's round or a backup, which freeze the guest and merge files."""
-        await wait_for_round_tasks(self._tasks, id := self._inventory.find_vm(reference).id)
+        await self._claims.wait_turn(Use.MOVE, id := self._inventory.find_vm(reference).id)
         return self._inventory.find_vm(id)
 
     async def build_offer(self, route: Route, vm: Vm, node: Node, *, offline: bool) -> Offer:
         return await route.complete(await self._describe_vm(route, vm, node, offline=offline), node)
 
-    async def _describe_vm(self, route: Route, vm: Vm, node: Node, *, offline: bool) -> Offer:
+    async def _describe_vm(
+        self, route: Route, vm: Vm, node: Node, use: Use = Use.MOVE, *, offline: bool
+    ) -> Offer:
         """Describe a VM for a migration offer. Raises VmError if it cannot leave this node."""
         check_not_handed_over(vm)
         check_arrival_recorded(vm)
@@ -256,7 +260,7 @@ class MigrationSource:
                 why="; ".join(blockers),
                 remedy=f"remove the device; for an ISO: novacron vm edit {vm.name} --eject",
             )
-        check_not_being_read(whole, f"cannot migrate {vm.name}")
+        self._claims.check(use, whole, f"cannot migrate {vm.name}")
         needed = images_of(vm) | images_of(described)
         images = tuple(image for image in known.values() if image.id in needed)
         files, above = await transfer.snapshot_files(self._pools, vm, images)
@@ -351,7 +355,7 @@ class MigrationSource:
         node, route = Node(arguments.node, arguments.node_name), self.routes.to(arguments.site)
         peers, site = route.peers, arguments.site.pairing if arguments.site else ""
         check_not_handed_over(self._inventory.find_vm(arguments.id))
-        await self._snapshots.displace_rounds(task, arguments.id)
+        await self._claims.displace(Use.MOVE, arguments.id, task)
         await self._restores.clean_up_now(task, arguments.id)
         vm = self._inventory.find_vm(arguments.id)
         began = trio.current_time()

@@ -150,7 +150,8 @@ class Reception:
         copy = await self._directory.find_or_create(pairing, offer)
 
         def accept(old: Copy | None) -> Copy:
-            rules.check_sender(old := old or copy, offer, primary)
+            old = rules.unlocked_for(old or copy, offer, primary)
+            rules.check_sender(old, offer, primary)
             stated = offer.model_dump(include=STATED)
             if abs(offset - old.clock_offset_seconds) > CLOCK_STEP_SECONDS:
                 stated["clock_offset_seconds"] = offset
@@ -164,13 +165,15 @@ class Reception:
             raise holder_lost_error(copy)
         if is_holder := copy.holder == self._own.id:
             await self._check_room(pairing, copy)
+        grant = rules.missing_grant(pairing, copy, primary)
         return Acceptance(
             holder=copy.holder,
             holder_name=copy.holder_name,
             is_holder=is_holder,
             clock=time.time(),
             shortage=self._capacity.recent_shortage(pairing.id),
-            missing_grant=rules.missing_grant(pairing, copy, primary),
+            missing_grant=grant.why,
+            lacks_grant=grant.is_fault,
         )
 
     async def _check_room(self, pairing: Pairing, copy: Copy) -> None:
