@@ -102,6 +102,19 @@ class Operator:
         started = host.json(*command, "--no-wait")
         return Task(host, started.get("tasks", [started])[0]["id"])
 
+    def start_move(self, host: SiteHost, *command: str) -> Task:
+        """A backup refuses a migration or a disk move, and the error says to wait for it."""
+
+        def attempt() -> Task | None:
+            try:
+                return self.start(host, *command)
+            except AssertionError as exc:
+                if not (self._world.is_full and "is being backed up" in str(exc)):
+                    raise
+                return None
+
+        return self._world.until(attempt, "the backup that refuses a move", every=1.0)
+
     def finish(self, task: Task) -> str:
         """Wait for its end, and return its problem."""
         return problem_of(self._world.until(task.ended, f"a task on {task.host.name}", every=0.3))
@@ -184,7 +197,9 @@ class Operator:
         [host] = (self._world.host_of(vm) for vm in self._world.vms if vm.name == SHARED)
         if host.site.ceph:
             if self.has_mapped_pool:
-                host.run("vm", "disk", "move", SHARED, "root", "--pool", SHARED_POOL)
+                move = "vm", "disk", "move", SHARED, "root", "--pool", SHARED_POOL
+                problem = self.finish(self.start_move(host, *move))
+                assert not problem, f"the move to Ceph has failed: {problem}"
             pools = {disk["pool"] for disk in host.ask(f"vms/{SHARED}")["disks"]}
             assert pools == {SHARED_POOL}, f"{SHARED} is in {pools}, and not in Ceph"
         self.has_mapped_pool = False

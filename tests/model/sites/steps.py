@@ -269,7 +269,7 @@ class Steps:
         if prefix and site.ceph and vm.name == SHARED:
             options += ["--map-pool", f"{SHARED_POOL}={OWN_POOL}"]
             self._operator.has_mapped_pool = True
-        task = self._operator.start(source, "vm", "migrate", vm.name, *options)
+        task = self._operator.start_move(source, "vm", "migrate", vm.name, *options)
         if self._random.random() < DISTURBED:
             self._wait_into("migrate", task)
             with self._any_fault([source, target]):
