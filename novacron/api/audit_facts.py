@@ -76,7 +76,7 @@ def note_response(
         return
     facts["task"], kind, subject = task["id"], task["kind"], task["subject"]
     # Until an archive or a backup is read, its task may have a label in place of a name.
-    is_new = short_name(subject) != short_name(facts.get("backup", subject))
+    is_new = short_name(subject) != short_name(str(facts.get("backup", subject)))
     is_certain = action == "vm.recover" or is_new or not _looks_like_id(subject)
     is_named = " " not in subject and is_certain
     if is_named and action in ("vm.recover", "backup.restore", "image.import"):
