@@ -116,7 +116,11 @@ def counted_twice() -> None:
     """A lost node's last report counts, with the VMs that have failed over."""
     from novacron.api.operations.node_vms import NodeVms
 
+    count = NodeVms.count
+
     def as_reported(self: Any, node: str) -> dict[str, int]:
+        if node in self._up:
+            return count(self, node)
         states = [vm["state"] for vm in self._lists[node]]
         return {"running": states.count("running"), "all": len(states)}
 
