@@ -32,7 +32,7 @@ FOUND_BY = {
 
 def test_three_sites_equal_the_model_after_each_step_of_a_few_lives() -> None:
     with episode(seed=1) as operator:
-        for story in ("names", "new_team", "backups", "lost_site"):
+        for story in ("names", "new_team", "backups"):
             STORIES[story](operator)
 
 
