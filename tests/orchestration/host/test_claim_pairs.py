@@ -192,7 +192,7 @@ async def meet(uses, holder, newcomers, verdict, patch):
 
     def count_tasks():
         """Without those that an earlier newcomer may add late."""
-        return sum(not task.kind.endswith(".prepare") for task in uses.here.tasks.list())
+        return sum(not task["kind"].endswith(".prepare") for task in uses.here.tasks.list())
 
     async with trio.open_nursery() as nursery:
         if holder == "replica":
