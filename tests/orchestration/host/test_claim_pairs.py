@@ -192,7 +192,8 @@ async def meet(uses, holder, newcomers, verdict, patch):
 
     def count_tasks():
         """Without those that an earlier newcomer may add late."""
-        return sum(not task["kind"].endswith(".prepare") for task in uses.here.tasks.list())
+        late = ("site.prepare", "backup.prepare")
+        return sum(task["kind"] not in late for task in uses.here.tasks.list())
 
     async with trio.open_nursery() as nursery:
         if holder == "replica":
