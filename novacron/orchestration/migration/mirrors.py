@@ -99,8 +99,22 @@ async def survey_offered_disks(
     found = []
     for disk in disks:
         whole = disk.id not in offer.above and (lacks_image or disk.id not in offer.stands_on)
-        found.append(await survey_copy(pools, disk, whole=whole))
+        if whole:
+            found.append(await survey_copy(pools, disk, whole=True))
+        else:
+            found.append(await _survey_overlays(pools, offer, disk))
     return tuple(found)
+
+
+async def _survey_overlays(pools: Pools, offer: Offer, disk: Disk) -> DiskSurvey:
+    """Survey a disk down to its offered backing file, so with the snapshots to be merged first."""
+    driver, names = driver_for(pools, disk.pool), [disk.file]
+    tree = await driver.list_vm_volumes(offer.machine.id) if driver.capabilities.qcow2_files else {}
+    while (below := tree.get(names[-1])) and below not in (*names, offer.above.get(disk.id)):
+        names.append(below)
+    overlays = (disk.model_copy(update={"file": name}) for name in names)
+    found = [await survey(pools, overlay, whole=False) for overlay in overlays]
+    return DiskSurvey(*map(sum, zip(*found, strict=True)))
 
 
 async def survey_copy(pools: Pools, disk: Disk, *, whole: bool) -> DiskSurvey:

@@ -28,6 +28,7 @@ from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
 from novacron.orchestration.migration.disk_copies import DiskCopies
+from novacron.orchestration.migration.displaced_snapshots import after_displacement
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load, estimate_switchover
 from novacron.orchestration.migration.files import bytes_to_store, files_to_send, send_files
 from novacron.orchestration.migration.forecast import MigrationLoad
@@ -270,7 +271,7 @@ class MigrationSource:
             size = command_line.memory_bytes(described, accelerator, facts.qemu.version)
         else:
             size = await ram_padding.running_bytes(guest)
-        return Offer(
+        offer = Offer(
             move=new_id(),
             machine=described,
             next=vm.hardware(),
@@ -287,6 +288,7 @@ class MigrationSource:
             above=above,
             node_name=self._node_name,
         )
+        return await after_displacement(self._pools, offer, use)
 
     async def _page_indexes(self, offer: Offer) -> dict[str, Path]:
         """Return the page indexes of a running VM's backing images, by image id."""
