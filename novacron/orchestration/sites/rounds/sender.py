@@ -123,6 +123,12 @@ class RoundSender:
                     await transmission.send(manifest, sources)
             # If another node owns the VM now, this stale state must not follow a newer one.
             await self._fence.confirm_lease(vm.id, vm.name)
+            if vm_id not in self._inventory.vms:  # One that was given up needs no lease.
+                raise RoundDisplacedError(
+                    f"the round of {vm.name} was interrupted",
+                    why="the VM is no longer on this node",
+                    remedy="wait for the next round",
+                )
             changed_bytes = await transmission.commit()
         untracked = {one.part.key for one in sources if not one.tracked}
         compared = tuple(disk.name for disk in writable_disks(vm) if disk.id in untracked)
