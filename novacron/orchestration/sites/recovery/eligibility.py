@@ -76,8 +76,9 @@ def newest_of_each_vm(copies: Sequence[Copy], at: float) -> list[Copy]:
 
     def rank(copy: Copy) -> tuple[bool, int, float, int]:
         has_round = copy.oldest_at is not None and copy.oldest_at <= at
-        # A generation is the time at which it began, in ms.
-        is_current = ended.get(copy.vm_id, 0) < copy.generation <= (copy.latest_at or 0.0) * 1000
+        # A generation is the time at which it began, in ms, by the clock of the site that promoted.
+        sent_at = (copy.latest_at or 0.0) + copy.clock_offset_seconds
+        is_current = ended.get(copy.vm_id, 0) < copy.generation <= sent_at * 1000
         claim = copy.generation if at == inf and (is_current or copy.vm_id not in ended) else 0
         return has_round, claim, min(at, copy.latest_at or 0.0), copy.generation
 

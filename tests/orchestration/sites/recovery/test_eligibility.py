@@ -84,6 +84,8 @@ def test_rounds_from_a_site_that_had_not_heard_of_a_promotion_do_not_win():
     abandoned = copy("aaaa", last=44, ended_at=45)
     promoted = copy("aaaa", first=30, last=40, pairing="dr", generation=28_000)
     assert newest_of_each_vm([abandoned, promoted], inf) == [promoted]
+    ahead = promoted.model_copy(update={"generation": 88_000, "clock_offset_seconds": 60})
+    assert newest_of_each_vm([abandoned, ahead], inf) == [ahead]
     # The first site is lost and never ends its copy, and the second deletes the VM.
     deleted = promoted.model_copy(update={"ended_at": 45})
     assert newest_of_each_vm([copy("aaaa", generation=5), deleted], inf) == [deleted]
