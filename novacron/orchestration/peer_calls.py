@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from math import inf
 from typing import Generic, TypeVar
 
 import trio
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from novacron.component import JsonObject
-from novacron.errors import NovaCronError
+from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.peers import TIMEOUT_SECONDS, Peers
 from novacron.vm.errors import VmUnavailableError
 
@@ -33,17 +34,27 @@ Result = TypeVar("Result")
 
 
 async def ask_each(
-    nodes: Iterable[Callee], ask: Callable[[Callee], Awaitable[Result]]
+    nodes: Iterable[Callee],
+    ask: Callable[[Callee], Awaitable[Result]],
+    *,
+    limit_seconds: float = inf,
 ) -> tuple[dict[Callee, Result], dict[Callee, NovaCronError]]:
-    """Run *ask* for all *nodes* at once; return the results and the failures, as they arrived."""
+    """Run *ask* for all *nodes* at once; return the results and the failures, as they arrived.
+
+    Unlike a call's timeout, *limit_seconds* includes the time to connect. A node that exceeds it
+    fails with NetworkError.
+    """
     results: dict[Callee, Result] = {}
     failures: dict[Callee, NovaCronError] = {}
 
     async def ask_node(node: Callee) -> None:
-        try:
-            results[node] = await ask(node)
-        except NovaCronError as exc:
-            failures[node] = exc
+        with trio.move_on_after(limit_seconds) as limit:
+            try:
+                results[node] = await ask(node)
+            except NovaCronError as exc:
+                failures[node] = exc
+        if limit.cancelled_caught:
+            failures[node] = NetworkError(f"no response within {limit_seconds:g} s")
 
     async with trio.open_nursery() as nursery:
         for node in nodes:

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import trio
-
-from novacron.errors import NovaCronError
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.process_copies import ClusterCopies
 from novacron.orchestration.backups.records import TARGETS
 from novacron.orchestration.backups.requests import UnlockBackupTarget
 from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.peer_calls import PeerCall, PeerMessage, ask_each
+from novacron.orchestration.peers import Peers
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
@@ -62,18 +58,17 @@ def restic_node(context: NodeContext, copies: ClusterCopies) -> ResticNode:
 
 async def _ask_nodes(peers: Peers, locks: Sequence[Lock]) -> list[Holder]:
     query = LockQuery(locks={one.id: LockingProcess(**one._asdict()) for one in locks})
-    found: list[Holder] = []
-
-    async def ask(node: Node) -> None:
-        # A node that is silent, or of an older release, proves nothing.
-        with trio.move_on_after(PEER_TIMEOUT_SECONDS), contextlib.suppress(NovaCronError):
-            states = (await LOCK_HOLDERS.call(peers, node.id, query)).states
-            found.extend(Holder(one, states.get(one.id, "unknown"), node.name) for one in locks)
-
-    async with trio.open_nursery() as nursery:
-        for node in peers.all_nodes():
-            nursery.start_soon(ask, node)
-    return found
+    # A node that is silent, or of an older release, proves nothing.
+    responses, _ = await ask_each(
+        peers.all_nodes(),
+        lambda node: LOCK_HOLDERS.call(peers, node.id, query),
+        limit_seconds=PEER_TIMEOUT_SECONDS,
+    )
+    return [
+        Holder(lock, response.states.get(lock.id, "unknown"), node.name)
+        for node, response in responses.items()
+        for lock in locks
+    ]
 
 
 class TargetLocks:

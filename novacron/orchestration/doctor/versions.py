@@ -11,11 +11,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-import trio
-
-from novacron.errors import NovaCronError
 from novacron.orchestration.doctor.findings import Finding, failed, ok, warning
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage, ask_each
 from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.record import Record
 
@@ -82,20 +79,9 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
 
     async def compare_version_and_clock(node: Node) -> None:
         sent_at = time.time()
-        try:
-            with trio.fail_after(PEER_TIMEOUT_SECONDS):
-                theirs = await HOST_VERSIONS.call(
-                    peers, node.id, Empty(), timeout_seconds=PEER_TIMEOUT_SECONDS
-                )
-        except UnknownRequestError:
-            problems["versions"].append(f"{node.name} runs an older NovaCron")
-            return
-        except PeerStartingError as exc:
-            problems["unreachable"].append(f"{exc.what}: {exc.why}")
-            return
-        except (NovaCronError, trio.TooSlowError):
-            problems["unreachable"].append(f"{node.name} is unreachable")
-            return
+        theirs = await HOST_VERSIONS.call(
+            peers, node.id, Empty(), timeout_seconds=PEER_TIMEOUT_SECONDS
+        )
         # Their clock was read at some moment between the request and the response.
         skew = theirs.time - min(max(theirs.time, sent_at), time.time())
         if abs(skew) > MAX_SKEW_SECONDS:
@@ -105,9 +91,16 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
             problems["versions"].append(f"{node.name} has {different}")
 
     nodes = peers.all_nodes()
-    async with trio.open_nursery() as nursery:
-        for node in nodes:
-            nursery.start_soon(compare_version_and_clock, node)
+    _, failures = await ask_each(
+        nodes, compare_version_and_clock, limit_seconds=PEER_TIMEOUT_SECONDS
+    )
+    for node, error in failures.items():
+        if isinstance(error, UnknownRequestError):
+            problems["versions"].append(f"{node.name} runs an older NovaCron")
+        elif isinstance(error, PeerStartingError):
+            problems["unreachable"].append(f"{error.what}: {error.why}")
+        else:
+            problems["unreachable"].append(f"{node.name} is unreachable")
     remedies = {
         "unreachable": "run `novacron doctor` on each unreachable host",
         "clock": "run a time service on every host",

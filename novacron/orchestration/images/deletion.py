@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.state.errors import StateError, StateUnavailableError
-from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.images.local import ImageInUseError, Images
 from novacron.orchestration.images.locator import Copy, ImageLocator
@@ -22,7 +21,7 @@ from novacron.orchestration.images.reconciler import ImageReconciler
 from novacron.orchestration.images.records import ImageFile
 from novacron.orchestration.images.requests import OfImage
 from novacron.orchestration.images.survey import ImageSurvey, ImageSurveyResult, ImageUser
-from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage, ask_each
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import OfVm
 from novacron.security import Principal
@@ -163,30 +162,19 @@ class ImageDeletion:
         request: ImagesRequest,
     ) -> dict[Node, UsersResponse]:
         """Call all *nodes* concurrently, and return the responses of those that respond."""
-        responses: dict[Node, UsersResponse] = {}
         seen = self._peers.round_trips()
+        serve = self._hold_images_if_unused if call is HOLD else self._release_hold_and_reconcile
 
-        async def call_node(node: Node) -> None:
-            """Ask one node to hold or release the images being deleted; store its response."""
-            with contextlib.suppress(NovaCronError):
-                if node == self._locator.own:
-                    serve = (
-                        self._hold_images_if_unused
-                        if call is HOLD
-                        else self._release_hold_and_reconcile
-                    )
-                    responses[node] = await serve(node.id, request)
-                    return
-                timeout_seconds = (
-                    RESPONSE_TIMEOUT_SECONDS if node.id in seen else DISCONNECTED_TIMEOUT_SECONDS
-                )
-                with trio.move_on_after(timeout_seconds):
-                    responses[node] = await call.call(self._peers, node.id, request)
+        async def call_node(node: Node) -> UsersResponse | None:
+            if node == self._locator.own:
+                return await serve(node.id, request)
+            seconds = RESPONSE_TIMEOUT_SECONDS if node.id in seen else DISCONNECTED_TIMEOUT_SECONDS
+            with trio.move_on_after(seconds):
+                return await call.call(self._peers, node.id, request)
+            return None
 
-        async with trio.open_nursery() as nursery:
-            for node in nodes:
-                nursery.start_soon(call_node, node)
-        return responses
+        responses, _ = await ask_each(nodes, call_node)
+        return {node: response for node, response in responses.items() if response is not None}
 
     async def _users_on_old_node(
         self, node: Node, copies: Sequence[Copy], found: ImageSurveyResult, principal: Principal

@@ -9,7 +9,6 @@ from typing import Final
 
 import trio
 
-from novacron.errors import NovaCronError
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
@@ -69,22 +68,14 @@ class TunnelProbe:
     async def failing_peers(self, network: GuestNetwork) -> dict[str, str]:
         """Return, by node name, why frames do not pass to and from a connected node of *network*."""
         nodes = self.peers_of(network)
-        failures: dict[str, str] = {}
-
-        async def ask(id: str, request: _Echo) -> None:
-            try:
-                await ECHO.call(self._peers, id, request)
-            except NovaCronError as exc:
-                failures[nodes[id]] = exc.why or exc.what
-
-        if nodes:
-            async with self._open_port(network) as (tap, mac), trio.open_nursery() as answering:
-                answering.start_soon(_answer_frames, tap, mac)
-                async with trio.open_nursery() as nursery:
-                    for id in nodes:
-                        nursery.start_soon(ask, id, _Echo(network=network.name, mac=mac.hex()))
-                answering.cancel_scope.cancel()
-        return failures
+        if not nodes:
+            return {}
+        async with self._open_port(network) as (tap, mac), trio.open_nursery() as answering:
+            answering.start_soon(_answer_frames, tap, mac)
+            request = _Echo(network=network.name, mac=mac.hex())
+            _, failures = await ECHO.call_each(self._peers, nodes, request)
+            answering.cancel_scope.cancel()
+        return {nodes[id]: error.why or error.what for id, error in failures.items()}
 
     async def _call_until_answered(self, caller: str, request: _Echo) -> Empty:
         network = self._topology.find(request.network)

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-import trio
-
-from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, UnknownRequestError
+from novacron.orchestration.peers import UnknownRequestError
 from novacron.orchestration.projects.ledger import Ledger
 from novacron.orchestration.vms.replica_index import ReplicaIndex
 from novacron.orchestration.vms.trash.store import TrashStore
@@ -57,21 +54,17 @@ class ProjectContents:
         """Return the names in *project* by kind. Raises VmUnavailableError if a node is silent."""
         query = ContentsQuery(project=project)
         answers = [await self._on_this_node(self._own.id, query)]
-        silent: list[str] = []
-
-        async def ask(node: Node) -> None:
-            try:
-                answers.append(
-                    await CONTENTS.call(self._peers, node.id, query, timeout_seconds=QUERY_SECONDS)
-                )
-            except UnknownRequestError:
-                pass  # A release without projects can hold nothing of one.
-            except NovaCronError:
-                silent.append(node.name)
-
-        async with trio.open_nursery() as nursery:
-            for node in self._peers.all_nodes():
-                nursery.start_soon(ask, node)
+        nodes = {node.id: node.name for node in self._peers.all_nodes()}
+        responses, failures = await CONTENTS.call_each(
+            self._peers, nodes, query, timeout_seconds=QUERY_SECONDS
+        )
+        answers += responses.values()
+        # A release without projects can hold nothing of one.
+        silent = [
+            nodes[id]
+            for id, error in failures.items()
+            if not isinstance(error, UnknownRequestError)
+        ]
         # After the nodes have answered: what they were adding until then is in these records.
         networks = await (await self._cluster.start()).read_all(NETWORKS)
         await self._cluster.refresh()

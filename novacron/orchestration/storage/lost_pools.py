@@ -17,11 +17,10 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.database.host_records import Put
-from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
-from novacron.orchestration.peers import Node
+from novacron.orchestration.peer_calls import ask_each
 from novacron.orchestration.storage.pool_losses import (
     Loss,
     find_losses,
@@ -130,19 +129,17 @@ class LostPools:
         """Return the other nodes that wait for the pool. VmConflictError: one reaches it."""
         pool, known = self._pools.configured().get(name), await self._pools.remembered()
         own_id = pool.id if pool and pool.id else known[name].id if name in known else ""
-        sharing: dict[str, bool] = {}
-
-        async def ask(node: Node) -> None:
-            # A node that is down may be as lost as the pool.
-            with contextlib.suppress(NovaCronError):
-                theirs = await POOL_IDENTITY.call(self._peers, node.id, IdentityRequest(pool=name))
-                if theirs.id and own_id in ("", theirs.id):
-                    sharing[node.name] = theirs.available
-
-        with trio.move_on_after(PEER_TIMEOUT_SECONDS):
-            async with trio.open_nursery() as nursery:
-                for node in self._peers.all_nodes():
-                    nursery.start_soon(ask, node)
+        # A node that is down may be as lost as the pool.
+        identities, _ = await ask_each(
+            self._peers.all_nodes(),
+            lambda node: POOL_IDENTITY.call(self._peers, node.id, IdentityRequest(pool=name)),
+            limit_seconds=PEER_TIMEOUT_SECONDS,
+        )
+        sharing = {
+            node.name: theirs.available
+            for node, theirs in identities.items()
+            if theirs.id and own_id in ("", theirs.id)
+        }
         if reaching := sorted(node for node, available in sharing.items() if available):
             raise VmConflictError(
                 f"cannot give up pool {name}",

@@ -24,7 +24,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
 from novacron.orchestration.host.wiring import SAVED_POOL_KIND, SavedPool, load_saved_pools
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.peer_calls import PeerCall, PeerMessage, ask_each
 from novacron.orchestration.peers import Node, UnknownRequestError
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.requests import AddSharedPool
@@ -155,37 +155,25 @@ class SharedPools:
         self, what: str, pool: Pool, path: str
     ) -> tuple[list[Node], list[str]]:
         """Return the nodes that share the directory, and a note on each that cannot be asked."""
-        checked: list[Node] = []
-        unchecked: list[str] = []
-        problems: list[str] = []
-
-        async def check(node: Node, request: CheckRequest) -> None:
-            try:
-                problem = await self._ask(node, request)
-            except UnknownRequestError:
-                unchecked.append(
-                    f"{node.name} runs an older release; it checks and adds the pool once upgraded"
-                )
-            except NovaCronError:
-                unchecked.append(
-                    f"{node.name} does not respond; it checks and adds the pool when it returns"
-                )
-            else:
-                if problem:
-                    problems.append(f"on {node.name}, {problem}")
-                else:
-                    checked.append(node)
-
-        async with self._probing(pool, path) as request, trio.open_nursery() as nursery:
-            for node in self._peers.all_nodes():
-                nursery.start_soon(check, node, request)
-        if problems:
+        async with self._probing(pool, path) as request:
+            checked, failures = await ask_each(
+                self._peers.all_nodes(), lambda node: self._ask(node, request)
+            )
+        if problems := [
+            f"on {node.name}, {problem}" for node, problem in checked.items() if problem
+        ]:
             raise VmConflictError(
                 what,
                 why="; ".join(sorted(problems)),
                 remedy=f"mount the same storage at {path} on every host, with the same user ids",
             )
-        return checked, unchecked
+        unchecked = [
+            f"{node.name} runs an older release; it checks and adds the pool once upgraded"
+            if isinstance(error, UnknownRequestError)
+            else f"{node.name} does not respond; it checks and adds the pool when it returns"
+            for node, error in failures.items()
+        ]
+        return list(checked), unchecked
 
     @contextlib.asynccontextmanager
     async def _probing(self, pool: Pool, path: str) -> AsyncIterator[CheckRequest]:

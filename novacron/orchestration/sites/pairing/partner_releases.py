@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 from typing import Final
 
-import trio
-
-from novacron.errors import NovaCronError
-from novacron.orchestration.peer_calls import Empty
+from novacron.orchestration.peer_calls import Empty, ask_each
 from novacron.orchestration.sites.pairing.site_peers import SiteCaller, Sites
 from novacron.orchestration.spec_versions import SPEC_VERSION_CALL, SpecVersion
 from novacron.pacing.timeouts import hang_timeout
@@ -27,30 +23,17 @@ class PartnerReleases:
     async def all_support(self, version: int) -> bool | None:
         """Return whether every paired site supports spec *version*; None if one has not said."""
         ids = [one.id for one in self._sites.pairings() if one.state == "paired"]
-        with trio.move_on_after(ANSWER_SECONDS):
-            async with trio.open_nursery() as nursery:
-                for id in ids:
-                    if self._versions.get(id, 0) < version:
-                        nursery.start_soon(self._ask, id)
+        unknown = [id for id in ids if self._versions.get(id, 0) < version]
+        await ask_each(unknown, self._ask, limit_seconds=ANSWER_SECONDS)
         if any(self._versions.get(id, version) < version for id in ids):
             return False
         return all(id in self._versions for id in ids) or None
 
     async def _ask(self, pairing: str) -> None:
-        stated: list[int] = []
-
-        async def ask_node(node: str) -> None:
-            with contextlib.suppress(NovaCronError):
-                stated.append((await SPEC_VERSION_CALL.call(peers, node, Empty())).version)
-
-        with contextlib.suppress(NovaCronError):
-            peers = self._sites.peers(pairing)
-            nodes = peers.round_trips()
-            async with trio.open_nursery() as nursery:
-                for node in nodes:
-                    nursery.start_soon(ask_node, node)
-            if stated and len(stated) == len(nodes):
-                self._versions[pairing] = min(stated)
+        peers = self._sites.peers(pairing)
+        stated, failures = await SPEC_VERSION_CALL.call_each(peers, peers.round_trips(), Empty())
+        if stated and not failures:
+            self._versions[pairing] = min(response.version for response in stated.values())
 
 
 async def _own_version(caller: SiteCaller, request: Empty) -> SpecVersion:

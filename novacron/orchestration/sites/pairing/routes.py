@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterable
 from typing import Final
 
 import trio
 
-from novacron.errors import NovaCronError
 from novacron.network.session import PeerSession
 from novacron.orchestration.controller import loop_pass
+from novacron.orchestration.peer_calls import ask_each
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.sites.pairing.channel import Channel
 from novacron.orchestration.sites.pairing.connections import Connections
@@ -141,19 +140,12 @@ class Routes:
         return None
 
     async def _ask(self, nodes: Iterable[str], query: ReachQuery) -> dict[str, Reach]:
-        answers: dict[str, Reach] = {}
-
-        async def ask(node: str) -> None:
-            # A node that is down, or has an older release, is no way to the site.
-            with contextlib.suppress(NovaCronError):
-                answers[node] = await REACH.call(
-                    self._peers, node, query, timeout_seconds=ASK_SECONDS
-                )
-
-        with trio.move_on_after(ASK_SECONDS):
-            async with trio.open_nursery() as nursery:
-                for node in nodes:
-                    nursery.start_soon(ask, node)
+        # A node that is down, or has an older release, is no way to the site.
+        answers, _ = await ask_each(
+            nodes,
+            lambda node: REACH.call(self._peers, node, query, timeout_seconds=ASK_SECONDS),
+            limit_seconds=ASK_SECONDS,
+        )
         return answers
 
     async def _handle_reach(self, node: str, query: ReachQuery) -> Reach:

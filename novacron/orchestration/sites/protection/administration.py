@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.errors import NovaCronError
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.identity.core import KnownVm
 from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.peers import Node, UnknownRequestError
+from novacron.orchestration.peers import UnknownRequestError
 from novacron.orchestration.sites.copies.messages import (
     CHECK,
     LIST,
@@ -159,21 +158,15 @@ class Administration:
     async def _idle_nodes(self, covered: Sequence[KnownVm]) -> list[str]:
         """An earlier release is named even without a covered VM, because one may migrate there."""
         nodes, found = {vm.node for vm in covered}, []
-
-        async def ask(node: Node) -> None:
-            try:
-                await ROOM.call(self._peers, node.id, Empty(), timeout_seconds=ASK_SECONDS)
-            except UnknownRequestError:
+        names = {node.id: node.name for node in self._peers.all_nodes()}
+        _, failures = await ROOM.call_each(self._peers, names, Empty(), timeout_seconds=ASK_SECONDS)
+        for id, error in failures.items():
+            if isinstance(error, UnknownRequestError):
                 found.append(
-                    f"node {node.name} runs an earlier release: its VMs send no round, and do not stop after a promotion; upgrade it"
+                    f"node {names[id]} runs an earlier release: its VMs send no round, and do not stop after a promotion; upgrade it"
                 )
-            except NovaCronError as exc:
-                if node.id in nodes:
-                    found.append(f"node {node.name} sends no round now: {exc.why or exc.what}")
-
-        async with trio.open_nursery() as nursery:
-            for node in self._peers.all_nodes():
-                nursery.start_soon(ask, node)
+            elif id in nodes:
+                found.append(f"node {names[id]} sends no round now: {error.why or error.what}")
         return sorted(found)
 
     async def unprotect(self, request: UnprotectVms) -> responses.SiteUnprotected:

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-import trio
-
-from novacron.errors import NovaCronError
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.peer_calls import PeerCall, PeerMessage, ask_each
 from novacron.orchestration.sites.pairing.errors import cause_of
 from novacron.orchestration.sites.protection.records import PROTECTIONS
 from novacron.orchestration.sites.protection.sender import Sender
@@ -51,29 +48,21 @@ class RoundRequests:
         by_node = defaultdict(list)
         for vm in vms:
             by_node[vm.node].append(vm.id)
-        times: dict[str, float] = {}
-        faults: dict[str, str] = {}
 
-        async def ask(node: str) -> None:
+        async def ask(node: str) -> Mapping[str, float]:
             request = RoundRequest(pairing=pairing, vm_ids=(*by_node[node],), protection=protection)
-            try:
-                if node == self._own.id:
-                    taken = await self._request_here(request)
-                else:
-                    taken = await SEND.call(
-                        self._peers, node, request, timeout_seconds=NODE_SECONDS
-                    )
-                times.update(taken.times)
-            except NovaCronError as exc:
-                faults[node] = cause_of(exc)
+            if node == self._own.id:
+                return (await self._request_here(request)).times
+            return (await SEND.call(self._peers, node, request, timeout_seconds=NODE_SECONDS)).times
+
+        taken, failures = await ask_each(by_node, ask)
+        times = {id: at for of_node in taken.values() for id, at in of_node.items()}
+        faults = {node: cause_of(error) for node, error in failures.items()}
 
         def why_not(vm: KnownVm) -> str:
             why = faults.get(vm.node, "the VM is migrating, or runs elsewhere")
             return "" if vm.id in times else f"its node {vm.node_name} sends no round now: {why}"
 
-        async with trio.open_nursery() as nursery:
-            for node in by_node:
-                nursery.start_soon(ask, node)
         return [
             {"name": vm.name, "id": vm.id, "requested_at": times.get(vm.id), "why": why_not(vm)}
             for vm in sorted(vms, key=lambda vm: vm.name)
