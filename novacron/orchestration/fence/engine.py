@@ -139,7 +139,7 @@ class Failover:
                 f"{name} may be running on another node",
                 why="this node cannot reach a quorum"
                 if id in self._owned or self._unconfirmed
-                else "another node has taken the VM over, or is about to",
+                else "another node has taken the VM over, or the voters have not yet confirmed its owner",
                 remedy="check the voters with `novacron cluster status`, and find the VM with `novacron vm list`",
             )
         return self._lease_expiry()
@@ -187,6 +187,9 @@ class Failover:
         if not self._heart.lease.is_long:
             self._heart.mark_watchdog_updated()
         self._report_freeze(frozen=False)
+        self._notify_settled()
+
+    def _notify_settled(self) -> None:
         self._settled.set()
         self._settled = trio.Event()
 
@@ -436,6 +439,7 @@ class Failover:
             token = await self._apply_change(claim)
             if token is not None:
                 self._owned[id], self._published[id] = token, described
+                self._notify_settled()
 
     async def _publish_vm_spec(self, id: str, described: bytes) -> None:
         async with self._owner_lock:
@@ -481,6 +485,7 @@ class Failover:
                 self.deadline(id, name)
             await self._disarm_watchdog(id)
             await self._hosted.unmark_for_failover(id)
+            self._notify_settled()
 
     async def _apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result:
         """Apply an ownership change; if it fails or is refused, flag ownership for a recheck."""

@@ -22,6 +22,10 @@ CLAIM_SECONDS: Final = 1.0
 """How long a VM without a lease may take to get one; less than other nodes wait after its end."""
 
 
+def _shares_volumes(vm: Vm) -> bool:
+    return vm.on_node_loss == "restart" and not vm.replicate_seconds
+
+
 class Fence:
     """Lets no VM start or change before READY, or if the fence has failed to start."""
 
@@ -47,28 +51,35 @@ class Fence:
                 await self.wait_settled(id)
             self.deadline(id, name)
 
+    async def wait_for_claim(self, id: str, name: str) -> None:
+        """Wait while this node claims or releases the VM, during which :meth:`deadline` raises."""
+        try:
+            self.deadline(id, name)
+        except VmUnavailableError:
+            if (leases := self._hook.loaded) is not None and not leases.doubt(id):
+                with trio.move_on_after(SETTLE_SECONDS):
+                    await self.wait_settled(id)
+
     async def deadline_for_start(self, id: str, name: str) -> float | None:
         """Like :meth:`deadline`, but wait for a claim that is under way, which must succeed."""
         try:
             return self.deadline(id, name)
         except VmUnavailableError:
-            if (leases := self._hook.loaded) is None or leases.doubt(id):
-                raise
-            with trio.move_on_after(SETTLE_SECONDS):
-                await self.wait_settled(id)
+            await self.wait_for_claim(id, name)
             # A VM that was given up to another node meanwhile has no deadline either.
             if (deadline := self.deadline(id, name)) is None:
                 raise
             return deadline
 
-    def check_volumes_ours(self, vm: Vm) -> float | None:
-        """Like :meth:`deadline`, but only if the node that takes *vm* over uses the same volumes."""
-        if vm.on_node_loss != "restart" or vm.replicate_seconds:
-            return None
-        return self.deadline(vm.id, vm.name)
+    async def check_volumes_ours(self, vm: Vm) -> float | None:
+        """Like :meth:`deadline_for_start`, but only if a takeover of *vm* uses the same volumes."""
+        return await self.deadline_for_start(vm.id, vm.name) if _shares_volumes(vm) else None
 
     async def while_volumes_ours(self, vm: Vm, work: Callable[[], Awaitable[None]]) -> None:
         """Run *work*, but cancel it and raise VmUnavailableError when the VM's lease ends."""
+        if not _shares_volumes(vm):
+            await work()
+            return
         failure: Exception | None = None
 
         def now() -> float:
@@ -79,13 +90,13 @@ class Fence:
             while failure is None:
                 await trio.sleep(LEASE_POLL_SECONDS)
                 try:
-                    until = self.check_volumes_ours(vm) or now() + CLAIM_SECONDS
+                    until = self.deadline(vm.id, vm.name) or now() + CLAIM_SECONDS
                 except VmUnavailableError as exc:
                     if now() >= until:
                         failure = exc
             nursery.cancel_scope.cancel()
 
-        until = self.check_volumes_ours(vm) or now() + CLAIM_SECONDS
+        until = await self.check_volumes_ours(vm) or now() + CLAIM_SECONDS
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch, until)
             try:

@@ -64,8 +64,9 @@ class StateSaver:
         id, copies = copy.vm_id, self._pools.working_copies
         read = copies.read if even_if_unchanged else copies.unsaved
         try:
-            if self._settled_vm(id) and await read(copy):
+            if (vm := self._settled_vm(id)) and await read(copy):
                 await self._fence.confirm_owner(id, starting=True)
+                await self._fence.wait_for_claim(id, vm.name)
                 async with copies.lock(id):
                     if (content := await read(copy)) and (vm := self._settled_vm(id)):
                         self._fence.deadline(id, vm.name)

@@ -182,7 +182,7 @@ class Replication:
         began, node = trio.current_time(), Node("", "")
         try:
             with trio.CancelScope() as rounds.scope:
-                self._fence.deadline(id, vm.name)
+                await self._fence.deadline_for_start(id, vm.name)
                 check_restored(vm, f"cannot replicate {vm.name}")
                 check_replicable(vm, self._pools.all())
                 await self._pools.require_present(pools_of(vm, self._inventory.images))

@@ -249,7 +249,7 @@ class Overlays:
         while (vm := self._inventory.vms.get(id)) is not None:
             # If another node may be running the VM, this record may be out of date.
             check_not_handed_over(vm)
-            self.fence.check_volumes_ours(vm)
+            await self.fence.check_volumes_ours(vm)
             guest = await self.reconciled_guest(id)
             # An export reads its snapshot without holding the VM; deleting that snapshot merges.
             delete_only = delete_only or bool(snapshots_met(use, vm, Verdict.WAITS))
