@@ -16,7 +16,12 @@ if TYPE_CHECKING:
 
 class VmReplication(Feature["ReplicationServices"]):
     name: ClassVar[str] = "replication"
-    peer_calls: ClassVar[tuple[str, ...]] = ("replica.begin", "replica.find", "replica.drop")
+    peer_calls: ClassVar[tuple[str, ...]] = (
+        "replica.begin",
+        "replica.amend",
+        "replica.find",
+        "replica.drop",
+    )
 
     def __init__(
         self, orchestration: Orchestration, vms: Vms, nodes: Nodes, images: VmImages

@@ -31,5 +31,7 @@ class FindResponse(PeerMessage):
 
 
 BEGIN = PeerCall("replica.begin", Round, BeginResponse)
+AMEND = PeerCall("replica.amend", Round, Empty)
+"""Replaces the state files of the round that is under way."""
 FIND = PeerCall("replica.find", FindRequest, FindResponse)
 DROP = PeerCall("replica.drop", ReplicaRef, Empty)

@@ -8,6 +8,7 @@ import re
 import secrets
 from collections import defaultdict
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication import blocks
 from novacron.orchestration.replication.messages import (
+    AMEND,
     BEGIN,
     DROP,
     FIND,
@@ -58,6 +60,14 @@ COMMIT_WAIT_SECONDS: Final = 30.0
 """How long a new round waits for the commit of the one before; less than its node waits."""
 
 
+@dataclass
+class _IncomingRound:
+    node: str
+    round: Round
+    service: str
+    scope: trio.CancelScope
+
+
 class ReplicaStore:
     def __init__(
         self,
@@ -77,8 +87,8 @@ class ReplicaStore:
         self._replicas = index.by_vm
         self._changed = index.notify_changed
         self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
-        self._incoming: dict[str, tuple[str, trio.CancelScope]] = {}
-        """Stream service and cancel scope of each expected or active round."""
+        self._incoming: dict[str, _IncomingRound] = {}
+        """The expected or active round of each VM."""
         self._commits: dict[str, trio.Event] = {}
         """The end of each commit that is under way."""
         self._stalled: set[str] = set()
@@ -90,6 +100,7 @@ class ReplicaStore:
     def serve(self) -> None:
         """Start serving replication requests. Call after the index is loaded."""
         BEGIN.serve(self._peers, self._serve_begin)
+        AMEND.serve(self._peers, self._serve_amend)
         FIND.serve(self._peers, self._report_whether_replica_held)
         DROP.serve(self._peers, self._delete_replica_for_owner)
 
@@ -117,13 +128,21 @@ class ReplicaStore:
             await self._save_replica_record(Replica(id=id, owner=node, round=last))
             known = [disk.id for disk in disks if last and await self._has_base_copy(last, disk)]
             service, scope = f"vm.replica.{secrets.token_hex(16)}", trio.CancelScope()
-            self._incoming[id] = service, scope
+            incoming = self._incoming[id] = _IncomingRound(node, round, service, scope)
             self._peers.serve_streams(
-                service, partial(self._receive_replication_round, node, round, known, scope)
+                service, partial(self._receive_replication_round, incoming, known)
             )
         return BeginResponse(
             service=service, moment=last.moment if last else "", known=tuple(known)
         )
+
+    async def _serve_amend(self, node: str, offered: Round) -> Empty:
+        incoming = self._incoming.get(offered.machine.id)
+        # Any other round was aborted, which its stream tells the sender.
+        if incoming and (incoming.node, incoming.round.moment) == (node, offered.moment):
+            state = {"variables": offered.variables, "state_files": offered.state_files}
+            incoming.round = incoming.round.model_copy(update=state)
+        return Empty()
 
     async def _wait_for_commit(self, vm: Vm) -> None:
         """A large round's commit outlasts any request, whose timeout would cost us the replica."""
@@ -200,13 +219,9 @@ class ReplicaStore:
         )
 
     async def _receive_replication_round(
-        self,
-        node: str,
-        round: Round,
-        known: list[str],
-        scope: trio.CancelScope,
-        stream: ByteStream,
+        self, incoming: _IncomingRound, known: list[str], stream: ByteStream
     ) -> None:
+        node, round, scope = incoming.node, incoming.round, incoming.scope
         id = round.machine.id
         try:
             # Outside the cancel scope: an image that outlasts the timeout serves the retry.
@@ -223,7 +238,7 @@ class ReplicaStore:
                     return
                 self._abort_replication_round(id)
                 await self._save_replica_record(
-                    Replica(id=id, owner=node, round=round, folded=False)
+                    Replica(id=id, owner=node, round=incoming.round, folded=False)
                 )
                 with contextlib.suppress(trio.BrokenResourceError):
                     await blocks.confirm(stream)
@@ -251,10 +266,9 @@ class ReplicaStore:
             )
 
     def _abort_replication_round(self, id: str) -> None:
-        if id in self._incoming:
-            service, scope = self._incoming.pop(id)
-            self._peers.stop_serving_streams(service)
-            scope.cancel()
+        if incoming := self._incoming.pop(id, None):
+            self._peers.stop_serving_streams(incoming.service)
+            incoming.scope.cancel()
 
     @contextlib.asynccontextmanager
     async def _lock_replica(self, id: str) -> AsyncIterator[None]:

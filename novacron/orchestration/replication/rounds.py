@@ -14,9 +14,9 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import VmPower
-from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.orchestration.replication.blocks import ReplicaSender
-from novacron.orchestration.replication.messages import BEGIN, FIND, FindRequest
+from novacron.orchestration.replication.messages import AMEND, BEGIN, FIND, FindRequest
 from novacron.orchestration.vms.replica_index import Round
 from novacron.vm.devices.registry import required_images
 from novacron.vm.devices.state_files import read_all
@@ -81,6 +81,8 @@ async def send_round(
             await peers.open_stream(holder, response.service, compress=True) as stream,
             reading as views,
         ):
+            if guest is not None:
+                await _amend_state(pools, peers, holder, round)
             stream.yield_to_migrations()
             sender = ReplicaSender(stream)
             for number, view in enumerate(views):
@@ -91,7 +93,7 @@ async def send_round(
                     remedy="wait for the next round",
                 )
             # If another node owns the VM now, this stale copy must not replace a newer one.
-            fence.deadline(vm.id, vm.name)
+            await fence.deadline_for_start(vm.id, vm.name)
             await sender.end()
     except trio.BrokenResourceError as exc:
         why = ""
@@ -105,6 +107,18 @@ async def send_round(
             "replication interrupted", why=why or str(exc), remedy="wait for the next round"
         ) from exc
     return round.at, sender.sent_bytes
+
+
+async def _amend_state(pools: Pools, peers: Peers, holder: str, round: Round) -> None:
+    """Send the state files again if the guest changed them before the disks' point in time.
+
+    Otherwise the replica could have a disk whose key its TPM has not stored yet.
+    """
+    contents = await read_all(pools, round.machine, {})
+    if contents and (now := await trio.to_thread.run_sync(round.with_state, contents)) != round:
+        # A holder of an earlier release keeps the files with which the round began.
+        with contextlib.suppress(UnknownRequestError):
+            await AMEND.call(peers, holder, now)
 
 
 async def _build_round_record(

@@ -284,6 +284,7 @@ RULES: dict[str, Rule] = {
     "restore.relink": Rule(None, node=True, changes=True),
     # Replication of a VM to another node. The stream of each round is audited.
     "replica.begin": Rule(None, node=True),
+    "replica.amend": Rule(None, node=True),
     "replica.find": Rule(None, node=True),
     "replica.drop": Rule(None, node=True, changes=True),
     # Where another site's copy fits, its rounds, and the end of the one that it is receiving.
