@@ -51,21 +51,22 @@ class Fence:
                 await self.wait_settled(id)
             self.deadline(id, name)
 
-    async def wait_for_claim(self, id: str, name: str) -> None:
-        """Wait while this node claims or releases the VM, during which :meth:`deadline` raises."""
+    def is_settling(self, id: str) -> bool:
+        """Return whether :meth:`deadline` refuses the VM although this node has its lease."""
         try:
-            self.deadline(id, name)
+            self.deadline(id, id)
         except VmUnavailableError:
-            if (leases := self._hook.loaded) is not None and not leases.doubt(id):
-                with trio.move_on_after(SETTLE_SECONDS):
-                    await self.wait_settled(id)
+            return (leases := self._hook.loaded) is not None and not leases.doubt(id)
+        return False
 
     async def deadline_for_start(self, id: str, name: str) -> float | None:
         """Like :meth:`deadline`, but wait for a claim that is under way, which must succeed."""
         try:
             return self.deadline(id, name)
         except VmUnavailableError:
-            await self.wait_for_claim(id, name)
+            if not self.is_settling(id):
+                raise
+            await self.confirm_lease(id, name)
             # A VM that was given up to another node meanwhile has no deadline either.
             if (deadline := self.deadline(id, name)) is None:
                 raise

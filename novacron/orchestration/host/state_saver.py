@@ -64,13 +64,17 @@ class StateSaver:
         id, copies = copy.vm_id, self._pools.working_copies
         read = copies.read if even_if_unchanged else copies.unsaved
         try:
-            if (vm := self._settled_vm(id)) and await read(copy):
+            while self._settled_vm(id) and await read(copy):
                 await self._fence.confirm_owner(id, starting=True)
-                await self._fence.wait_for_claim(id, vm.name)
                 async with copies.lock(id):
-                    if (content := await read(copy)) and (vm := self._settled_vm(id)):
+                    if not ((content := await read(copy)) and (vm := self._settled_vm(id))):
+                        break
+                    if not self._fence.is_settling(id):
                         self._fence.deadline(id, vm.name)
                         await state_files.write_back(self._pools, vm, copy, content)
+                        break
+                # Wait without the lock, and then check all again: the VM may have left meanwhile.
+                await self._fence.confirm_lease(id, vm.name)
         except (NovaCronError, OSError) as exc:
             if copy not in self._failing and (vm := self._settled_vm(id)):
                 extra = {"vm": vm.name}
