@@ -2,18 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-import trio
-
 from novacron.orchestration.host.claim_rules import Use, Verdict, snapshots_met
 from novacron.orchestration.migration.offer import Offer
-from novacron.vm.spec import Disk
-from novacron.vm.storage import qcow2
-from novacron.vm.storage.files import translate_pool_os_errors
-from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.disk_survey import merged_bytes
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.transfer import SnapshotFile
 from novacron.vm.storage.volumes import Volume, volumes_of
 
 
@@ -39,24 +31,12 @@ async def after_displacement(pools: Pools, offer: Offer, use: Use) -> Offer:
             volume = Volume(disk.pool, merged[-1].below)
         if not merged:
             continue
-        lowest, pool = merged[-1], pools.get(disk.pool)
+        lowest = merged[-1]
         del above[disk.id]
         if lowest.below:
             above[disk.id] = lowest.below
         elif lowest.image:
             stands_on[disk.id] = lowest.image
-        if pool.capabilities.qcow2_files:
-            used_bytes[disk.id] = offer.bytes_of(lowest) + await _growth_bytes(pool, disk, merged)
+        used_bytes[disk.id] = await merged_bytes(pools, disk, [file.file for file in merged])
     changes = {"above": above, "stands_on": stands_on, "used_bytes": used_bytes}
     return offer.model_copy(update={"machine": vm, "files": tuple(files.values()), **changes})
-
-
-async def _growth_bytes(pool: Pool, disk: Disk, merged: Sequence[SnapshotFile]) -> int:
-    """Return what the overlays add to the last of *merged*. Overwritten blocks add nothing."""
-    *overlays, lowest = map(pool.path_of, (disk.file, *(file.file for file in merged)))
-
-    def measure() -> int:
-        return sum(qcow2.growth_bytes(overlay, lowest, overwrite=False) for overlay in overlays)
-
-    with translate_pool_os_errors(pool):
-        return await trio.to_thread.run_sync(measure, abandon_on_cancel=True)

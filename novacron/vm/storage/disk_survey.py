@@ -53,6 +53,21 @@ async def survey(pools: Pools, disk: Disk, *, whole: bool) -> DiskSurvey:
     return found._replace(zero_bytes=disk.size_bytes) if below else found
 
 
+async def merged_bytes(pools: Pools, disk: Disk, below: Sequence[str]) -> int:
+    """Return the space that a disk takes once the volumes *below* it, top first, are merged."""
+    driver = driver_for(pools, disk.pool)
+    if not driver.capabilities.qcow2_files:
+        return await driver.used_bytes([disk.file])
+    *overlays, lowest = map(driver.pool.path_of, (disk.file, *below))
+
+    def measure_growth() -> int:
+        return sum(qcow2.growth_bytes(overlay, lowest, overwrite=False) for overlay in overlays)
+
+    with files.translate_pool_os_errors(driver.pool):
+        growth_bytes = await trio.to_thread.run_sync(measure_growth, abandon_on_cancel=True)
+    return await driver.used_bytes(below[-1:]) + growth_bytes
+
+
 async def tables_to_create(pools: Pools, disk: Disk, *, whole: bool) -> tuple[int, ...]:
     """Return an offset for each qcow2 table that a copy needs, or none if they are few."""
     driver = driver_for(pools, disk.pool)
