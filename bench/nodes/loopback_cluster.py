@@ -237,12 +237,12 @@ def tree_cpu_seconds(pid: int) -> float:
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         ended = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
-        return cpu_seconds(pid) + ended + sum(map(tree_cpu_seconds, _children(pid)))
+        return cpu_seconds(pid) + ended + sum(map(tree_cpu_seconds, child_pids(pid)))
     except OSError:
         return 0.0
 
 
-def _children(pid: int) -> Iterator[int]:
+def child_pids(pid: int) -> Iterator[int]:
     for listed in Path(f"/proc/{pid}/task").glob("*/children"):
         with contextlib.suppress(OSError):
             yield from map(int, listed.read_text().split())
