@@ -133,6 +133,7 @@ class HealthMonitor:
                 return Health(HealthState.UNHEALTHY, f"health check failed: {exc}")
 
         health: Health | None = None
+        began = trio.current_time()
         with trio.move_on_after(depth.deadline):
             if depth is HealthDepth.SHALLOW:
                 return await run_check()
@@ -140,7 +141,11 @@ class HealthMonitor:
                 nursery.start_soon(count_event_loop_wakeups)
                 health = await run_check()
                 nursery.cancel_scope.cancel()
+        due_ticks = (trio.current_time() - began) / depth.deadline * TICKS_PER_DEADLINE
         if health is not None:
+            # A check may have a shorter timeout of its own, which a starved node misses too.
+            if health.state is HealthState.UNHEALTHY and due_ticks - ticks > TICKS_PER_DEADLINE / 4:
+                return Health(HealthState.UNKNOWN, f"{health.message}: the node is overloaded")
             return health
         message = f"health check timed out after {depth.deadline:g} s"
         if depth is HealthDepth.SHALLOW:

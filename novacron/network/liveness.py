@@ -3,7 +3,8 @@
 A few nodes are *witnesses*: they ping every peer, and tell all peers whom they hear whenever that
 changes. A session *rests* while every witness that this node hears vouches for its peer. When one
 stops, this node pings the peer itself, and so finds it silent as soon as it would have without
-resting. Without a witness, as among earlier releases, no session rests.
+resting. If nobody vouches for many peers, the cause may be an overload, which pinging them all
+would prolong. They then share a fixed number of pings, and TCP keepalives find the dead hosts.
 """
 
 from __future__ import annotations
@@ -27,6 +28,10 @@ logger = logging.getLogger("novacron.network")
 
 BATCH_SECONDS: Final = 0.1
 """Between two lists, since a starting cluster opens many sessions at once."""
+LISTS_PER_SECOND: Final = 50
+"""To all peers together, while the list keeps changing."""
+MAX_PINGED_PEERS: Final = 8
+"""In one interval, of those that are neither witnesses nor vouched for."""
 RECHECKS_PER_PING: Final = 5
 """How often in a ping interval an overdue peer is checked for its return."""
 REQUEST_TIMEOUT_SECONDS: Final = 15.0
@@ -45,8 +50,8 @@ class Liveness:
         self._ping_seconds = max(ping_seconds, MIN_PING_INTERVAL_SECONDS)
         self._lists: dict[PeerSession, frozenset[str]] = {}
         """The last list of each witness."""
-        self._applied: tuple[int, dict[PeerSession, frozenset[str]]] = (0, {})
-        """The registry's version and the lists by which the sessions were last put to rest."""
+        self._applied: tuple[int, bool, dict[PeerSession, frozenset[str]]] = (0, False, {})
+        """The registry's version, the role and the lists by which sessions were last put to rest."""
         self._heard: frozenset[str] | None = None
         """This node's own list, while it is a witness."""
         self._sent: dict[PeerSession, frozenset[str] | None] = {}
@@ -109,15 +114,19 @@ class Liveness:
         lists = {
             one: nodes for one, nodes in self._lists.items() if not is_witness and self._hears(one)
         }
-        if self._applied == (self._registry.version, lists):
+        if self._applied == (self._registry.version, is_witness, lists):
             return
-        self._applied = self._registry.version, lists
+        self._applied = self._registry.version, is_witness, lists
         vouched = frozenset.intersection(*lists.values()) if lists else frozenset()
-        vouched -= {one.node_id for one in self._lists}
-        resting = {one for one in self._registry if one.node_id in vouched}
+        witnesses = {one.node_id for one in self._lists}
+        others = {one for one in self._registry if not is_witness and one.node_id not in witnesses}
+        resting = {one for one in others if one.node_id in vouched}
+        # Together they get the pings of one session, which keep their round trips measured.
+        intervals = dict.fromkeys(resting, float(len(resting)))
+        if len(doubted := others - resting) > MAX_PINGED_PEERS:
+            intervals |= dict.fromkeys(doubted, len(doubted) / MAX_PINGED_PEERS)
         for session in self._registry.all():
-            # Together they get the pings of one session, which keep their round trips measured.
-            session.rest(self._ping_seconds * len(resting) if session in resting else 0.0)
+            session.rest(self._ping_seconds * intervals.get(session, 0.0))
 
     def _send_changed_list(self, nursery: trio.Nursery, is_witness: bool) -> None:
         sessions = list(self._registry)
@@ -146,5 +155,6 @@ class Liveness:
                     logger.debug("cannot tell node %s who is heard: %s", session.node_id, exc)
                     return
                 self._sent[session] = heard
+                await trio.sleep(len(self._registry) / LISTS_PER_SECOND)
         finally:
             self._sending.discard(session)

@@ -57,6 +57,8 @@ BATCH_BYTES: Final = 65536
 """Small frames are coalesced into writes of up to this size."""
 FLUSH_TIMEOUT_SECONDS: Final = 1.0
 """For a session's final frames."""
+STALL_SECONDS: Final = 1.0
+"""A timer that is later shows that this node did not run."""
 
 MAX_RTT_SAMPLES: Final = 32
 """Retained for the path sampler; a burst is 10 pings."""
@@ -145,6 +147,8 @@ class PeerSession:
         self._slots = trio.lowlevel.ParkingLot()
         self._pong_waiters = trio.lowlevel.ParkingLot()
         self._replies: dict[int, _PendingReply] = {}
+        self._abandoned: dict[int, str] = {}
+        """The methods of the unanswered requests whose callers have given up, by id."""
         self._reading: trio.CancelScope | None = None
 
     @property
@@ -303,6 +307,10 @@ class PeerSession:
             field = messages.with_span(method, span.context) if span and understood else method
             return await self._send_request_and_wait(method, field, body, within)
 
+    def abandoned_requests(self, method: str) -> int:
+        """Return how many calls of *method* the peer has yet to answer, though nobody waits."""
+        return sum(one == method for one in self._abandoned.values())
+
     async def _send_request_and_wait(
         self, method: str, field: str, body: bytes, within: float
     ) -> bytes:
@@ -318,6 +326,8 @@ class PeerSession:
         finally:
             if request_id is not None:
                 self._replies.pop(request_id, None)
+                if not reply.done.is_set():
+                    self._abandoned[request_id] = method
         response = reply.response
         if response is not None:
             if response.status != STATUS_OK:
@@ -425,8 +435,11 @@ class PeerSession:
                 if self._outgoing or self.outcome is not None:
                     continue
                 self._wake = trio.Event()
-                with trio.move_on_at(protocol.next_deadline()):
+                due = max(protocol.next_deadline(), trio.current_time())
+                with trio.move_on_at(due):
                     await self._wake.wait()
+                if (late_seconds := trio.current_time() - due) > STALL_SECONDS:
+                    protocol.excuse_silence(late_seconds)
             with trio.move_on_after(FLUSH_TIMEOUT_SECONDS):
                 await self._flush()
         except SessionTimeoutError as exc:
@@ -485,6 +498,7 @@ class PeerSession:
                     self._wake.set()  # Pings resume if the handler takes long.
             elif isinstance(event, Response):
                 FRAMES.inc("received", "response")
+                self._abandoned.pop(event.id, None)
                 reply = self._replies.get(event.id)
                 if reply is not None:
                     reply.response = event

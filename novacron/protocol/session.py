@@ -105,6 +105,7 @@ class SessionStateMachine:
         self._decoder = FrameDecoder(MAX_HANDSHAKE_BYTES)
         self._handshake_deadline = now + local.handshake_timeout
         self._last_frame = now
+        self._excused_seconds = 0.0
         self._next_ping = now
         self._last_ping = -math.inf
         self._ping_interval = max(local.ping_interval, MIN_PING_INTERVAL_SECONDS)
@@ -221,6 +222,7 @@ class SessionStateMachine:
                 if frame is None:
                     break
                 self._last_frame, self._awaits_frame = now, False
+                self._excused_seconds = 0.0
                 self._handle_received_message(decode(frame), now, events)
                 events += self.close_if_drained()
         except ViolationError as violation:
@@ -407,6 +409,13 @@ class SessionStateMachine:
         self._extra_interval = max(interval_seconds, MIN_PING_INTERVAL_SECONDS)
         self._next_ping = min(self._next_ping, max(now, self._last_ping + self._extra_interval))
 
+    def excuse_silence(self, seconds: float) -> None:
+        """Delay the idle timeout by a stall of this node, in which it neither pinged nor read."""
+        self._excused_seconds += seconds
+
+    def _idle_deadline(self) -> float:
+        return self._last_frame + self.local.idle_timeout + self._excused_seconds
+
     def next_deadline(self) -> float:
         """Return when :meth:`tick` is next due, or infinity if the session has ended."""
         if self.state in ENDED:
@@ -414,7 +423,7 @@ class SessionStateMachine:
         if self.state in HANDSHAKE:
             return self._handshake_deadline
         if not self.is_resting:
-            return min(self._last_frame + self.local.idle_timeout, self._next_ping)
+            return min(self._idle_deadline(), self._next_ping)
         if self._had_requests or self._extra_pings or self.state is not State.OPEN:
             return self._next_ping
         return max(self._next_ping, self._last_ping + self._rest_seconds)
@@ -438,7 +447,7 @@ class SessionStateMachine:
                 "network.handshake_timeout",
                 events,
             )
-        elif now >= self._last_frame + self.local.idle_timeout:
+        elif now >= self._idle_deadline():
             self._fail_with_timeout(
                 "idle_timeout",
                 f"the peer sent no frame for {self.local.idle_timeout:g} s",

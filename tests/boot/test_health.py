@@ -7,18 +7,22 @@ import trio
 
 from novacron.boot.health import HealthMonitor
 from novacron.boot.options import HealthOptions
-from novacron.component import HEALTHY, HealthDepth, HealthState
+from novacron.component import HEALTHY, Health, HealthDepth, HealthState
 
 
 @pytest.mark.parametrize(
     ("starved", "expected"), [(False, HealthState.UNHEALTHY), (True, HealthState.UNKNOWN)]
 )
-async def test_a_deep_check_without_an_answer(autojump_clock, starved, expected):
+@pytest.mark.parametrize("has_own_timeout", [False, True])
+async def test_a_deep_check_without_an_answer(autojump_clock, starved, expected, has_own_timeout):
     async def health_check(depth):
         if starved:
             # Time passes, and no task gets to run.
-            autojump_clock.jump(depth.deadline)
-        await trio.sleep_forever()
+            autojump_clock.jump(depth.deadline * (0.7 if has_own_timeout else 1))
+        if has_own_timeout:
+            await trio.sleep(0 if starved else 0.7 * depth.deadline)
+            return Health(HealthState.UNHEALTHY, "no test connection")
+        return await trio.sleep_forever()
 
     component = SimpleNamespace(health_check=health_check)
 

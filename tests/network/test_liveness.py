@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from novacron.network.liveness import Liveness
+from novacron.network.liveness import MAX_PINGED_PEERS, Liveness
 from novacron.network.members import HEARD
 from novacron.network.registry import SessionRegistry
 from novacron.network.session import PeerSession
@@ -140,3 +140,15 @@ async def test_a_resting_session_pings_during_a_long_request_and_closes_in_order
         near.leave(GoodbyeReason.UNNEEDED, "")
         await near.ended.wait()
         assert isinstance(near.outcome, Closed)
+
+
+async def test_pings_stay_bounded_when_all_witnesses_fall_silent(autojump_clock):
+    async with mesh(20) as nodes:
+        nodes[0].hangs = nodes[1].hangs = True
+        await trio.sleep(NOTICE_SECONDS)
+        links = [nodes[-1].registry.find(one.id).protocol.link for one in nodes[2:-1]]
+        before = sum(link.pings_sent for link in links)
+        nodes[2].hangs = True
+        await trio.sleep(8 * PING_SECONDS)
+        assert sum(link.pings_sent for link in links) - before <= 8 * (MAX_PINGED_PEERS + 2)
+        assert [one for one in nodes[:-1] if not nodes[-1].hears(one)] == nodes[:3]

@@ -339,3 +339,10 @@ async def test_cancelling_a_session_closes_its_stream(
     assert session.outcome.reason == "closed"
     with pytest.raises(ConnectionLostError):
         await near.send_all(b"x")
+
+
+async def test_a_stall_of_both_nodes_keeps_the_session(mock_clock: trio.testing.MockClock) -> None:
+    async with two_sessions(idle_timeout=60.0) as sessions:
+        mock_clock.jump(100)
+        await trio.testing.wait_all_tasks_blocked()
+        assert [one.outcome for one in sessions] == [None, None]

@@ -35,6 +35,8 @@ BURST_INTERVAL_SECONDS: Final = 0.1
 BURST_PAUSE_SECONDS: Final = 2.0
 """Limits a spiky path to five pings a second; a changed path is detected after three bursts."""
 BURSTS_PER_ROUND: Final = 16
+SPARE_BURSTS: Final = 3 * BURSTS_PER_ROUND
+"""Beyond these, all measured paths share one burst per pause: an overload makes them all spiky."""
 
 
 class Peers(Protocol):
@@ -102,6 +104,8 @@ class PathSampler:
         self._paths: dict[str, _PeerPath] = {}
         self._next_session_index = 0
         self._next_link_index = 0
+        self._bursts_paid_at = float("-inf")
+        """When the repeated bursts so far would end at one per pause."""
 
     def measure(self, peer: str) -> PathMeasure | None:
         """Return the measurements of the path to *peer*, or None if it was never sampled."""
@@ -144,7 +148,7 @@ class PathSampler:
             )
             path.wants_burst = self._needs_ping_burst(path)
             paused = path.burst_at is not None and now - path.burst_at < BURST_PAUSE_SECONDS
-            if bursts and path.wants_burst and not paused:
+            if bursts and path.wants_burst and not paused and self._take_burst(path, now):
                 bursts -= 1
                 path.burst_at = now
                 session.schedule_ping_burst(BURST_PINGS, BURST_INTERVAL_SECONDS)
@@ -154,6 +158,14 @@ class PathSampler:
         self._drop_stale_paths(now)
         if self._observer is not None:
             self._observer.review_modes()
+
+    def _take_burst(self, path: _PeerPath, now: float) -> bool:
+        if path.burst_at is None:
+            return True
+        if self._bursts_paid_at - now >= SPARE_BURSTS * BURST_PAUSE_SECONDS:
+            return False
+        self._bursts_paid_at = max(now, self._bursts_paid_at) + BURST_PAUSE_SECONDS
+        return True
 
     def _next_sessions_to_sample(self) -> list[PeerSession]:
         found = self._peers.sessions()

@@ -8,6 +8,8 @@ be equal, which detects a copy of the files but not a clone of the whole file sy
 from __future__ import annotations
 
 import contextlib
+import random
+from collections import defaultdict
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -30,6 +32,8 @@ OPERATOR: Final = ""
 POLL_INTERVAL_SECONDS: Final = 2.0
 RENEW_SECONDS: Final = 300.0
 RETRY_SECONDS: Final = 15.0
+PARALLEL_PROOFS: Final = 4
+"""For each pool. After an outage, every node has a proof due with every other."""
 
 
 class _Proof(Stored):
@@ -74,15 +78,17 @@ class PoolSharingProofs:
     async def run(self, nodes: Callable[[], Collection[str]]) -> None:
         """Periodically renew the proofs for *nodes*, whose VMs this node may take over."""
         due: dict[tuple[str, str], float] = {}
+        turns: dict[str, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(PARALLEL_PROOFS))
 
         async def renew_sharing_proof(pool: Pool, node: str) -> None:
             """Test again that *node* shares *pool*, and schedule the next test."""
             delay_seconds = RETRY_SECONDS
             # If the node is down or runs an older release, the last proof stays.
-            with contextlib.suppress(NovaCronError), loop_pass():
-                if await self.prove(pool, node):
-                    delay_seconds = RENEW_SECONDS
-            due[pool.name, node] = trio.current_time() + delay_seconds
+            async with turns[pool.name]:
+                with contextlib.suppress(NovaCronError), loop_pass():
+                    if await self.prove(pool, node):
+                        delay_seconds = RENEW_SECONDS
+            due[pool.name, node] = trio.current_time() + delay_seconds * random.uniform(0.75, 1.0)
 
         async with trio.open_nursery() as nursery:
             while True:

@@ -351,3 +351,14 @@ async def test_a_round_that_fails_is_logged_and_the_next_one_goes_on(
         broken[0] = False
         await trio.sleep(2)
         assert sampler.measure("a") is not None
+
+
+async def test_many_spiky_paths_share_the_bursts_of_one(autojump_clock: MockClock) -> None:
+    peers = FakePeers(*(FakeSession(str(n)) for n in range(20)))
+    async with running(sampler_of(peers, Judge(near=True))):
+        for _ in range(60):
+            for session in peers.found:
+                session.ping(300)
+            await trio.sleep(1)
+    repeated = sum(len(each.bursts) - 1 for each in peers.found)
+    assert 0 < repeated - sampling.SPARE_BURSTS <= 60 / BURST_PAUSE_SECONDS

@@ -2,7 +2,8 @@
 
 In a large cluster, a push to every node would make each change cost as much as the cluster is
 large. There the network's witnesses are *hubs*: they get the pushes, and the others fetch from one
-of them all that has gathered. A node that hears no hub gossips with everybody.
+of them all that has gathered. Nodes that hear no witness use the peers with the lowest ids instead:
+the voters may be overloaded, and gossip with everybody would then overload the rest.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from novacron.network.fragments import Fragments
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.observe import Counter
 from novacron.pacing.retry import seconds_to_tick
+from novacron.protocol.session import OVERDUE_PINGS
 
 logger = logging.getLogger("novacron.state")
 
@@ -49,6 +51,7 @@ ROUNDS_PER_FETCH: Final = 5
 ROUNDS_PER_VISIT: Final = 60
 """With hubs, a node still meets every other in turn, which lets it drop its tombstones."""
 DIALS_PER_ROUND: Final = 2
+SPARE_HUBS: Final = 3
 
 
 class _Peer:
@@ -113,7 +116,20 @@ class GossipExchange:
     def _hubs(self) -> list[str]:
         if not self._network.is_large():
             return []
-        return [id for id in self._network.witnesses() if id in self._peers]
+        witnesses = [id for id in self._network.witnesses() if id in self._peers]
+        return witnesses or list(itertools.islice(filter(self._responds, self._peers), SPARE_HUBS))
+
+    def _responds(self, id: str) -> bool:
+        session, now = self._network.session(id), trio.current_time()
+        if session is None or self._peers[id].not_before > now:
+            return False
+        protocol = session.protocol
+        return protocol.idle_seconds(now) < OVERDUE_PINGS * protocol.local.ping_interval
+
+    def sources(self) -> list[str]:
+        """Return the peers that together have the records of all nodes."""
+        peers = self.refresh_peers()
+        return self._hubs() or peers
 
     def _fetch(self) -> Message:
         """Return the request to a hub: while news keeps coming, one that saves a round trip."""
@@ -177,7 +193,7 @@ class GossipExchange:
         peer.pause = (
             min(MAX_BACKOFF_SECONDS, 2 * peer.pause or GOSSIP_INTERVAL_SECONDS) if failure else 0.0
         )
-        peer.not_before = trio.current_time() + peer.pause
+        peer.not_before = trio.current_time() + peer.pause * self._random.uniform(0.5, 1.0)
 
     async def _exchange(self, peer: str, message: Message) -> str:
         """Run one gossip exchange with *peer*; return an error message, or "" on success."""

@@ -50,3 +50,12 @@ async def test_two_nodes_that_do_not_answer_each_other_hear_by_way_of_a_third(tm
             assert (await watch.next())[0].value == b"1"
         with pytest.raises(StateUnavailableError, match="from its owner"):
             await c.get(a.own_prefix + "k")
+
+
+async def test_a_large_cluster_without_witnesses_gossips_through_three_nodes(tmp_path):
+    async with gossiping(tmp_path, 7) as ((*_, writer, reader), _):
+        assert writer.exchange.sources() == reader.exchange.refresh_peers()[:3]
+        before = await reader.list(writer.own_prefix, "eventual")
+        async with reader.watch(writer.own_prefix, before.revision) as watch:
+            await writer.put(writer.own_prefix + "k", b"1")
+            assert (await watch.next())[0].value == b"1"
