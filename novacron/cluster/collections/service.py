@@ -268,7 +268,7 @@ class Collections:
             await trio.sleep(RETRY_SECONDS)
 
     async def _load_all_records(self) -> None:
-        listing = await self._store.list(PREFIX)
+        listing = await self._store.list_patiently(PREFIX)
         await trio.lowlevel.checkpoint_if_cancelled()
         self._advance_watch_revision(listing.revision)
         listed = {entry.key: entry.value for entry in listing.entries}

@@ -13,6 +13,7 @@ import trio
 from novacron.cluster.fence.owners import Owner, ResourceOwners
 from novacron.cluster.state.errors import StateCompactedError, StateError
 from novacron.cluster.state.store import Revision, StateStore
+from novacron.pacing import cluster_size
 
 logger = logging.getLogger("novacron.fence")
 
@@ -41,11 +42,12 @@ class KnownOwners:
 
     async def read_all(self) -> None:
         """Replace the copy by a linearizable listing. Raises StateError."""
-        listing = await self._store.list(self._prefix)
+        listing = await self._store.list_patiently(self._prefix)
         self.own, self.others = {}, {}
         for entry in listing.entries:
             self._apply(*entry)
-        self._position = listing.revision if len(listing.entries) > MAX_POLLED_OWNERS else None
+        are_many = cluster_size.owners(len(listing.entries)) > MAX_POLLED_OWNERS
+        self._position = listing.revision if are_many else None
         # The watch may have applied changes that the listing lacks, so it starts again from there.
         self._watch_scope.cancel()
 

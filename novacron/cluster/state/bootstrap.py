@@ -15,7 +15,7 @@ from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
 from novacron.cluster.state.messages import VoterSet
-from novacron.cluster.state.mode import PROBE_KEY
+from novacron.cluster.state.store import PROBE_KEY
 from novacron.cluster.state.voter_list import VoterList
 from novacron.data_directory import DataDirectory
 from novacron.network import Network

@@ -9,9 +9,10 @@ from typing import Final, Self
 
 import trio
 
+from novacron.cluster.state.admission import kind_of_write
 from novacron.cluster.state.commits import CommitBatcher
 from novacron.cluster.state.endpoints import MIN_BACKOFF_SECONDS, Attempts, Endpoints
-from novacron.cluster.state.engine import ZERO_REVISION, Commit, EngineWatch, StateEngine
+from novacron.cluster.state.engine import ZERO_REVISION, Commit, EngineWatch, Page, StateEngine
 from novacron.cluster.state.errors import StateError, StateUnavailableError
 from novacron.cluster.state.store import (
     DEFAULT_TIMEOUT_SECONDS,
@@ -29,6 +30,8 @@ from novacron.cluster.state.store import (
 )
 
 WATCH_OPEN_TIMEOUT_SECONDS: Final = 10.0
+PATIENT_TIMEOUT_SECONDS: Final = 60.0
+"""For the next page of a patient listing, whose earlier pages would be wasted."""
 
 
 class StateClient(StateStore):
@@ -49,6 +52,7 @@ class StateClient(StateStore):
         self._new_epoch = new_epoch
         self._endpoints = Endpoints(engines)
         self._commits = CommitBatcher(name, self._endpoints)
+        self._lease_commits = CommitBatcher(f"{name}/lease", self._endpoints)
         self._latest = ZERO_REVISION
         self.confirmed_at = -math.inf
         """When a leader last confirmed a read, in Trio's time."""
@@ -79,34 +83,52 @@ class StateClient(StateStore):
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
         """List the cluster state's entries under *prefix*, all at one revision."""
-        return await self._list(prefix, None, within, eventual=reads == "eventual")
+        return await self._list(prefix, None, within, [], eventual=reads == "eventual")
 
     async def list_unchanged(
         self, prefix: str, since: Revision, *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
         """List the entries that have not changed after *since*; etcd does not send the others."""
-        return await self._list(prefix, since, within, eventual=False)
+        return await self._list(prefix, since, within, [], eventual=False)
+
+    async def list_patiently(self, prefix: str) -> Listing:
+        """List the entries under *prefix*, and go on after each deadline that saw a new page."""
+        pages: list[Page] = []
+        while True:
+            before = len(pages)
+            within = PATIENT_TIMEOUT_SECONDS if pages else DEFAULT_TIMEOUT_SECONDS
+            try:
+                return await self._list(prefix, None, within, pages, eventual=False)
+            except StateUnavailableError:
+                if len(pages) <= before:
+                    raise
 
     async def _list(
-        self, prefix: str, since: Revision | None, within: float, *, eventual: bool
+        self,
+        prefix: str,
+        since: Revision | None,
+        within: float,
+        pages: list[Page],
+        *,
+        eventual: bool,
     ) -> Listing:
+        """Add the missing pages to *pages*; any voter can continue at the first one's revision."""
+
         async def list_all_pages(engine: StateEngine) -> Listing:
-            entries: list[Entry] = []
-            at = None
-            while True:
-                after = entries[-1].key if entries else ""
+            while not pages or pages[-1].more:
+                after, at = (pages[-1].entries[-1].key, pages[0].revision) if pages else ("", None)
                 page = await engine.page(prefix, after, at, eventual=eventual, unchanged=since)
                 if page is None:
-                    entries, at = [], None
+                    pages.clear()
                     continue
                 if at is None:
                     self._check_not_stale(engine, page.revision, eventual=eventual)
-                    at = page.revision
-                entries += page.entries
-                if not page.more:
-                    found = (one for one in entries if since is None or one.revision <= since)
-                    return Listing(tuple(found), at)
-                attempts.note_progress()
+                pages.append(page)
+                if page.more:
+                    attempts.note_progress()
+            entries = (one for page in pages for one in page.entries)
+            found = (one for one in entries if since is None or one.revision <= since)
+            return Listing(tuple(found), pages[0].revision)
 
         attempts, deadline = Attempts(), trio.current_time() + within
         return await self._endpoints.call_with_retry(
@@ -142,7 +164,8 @@ class StateClient(StateStore):
         check_commit(expected, changes)
         what = f"cannot write {changes[0].key}" if changes else "cannot write to the cluster state"
         commit = Commit(tuple(expected), tuple(changes))
-        revision = await self._commits.submit(commit, trio.current_time() + within, what)
+        batcher = self._lease_commits if kind_of_write([commit]) == "lease" else self._commits
+        revision = await batcher.submit(commit, trio.current_time() + within, what)
         if revision is not None:
             self._record_latest_revision(revision)
         return revision

@@ -5,6 +5,7 @@ Each attempt has its own timeout: a request to a just-dead leader fails after 7 
 
 from __future__ import annotations
 
+import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
@@ -112,7 +113,8 @@ class Endpoints:
                 # Use up the deadline, or a caller that retries with no endpoint would spin.
                 await trio.sleep_until(deadline)
                 raise StateUnavailableError(what, why=attempts.why, remedy=STATUS_REMEDY)
-            await trio.sleep(pause)
+            # Nodes that failed together must not retry together.
+            await trio.sleep(random.uniform(pause / 2, pause))
             timeout, pause = (
                 min(MAX_ATTEMPT_SECONDS, 2 * timeout),
                 min(MAX_BACKOFF_SECONDS, 2 * pause),

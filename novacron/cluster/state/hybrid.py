@@ -12,9 +12,10 @@ import trio
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.gossip.store import PREFIX
-from novacron.cluster.state.mode import PROBE_KEY, GossipMode
+from novacron.cluster.state.mode import GossipMode
 from novacron.cluster.state.store import (
     DEFAULT_TIMEOUT_SECONDS,
+    PROBE_KEY,
     Delete,
     Entry,
     Expect,
@@ -45,6 +46,10 @@ class HybridStore(StateStore):
     ) -> Listing:
         """List the entries under *prefix* from the gossip or the Raft store."""
         return await self._backend_for_key(prefix).list(prefix, reads, within=within)
+
+    async def list_patiently(self, prefix: str) -> Listing:
+        """List the entries under *prefix* for as long as that makes progress."""
+        return await self._backend_for_key(prefix).list_patiently(prefix)
 
     async def list_unchanged(
         self, prefix: str, since: Revision, *, within: float = DEFAULT_TIMEOUT_SECONDS

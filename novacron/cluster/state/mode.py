@@ -11,6 +11,7 @@ import trio
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.errors import StateError, StateFullError
 from novacron.cluster.state.gossip.store import GossipStore, prefix_of
+from novacron.cluster.state.store import PROBE_KEY
 from novacron.observe import Gauge
 from novacron.pacing.retry import seconds_to_tick
 
@@ -26,8 +27,6 @@ PROBES_TO_RECOVER: Final = 3
 """Consecutive successful probes that end gossip mode."""
 PROBE_INTERVAL_SECONDS: Final = 1.0
 SYNC_TIMEOUT_SECONDS: Final = 2.0
-PROBE_KEY: Final = "cluster/probe"
-"""Never written. Only a leader can confirm that it is absent."""
 MODE_KEY: Final = "mode"
 """Exists while a node is in gossip mode; the value is the reason."""
 FORCED_GOSSIP_REASON: Final = "dwcp.ass.mode is gossip"
@@ -85,7 +84,7 @@ class GossipMode:
         """Leave gossip mode, after syncing with peers that may have been partitioned."""
         if self.gossip_reason and not self.forced:
             exchange = self._gossip.exchange
-            await exchange.sync_with(exchange.refresh_peers(), SYNC_TIMEOUT_SECONDS)
+            await exchange.sync_with(exchange.sources(), SYNC_TIMEOUT_SECONDS)
             await self._set_and_publish_reason("")
             logger.info("a leader is reachable again; leaving gossip mode")
 

@@ -6,8 +6,11 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
+import trio
+
 from novacron.cluster.collections.collection import PREFIX
 from novacron.cluster.collections.patience import Patience
+from novacron.cluster.state.admission import MAX_PATIENCE_SECONDS, Kind, kind_of_read, kind_of_write
 from novacron.cluster.state.engine import Commit, Outcome, Page, Ticket
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.messages import (
@@ -30,8 +33,9 @@ from novacron.network.session import PeerSession
 LONG_POLL_SECONDS: Final = 5.0
 """Short, because a stopping node waits for its outstanding requests."""
 LONG_POLL_GRACE_SECONDS: Final = 5.0
-RESPONSE_TIMEOUT_SECONDS: Final = 10.0
-"""For other requests; callers usually time out sooner."""
+MAX_ABANDONED: Final[dict[Kind, int]] = {"write": 6, "read": 6, "list": 6, "page": 6, "lease": 16}
+"""A voter that owes this many responses to timed-out requests of a method gets no more of a kind.
+Eventual reads must pass the reads that wait for a leader."""
 
 
 class Sessions(Protocol):
@@ -57,7 +61,9 @@ class RemoteEngine:
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
         """Read the entry for *key* and the current revision through the voter."""
-        response = await self._send_request_to_voter(READ, {"key": key, "eventual": eventual})
+        response = await self._send_request_to_voter(
+            READ, {"key": key, "eventual": eventual}, kind_of_read(key, eventual=eventual)
+        )
         entry = response["entry"]
         revision = decode_revision(response["revision"])
         return (None if entry is None else decode_state_entry(entry)), revision
@@ -75,7 +81,8 @@ class RemoteEngine:
         body = {"prefix": prefix, "after": after, "at": at and list(at), "eventual": eventual}
         if unchanged is not None:
             body["unchanged"] = list(unchanged)
-        response = await self._send_request_to_voter(READ, body)
+        kind = kind_of_read(prefix, eventual=eventual, after=after)
+        response = await self._send_request_to_voter(READ, body, kind)
         if response["entries"] is None:
             return None
         entries = tuple(map(decode_state_entry, response["entries"]))
@@ -91,6 +98,7 @@ class RemoteEngine:
                 "seen": list(ticket.seen),
                 "commits": [encode_state_commit(commit) for commit in commits],
             },
+            kind_of_write(commits),
         )
         made = response["made"]
         return Outcome(decode_revision(response["revision"]), None if made is None else tuple(made))
@@ -99,7 +107,7 @@ class RemoteEngine:
         """Open a long-polling watch on the keys under *prefix* through the voter."""
         # A node that no longer holds the state must fail here, so that the next one is tried.
         await self._send_request_to_voter(
-            WATCH, {"prefix": prefix, "after": list(after), "within": 0}
+            WATCH, {"prefix": prefix, "after": list(after), "within": 0}, "read"
         )
         return _RemoteWatch(self, prefix, after)
 
@@ -136,10 +144,17 @@ class RemoteEngine:
         self,
         method: str,
         body: Mapping[str, Any],
+        kind: Kind | None = None,
         *,
-        timeout_seconds: float = RESPONSE_TIMEOUT_SECONDS,
+        timeout_seconds: float = MAX_PATIENCE_SECONDS,
     ) -> dict[str, Any]:
         session = await self._get_session()
+        if kind in MAX_ABANDONED and session.abandoned_requests(method) >= MAX_ABANDONED[kind]:
+            raise StateUnavailableError(
+                f"{self.name} timed out", why="earlier requests are still open"
+            )
+        left = trio.current_effective_deadline() - trio.current_time()
+        body = {**body, "patience": max(0.0, min(left, timeout_seconds))}
         try:
             response = unpack(
                 await session.request(method, encode_message_body(body), within=timeout_seconds)

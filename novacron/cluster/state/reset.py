@@ -14,11 +14,11 @@ from novacron.cluster.state.engine import next_epoch
 from novacron.cluster.state.errors import StateError, VoterRefusedError
 from novacron.cluster.state.etcd.engine import init_state
 from novacron.cluster.state.messages import VoterReport
-from novacron.cluster.state.mode import PROBE_KEY
 from novacron.cluster.state.service import ClusterStateService
 from novacron.cluster.state.store import (
     AWAITS_START_OVER_PREFIX,
     MAX_CHANGES,
+    PROBE_KEY,
     STARTED_OVER_KEY,
     Delete,
     Put,

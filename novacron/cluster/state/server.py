@@ -11,6 +11,12 @@ from typing import Any, Final
 import trio
 
 from novacron.cluster.collections.collection import VOTERS_ONLY_PREFIX
+from novacron.cluster.state.admission import (
+    MAX_PATIENCE_SECONDS,
+    Admission,
+    kind_of_read,
+    kind_of_write,
+)
 from novacron.cluster.state.engine import EngineWatch, StateEngine, Ticket
 from novacron.cluster.state.errors import (
     StateInvalidError,
@@ -32,6 +38,7 @@ from novacron.cluster.state.shared_listing import SharedListing
 from novacron.cluster.state.store import (
     CLUSTER_PREFIX,
     HEARTBEAT_PREFIX,
+    PROBE_KEY,
     Change,
     Entry,
     Revision,
@@ -70,6 +77,7 @@ class StateServer:
         self._feeds: dict[str, ChangeFeed] = {}
         """By prefix. They serve the clients that have caught up, while :meth:`run` runs."""
         self._heartbeats = SharedListing(HEARTBEAT_PREFIX)
+        self._admission = Admission()
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
@@ -81,7 +89,7 @@ class StateServer:
             self._nursery = None
 
     async def handle_read_request(self, session: PeerSession, body: bytes) -> bytes:
-        return await self._decode_and_run_request(body, self._read_key_or_page)
+        return await self._decode_and_run_request(body, self._read_in_turn)
 
     async def handle_write_request(self, session: PeerSession, body: bytes) -> bytes:
         return await self._decode_and_run_request(
@@ -112,10 +120,25 @@ class StateServer:
             response = build_error_response(exc)
         return encode_message_body(response)
 
+    async def _read_in_turn(
+        self, engine: StateEngine, request: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        kind = kind_of_read(
+            str(request["key" if "key" in request else "prefix"]),
+            eventual=bool(request["eventual"]),
+            after=request.get("after"),
+        )
+        read = partial(self._read_key_or_page, engine, request)
+        return await self._admission.run(kind, _patience_seconds(request), read)
+
     async def _read_key_or_page(
         self, engine: StateEngine, request: Mapping[str, Any]
     ) -> dict[str, Any]:
         eventual = bool(request["eventual"])
+        # All nodes probe while the voters are behind, and any linearizable read shows a leader.
+        is_probe = request.get("key") == PROBE_KEY and not eventual
+        if is_probe and (page := await self._heartbeats.first_page(engine, None)) is not None:
+            return {"entry": None, "revision": list(page.revision)}
         if "key" in request:
             check_key(request["key"])
             entry, revision = await engine.get(request["key"], eventual=eventual)
@@ -148,7 +171,11 @@ class StateServer:
         ticket = Ticket(
             request["writer"], str(request["request"]), decode_revision(request["seen"])
         )
-        outcome = await engine.apply(ticket, commits)
+        outcome = await self._admission.run(
+            kind_of_write(commits),
+            _patience_seconds(request),
+            partial(engine.apply, ticket, commits),
+        )
         self.on_commit(outcome.revision)
         made = None if outcome.made is None else list(outcome.made)
         return {"made": made, "revision": list(outcome.revision)}
@@ -273,6 +300,10 @@ class StateServer:
         watches, self._watches = self._watches, {}
         for watch, _ in watches.values():
             await watch.aclose()
+
+
+def _patience_seconds(request: Mapping[str, Any]) -> float:
+    return float(request.get("patience", MAX_PATIENCE_SECONDS))
 
 
 def _encode_changes(found: Sequence[Change], position: Revision) -> dict[str, Any]:

@@ -16,6 +16,8 @@ from novacron.cluster.state.store import Revision
 
 SPACING_SECONDS: Final = 0.05
 """Between the beginnings of two reads. A request after a longer pause waits for nothing."""
+SLOW_SPACING_SECONDS: Final = 0.25
+"""The same while the earlier read has not ended: a change of leader can leave it hanging."""
 
 
 class _Batch:
@@ -32,6 +34,7 @@ class SharedListing:
         self.prefix = prefix
         self._open: _Batch | None = None
         self._read_at = -math.inf
+        self._last: _Batch | None = None
 
     async def first_page(self, engine: StateEngine, unchanged: Revision | None) -> Page | None:
         """Return what :meth:`StateEngine.page` would. Raises StateError."""
@@ -52,11 +55,13 @@ class SharedListing:
         try:
             try:
                 await trio.sleep_until(self._read_at + SPACING_SECONDS)
+                if self._last is not None:
+                    with trio.move_on_at(self._read_at + SLOW_SPACING_SECONDS):
+                        await self._last.ended.wait()
             finally:
                 if self._open is batch:
                     self._open = None
-            # It does not wait for the previous read, which a change of leader can leave hanging.
-            self._read_at = trio.current_time()
+            self._last, self._read_at = batch, trio.current_time()
             batch.page = await engine.page(self.prefix, "", None, eventual=False)
             return batch.page
         finally:

@@ -32,6 +32,11 @@ CLUSTER_PREFIX: Final = "cluster/"
 """Keys about the state itself, which only etcd members may change."""
 HEARTBEAT_PREFIX: Final = "beat/"
 """Followed by the node id. The value is ``COUNTER[ LEASE_SECONDS]``, or ``fenced``."""
+GATEWAY_HEARTBEAT_PREFIX: Final = "gateway/beat/"
+LEASE_PREFIXES: Final = (HEARTBEAT_PREFIX, GATEWAY_HEARTBEAT_PREFIX)
+"""Requests for these keys wait behind no others."""
+PROBE_KEY: Final = "cluster/probe"
+"""Never written. Only a leader can confirm that it is absent."""
 VM_OWNER_PREFIX: Final = "vm/owner/"
 """Followed by a fail-over VM's id; names the node that may run the VM."""
 STARTED_OVER_KEY: Final = "cluster/started-over"
@@ -125,6 +130,13 @@ class StateStore(Protocol):
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
         """Return a consistent snapshot of all entries whose keys start with *prefix*."""
+
+    async def list_patiently(self, prefix: str) -> Listing:
+        """Like a linearizable :meth:`list`, but with no deadline while it makes progress.
+
+        It is for what all nodes read at their start. If each gave up halfway, none would finish.
+        """
+        return await self.list(prefix)
 
     async def list_unchanged(
         self, prefix: str, since: Revision, *, within: float = DEFAULT_TIMEOUT_SECONDS

@@ -24,7 +24,14 @@ import trio
 
 from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, HeartbeatMonitor
 from novacron.cluster.fence.heartbeat import Heartbeat, parse_lease_seconds
-from novacron.cluster.state.store import Entry, Expect, Put, Revision, StateStore
+from novacron.cluster.state.store import (
+    GATEWAY_HEARTBEAT_PREFIX,
+    Entry,
+    Expect,
+    Put,
+    Revision,
+    StateStore,
+)
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, GatewayRecord
 from novacron.orchestration.networks.topology import NetworkTopology
@@ -34,7 +41,7 @@ from novacron.vm.errors import VmError
 if TYPE_CHECKING:
     from novacron.cluster.state.service import ClusterStateService
 
-HEARTBEAT_PREFIX: Final = "gateway/beat/"
+HEARTBEAT_PREFIX: Final = GATEWAY_HEARTBEAT_PREFIX
 """Followed by the node id. Outside the collections, or every node would save each heartbeat."""
 DEPUTIES_SUFFIX: Final = "/deputies"
 """Follows a heartbeat's key. The value has node ids by network id, and holds if it is the later."""

@@ -77,7 +77,7 @@ async def test_a_slow_read_does_not_undo_what_the_watch_has_brought(tmp_path):
         known._store.get = overtaken(known._store.get, "c")
         assert (await known.read("web")).node == "b"
         assert known.others["web"].node == "c"
-        known._store.list = overtaken(known._store.list, "d")
+        known._store.list_patiently = overtaken(known._store.list_patiently, "d")
         await known.read_all()
         await until(lambda: known.others["web"].node == "d")
 

@@ -46,6 +46,9 @@ class _Line:
     def session(self, node_id: str) -> _Line:
         return self
 
+    def abandoned_requests(self, method: str) -> int:
+        return 0
+
     async def request(self, method: str, body: bytes, *, within: float) -> bytes:
         with trio.fail_after(within):
             answer = await self._handlers[method](cast(PeerSession, self), body)

@@ -39,10 +39,10 @@ async def test_a_voter_that_keeps_sending_pages_is_asked_for_each_once(autojump_
     assert [voter.calls for voter in voters] == [len(KEYS), 0, 0]
 
 
-async def test_the_next_voter_is_asked_if_one_hangs_in_the_middle(autojump_clock):
+async def test_the_next_voter_continues_if_one_hangs_in_the_middle(autojump_clock):
     voters = [Voter("a", pages=5), Voter("b")]
     assert await list_keys(voters) == KEYS
-    assert [voter.calls for voter in voters] == [6, len(KEYS)]
+    assert [voter.calls for voter in voters] == [6, len(KEYS) - 5]
 
 
 async def test_a_voter_that_is_too_slow_leaves_time_for_the_next(autojump_clock):
@@ -52,6 +52,15 @@ async def test_a_voter_that_is_too_slow_leaves_time_for_the_next(autojump_clock)
 async def test_pages_do_not_extend_the_callers_deadline(autojump_clock):
     with pytest.raises(StateUnavailableError, match="a timed out"):
         await list_keys([Voter("a")], within=4 * FIRST_ATTEMPT_SECONDS)
+
+
+async def test_a_patient_listing_ends_only_when_its_pages_stop(autojump_clock):
+    voters = [Voter("a", seconds=3)]
+    client = StateClient("node", lambda: voters)
+    assert [one.key for one in (await client.list_patiently("vm/")).entries] == KEYS
+    voters[0] = Voter("a", pages=5)
+    with pytest.raises(StateUnavailableError):
+        await client.list_patiently("vm/")
 
 
 async def test_an_attempt_that_the_deadline_cuts_off_does_not_hide_the_cause(autojump_clock):

@@ -46,7 +46,7 @@ async def test_polls_share_a_read_that_begins_after_they_arrived(listing, autoju
         for number in range(100):
             nursery.start_soon(poll, number * 0.0009)
         nursery.start_soon(poll, 0.01, OLD.revision)
-    assert engine.reads == [None] * 3
+    assert engine.reads == [None] * 2
     assert (found.count((OLD, NEW)), found.count((OLD,))) == (100, 1)
 
 

@@ -96,6 +96,7 @@ class Line:
         return await self.commit((), [Delete(key)], within=within)
 
     list_unchanged = StateStore.list_unchanged
+    list_patiently = StateStore.list_patiently
 
     def watch(self, prefix, after):
         return contextlib.nullcontext(LateWatch(self, prefix, after))

@@ -15,7 +15,7 @@ from novacron.cluster.state.engine import next_epoch
 from novacron.cluster.state.errors import StateError, VoterRefusedError
 from novacron.cluster.state.etcd.engine import EtcdEngine, read_member_data, set_epoch
 from novacron.cluster.state.messages import VoterSet
-from novacron.cluster.state.mode import PROBE_KEY
+from novacron.cluster.state.store import PROBE_KEY
 from novacron.cluster.state.succession import recovered_list
 
 if TYPE_CHECKING:
