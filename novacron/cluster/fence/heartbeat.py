@@ -20,8 +20,10 @@ from novacron.cluster.fence.core import (
     RevisionLog,
     fenceable_nodes,
 )
+from novacron.cluster.fence.stragglers import Stragglers
 from novacron.cluster.state.store import HEARTBEAT_PREFIX as HEARTBEAT_PREFIX
 from novacron.cluster.state.store import Entry, Expect, Listing, Put, Revision, StateStore
+from novacron.pacing import cluster_size
 from novacron.pacing.retry import seconds_to_tick
 
 logger = logging.getLogger("novacron.fence")
@@ -140,6 +142,7 @@ class FailureDetector:
         self._keys: frozenset[str] = frozenset()
         """Of all heartbeats, as of the last full listing."""
         self._revisions = RevisionLog()
+        self._stragglers = Stragglers()
         self.epoch = 0
         """Of the cluster state, as of the last poll."""
         self._absent: dict[str, tuple[bytes, bool]] = {}
@@ -186,6 +189,12 @@ class FailureDetector:
         for key, entry in self._beats.items():
             since = self._revisions.known_since(entry.revision)
             self._monitors[key].observe(now, entry.revision, since)
+        self._stragglers.observe(
+            now,
+            {key: entry.revision for key, entry in self._beats.items()},
+            len(self._keys),
+            is_outage=bool(self.unconfirmed_nodes()),
+        )
         values = {key.removeprefix(HEARTBEAT_PREFIX): one.value for key, one in self._beats.items()}
         self._absent = (
             {node: one for node, one in self._absent.items() if values.get(node) == one[0]}
@@ -212,11 +221,15 @@ class FailureDetector:
         left = min((seconds for seconds in due if seconds > 0), default=math.inf)
         if left > POLL_INTERVAL_SECONDS + LAST_POLLS_SECONDS:
             return seconds_to_tick(trio.current_time(), POLL_INTERVAL_SECONDS)
-        fair_seconds = min(len(self._keys) / MAX_LAST_POLLS_PER_SECOND, POLL_INTERVAL_SECONDS)
+        nodes = cluster_size.nodes(len(self._keys))
+        fair_seconds = min(nodes / MAX_LAST_POLLS_PER_SECOND, POLL_INTERVAL_SECONDS)
         return min(left, max(LAST_POLLS_SECONDS, fair_seconds))
 
     def failed_nodes(self) -> frozenset[str]:
         """Return the ids of the nodes that may be fenced without an operator's confirmation."""
+        return self._failed_nodes(self._stragglers.awaited.keys())
+
+    def _failed_nodes(self, awaited: Collection[str] = ()) -> frozenset[str]:
         # Nodes fenced earlier failed separately and no longer count.
         fenced = {key for key, entry in self._beats.items() if entry.value == FENCED}
         # Nor does a removed node with an expired lease, or the next failure would look like two.
@@ -227,7 +240,7 @@ class FailureDetector:
         found = (
             fenceable_nodes(
                 self._expired_heartbeat_keys() & nodes, self._suspect_keys() & nodes, nodes
-            )
+            ).difference(awaited)
             | fenced
         )
         return frozenset(key.removeprefix(HEARTBEAT_PREFIX) for key in found)
@@ -237,7 +250,7 @@ class FailureDetector:
         silent = frozenset(
             key.removeprefix(HEARTBEAT_PREFIX) for key in self._expired_heartbeat_keys()
         )
-        return silent - self.failed_nodes()
+        return silent - self._failed_nodes()
 
     def _expired_heartbeat_keys(self) -> set[str]:
         now = self._now()
@@ -261,12 +274,12 @@ class FailureDetector:
         """Fence a failed node so that it cannot renew its lease; return None if it is alive.
 
         Otherwise returns the fence's revision, for :meth:`.ResourceOwners.take_over`. With *confirmed*, an
-        operator has confirmed that it is off, so :meth:`unconfirmed_nodes` qualify too.
+        operator has confirmed that it is off, so any expired lease qualifies.
         """
         key = HEARTBEAT_PREFIX + node
         entry = self._beats.get(key)
         if entry is None or node not in (
-            self.failed_nodes() | self.unconfirmed_nodes() if confirmed else self.failed_nodes()
+            self._failed_nodes() | self.unconfirmed_nodes() if confirmed else self.failed_nodes()
         ):
             return None
         if entry.value == FENCED:

@@ -205,7 +205,7 @@ class VmRecovery:
         raise VmConflictError(
             f"cannot recover {record.name} now",
             why="the VM has fail-over enabled, and a node still holds its lease",
-            remedy="if its node is up, use `novacron vm migrate`; otherwise wait until the lease expires, 12 seconds after a failure or ten minutes after a clean stop",
+            remedy="if its node is up, use `novacron vm migrate`; otherwise wait until the lease expires, 12 seconds after a failure or up to ten minutes after a clean stop or an outage of the cluster",
         )
 
     async def _check_nodes_down(self, id: str, record: VmRecord, *, confirmed: bool) -> list[str]:

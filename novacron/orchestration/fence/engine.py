@@ -299,18 +299,18 @@ class Failover:
             nursery.start_soon(
                 Loop("publish fail-over VMs", self._reconcile_changed_vms_forever).run
             )
-            failure = ""
+            logged: set[str] = set()  # Without their reasons, which name one voter after another.
             while True:
                 began = trio.current_time()
                 try:
                     if not self.why_unavailable() or self._hosted.marked_ids():
                         with loop_pass():
                             await self.renew_lease()
-                    failure, pause = "", HEARTBEAT_SECONDS
+                    logged, pause = set(), HEARTBEAT_SECONDS
                 except NovaCronError as exc:
-                    if str(exc) != failure:
+                    if exc.what not in logged:
                         log.warning("cannot renew this node's lease: %s", exc)
-                    failure, pause = str(exc), RETRY_SECONDS
+                    logged, pause = logged | {exc.what}, RETRY_SECONDS
                 await self._pass_on_long_lease()
                 self._report_if_frozen()
                 await trio.sleep_until(began + pause)

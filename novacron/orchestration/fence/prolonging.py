@@ -8,13 +8,14 @@ from typing import Final
 
 import trio
 
-from novacron.cluster.fence.core import HEARTBEAT_SECONDS
+from novacron.cluster.fence.core import HEARTBEAT_SECONDS, SHUTDOWN_LEASE_SECONDS
 from novacron.cluster.state.errors import StateError
 
 log = logging.getLogger("novacron.failover")
 
-MAX_CONFIRM_SECONDS: Final = 60.0
-"""For all attempts together. After that a node is silent during them, so that others take over."""
+MAX_CONFIRM_SECONDS: Final = SHUTDOWN_LEASE_SECONDS
+"""For all attempts together. After that a node is silent during them, so that others take over.
+It is long because all nodes read all records at once after a power cut."""
 
 
 class LeaseProlonger:
