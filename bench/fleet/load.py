@@ -54,6 +54,8 @@ LISTS_PER_RUN = 7
 PAUSE_SECONDS = 0.3
 """Between two lists; no divisor of the nodes' periods, so that the lists meet all their work."""
 FAILOVER_DEADLINE_SECONDS = 120.0
+POWER_ON_DEADLINE_SECONDS = 1200.0
+POWER_ON_POLL_SECONDS = 2.0
 _TEMPLATE = "original-vm"
 
 
@@ -86,6 +88,18 @@ def measure_load(root: Path, fleet: FleetPlan, runs: int, window_seconds: float)
                 print_progress(f"{plan.name} dies\n")
                 loaded.measure_failover(plan)
             return loaded.result(hosts, warnings)
+
+
+def measure_power_cut(root: Path, hosts: int, vms: int, spread_seconds: float) -> dict[str, Any]:
+    """All peers' VMs have fail-over. Raises BenchError if one gets a new owner."""
+    (pool := root / "pool").mkdir(parents=True)
+    with LoopbackCluster(root, {"pools": {POOL: str(pool)}, "shared_pools": [POOL]}) as cluster:
+        plans = _form(cluster, root, hosts, vms // hosts, hosts)
+        with PeerProcess() as peers:
+            loaded = _Load(cluster, peers, vms)
+            loaded.start(plans, pool, at_once=True)
+            print_progress("the power is cut\n")
+            return {"power_cut": {"hosts": hosts, **loaded.cut_power(spread_seconds)}}
 
 
 def _form(
@@ -281,6 +295,28 @@ class _Load:
                 f"{len(left)} VMs have no new owner after {FAILOVER_DEADLINE_SECONDS:g} s"
             )
         return times[0], times[-1]
+
+    def cut_power(self, spread_seconds: float) -> dict[str, Any]:
+        cluster, owners = self._cluster, set(self._read(OWNER_PREFIX))
+        self._peers.order("switch_off")
+        cluster.kill()
+        for number in range(NODE_COUNT):
+            cluster.start_node(number)
+        self._node = cluster.nodes[0]
+        began, warnings = time.monotonic(), self.lease_warnings()
+        self._peers.order("switch_on", spread_seconds)
+        while starting := self._peers.order("count_starting"):
+            if time.monotonic() - began > POWER_ON_DEADLINE_SECONDS:
+                raise BenchError(f"{starting} peers have not come back from the power cut")
+            time.sleep(POWER_ON_POLL_SECONDS)
+        seconds = time.monotonic() - began
+        if taken := owners.difference(self._read(OWNER_PREFIX)):
+            raise BenchError(f"{len(taken)} VMs were taken from living hosts")
+        return {
+            "vms_kept": len(owners),
+            "all_up_s": round(seconds, 1),
+            "lease_warnings": self.lease_warnings() - warnings,
+        }
 
     def lease_warnings(self) -> int:
         of_peers: int = self._peers.order("counts")["lease_warnings"]

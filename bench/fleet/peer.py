@@ -60,6 +60,7 @@ from novacron.protocol.states import Role
 
 TIMEOUT_SECONDS = 60.0
 _LEASE_POLL_SECONDS = 0.02
+_RETRY_SECONDS = 1.0
 _FEATURES = (
     codes.FEATURE_REQUESTS | codes.FEATURE_TRACES | codes.FEATURE_LZ4 | codes.FEATURE_STARTING
 )
@@ -140,11 +141,10 @@ class Peer:
         self._tls.load_verify_locations(pki / "ca.pem")
         self._tls.load_cert_chain(pki / "node.pem")
         self._sessions: dict[str, PeerSession] = {}
-        patience = Patience(lambda: True)
-        engines = [_NotingEngine(voter.id, self, patience) for voter in voters]
-        for engine in engines:
-            engine.on_heartbeat = self._die_if_doomed
-        self.store = StateClient(host.id, lambda: engines)
+        self.store = self._new_store()
+        self._vms = PeerVms(host)
+        self._engine: Failover | None = None
+        self._has_records = False
         self._gossip = GossipReplica(
             host.id, time.time_ns() // 1000, random.Random(), lambda *_: None
         )
@@ -172,6 +172,33 @@ class Peer:
             POOL_PROBE.method: self._serve_pool_probe,
         }
 
+    def _new_store(self) -> StateClient:
+        patience = Patience(lambda: True)
+        engines = [_NotingEngine(voter.id, self, patience) for voter in self._voters]
+        for engine in engines:
+            engine.on_heartbeat = self._die_if_doomed
+        return StateClient(self.host.id, lambda: engines)
+
+    @property
+    def is_up(self) -> bool:
+        return self._has_records and self._engine is not None and self._engine.has_lease()
+
+    def switch_off(self) -> None:
+        self._work.cancel()
+        self._engine, self._has_records = None, False
+        while self._sessions:
+            self._sessions.popitem()[1].abort()
+
+    async def switch_on(self, nursery: trio.Nursery, boot_seconds: float) -> None:
+        await trio.sleep(boot_seconds)
+        self.store, self._work = self._new_store(), trio.CancelScope()
+        while len(self._sessions) < len(self._voters):
+            try:
+                await self.connect(nursery)
+            except NovaCronError:
+                await trio.sleep(_RETRY_SECONDS)
+        await self.run(None, trio.TASK_STATUS_IGNORED)
+
     def imitate(self, status: dict[str, Any], pool_identity: Mapping[str, Any]) -> None:
         self.host.status, self._pool_identity = status, pool_identity
         self._reports.clear()
@@ -184,7 +211,7 @@ class Peer:
 
     async def connect(self, nursery: trio.Nursery) -> None:
         local = LocalParty(self.host.id, str(uuid.uuid4()), optional=_FEATURES)
-        for voter in self._voters:
+        for voter in self._voters[len(self._sessions) :]:
             stream = await TlsDialer(lambda: self._tls).dial(*split_address(voter.address))
             cable = cast(TlsStream, _Cable(stream, lambda: self.died_at is not None))
             session = PeerSession(
@@ -202,7 +229,7 @@ class Peer:
 
     async def _run_session(self, session: PeerSession) -> None:
         outcome = await session.run()
-        if self.died_at is None:
+        if self.died_at is None and session in self._sessions.values():
             raise BenchError(f"{self.host.name} lost a session: {outcome}")
 
     async def call(self, method: str, body: object, voter: int = 0) -> Any:
@@ -228,12 +255,13 @@ class Peer:
         await self.store.commit((), [record], within=TIMEOUT_SECONDS)
         await self._push_gossip([id])
 
-    async def run(self, after: Revision, task_status: trio.TaskStatus[None]) -> None:
+    async def run(self, after: Revision | None, task_status: trio.TaskStatus[None]) -> None:
         """Do a node's periodic work until :meth:`die`; the records are followed from *after*.
 
+        Without *after*, it lists them first, as a node does.
         It has started once it has read the owners of all VMs, and holds its lease.
         """
-        engine = Failover(self.store, self.host.id, PeerVms(self.host), str)
+        engine = self._engine = Failover(self.store, self.host.id, self._vms, str)
         with self._work:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._follow_records, after)
@@ -256,7 +284,13 @@ class Peer:
             self._work.cancel()
             self._death.set()
 
-    async def _follow_records(self, after: Revision) -> None:
+    async def _follow_records(self, after: Revision | None) -> None:
+        while after is None:
+            try:
+                after = (await self.store.list_patiently(PREFIX)).revision
+            except StateError:
+                await trio.sleep(_RETRY_SECONDS)
+        self._has_records = True
         async with self.store.watch(PREFIX, after) as watch:
             while True:
                 with contextlib.suppress(StateError):

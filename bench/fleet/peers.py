@@ -135,6 +135,21 @@ class _Peers(logging.Handler):
         peer = self._peers.pop(name)
         return await peer.die(), list(peer.host.vms)
 
+    async def switch_off(self) -> None:
+        for peer in self._peers.values():
+            peer.switch_off()
+
+    async def switch_on(self, spread_seconds: float) -> None:
+        """Have the peers' boots end evenly over that time."""
+        for number, peer in enumerate(self._peers.values(), 1):
+            _CLOCK_OFFSET.set(random.random())
+            boot_seconds = spread_seconds * number / len(self._peers)
+            self._nursery.start_soon(peer.switch_on, self._nursery, boot_seconds)
+
+    async def count_starting(self) -> int:
+        """Count the peers that lack their lease or the records."""
+        return sum(not peer.is_up for peer in self._peers.values())
+
     async def counts(self) -> dict[str, Any]:
         return {"lease_warnings": self._lease_warnings, "unserved": self._unserved}
 

@@ -2,7 +2,8 @@
 
 The part `nodes` measures what an idle node and a create cost; each node needs about 120 MiB of
 memory. The part `load` times the list of all VMs, and the fail-over of one host's. The part
-`recovery` starves the real nodes of CPU time through a cgroup, for which it needs root.
+`recovery` starves the real nodes of CPU time through a cgroup, for which it needs root. The
+part `power-cut` runs only if named, and checks that no VM fails over when all hosts start together.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.fleet.cpu_limit import CpuLimit
-from bench.fleet.load import FleetPlan, measure_load
+from bench.fleet.load import FleetPlan, measure_load, measure_power_cut
 from bench.fleet.real_nodes import measure_nodes
 from bench.fleet.recovery import measure_recovery
 from bench.harness import BenchError
@@ -32,7 +33,7 @@ PARTS = ("nodes", "load", "recovery")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--part", choices=PARTS, help="measure only this part")
+    parser.add_argument("--part", choices=(*PARTS, "power-cut"), help="measure only this part")
     parser.add_argument("--nodes", type=int, default=50, help="real nodes (default: 50)")
     parser.add_argument("--hosts", type=int, default=100, help="hosts of the load (default: 100)")
     parser.add_argument("--vms", type=int, default=10_000, help="their VMs (default: 10000)")
@@ -66,7 +67,11 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
         raise BenchError(
             f"--failover-hosts must be from --runs to --hosts less {NODE_COUNT} voters"
         )
-    if "load" in parts and (args.vms < args.hosts or args.vms % args.hosts):
+    if "power-cut" in parts and args.hosts <= NODE_COUNT:
+        raise BenchError(f"--hosts must be more than the {NODE_COUNT} voters")
+    if {"load", "power-cut"}.intersection(parts) and (
+        args.vms < args.hosts or args.vms % args.hosts
+    ):
         raise BenchError("--vms must be a multiple of --hosts")
     find_program("etcd", "etcd-server")
     result: dict[str, Any] = {"runs": args.runs}
@@ -78,6 +83,8 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
             fleet = FleetPlan(args.hosts, args.vms, failover_hosts, args.at_once)
             result |= measure_load(Path(work) / "load", fleet, args.runs, args.window)
             result["load"] |= {"failover_hosts": failover_hosts, "at_once": args.at_once}
+        if "power-cut" in parts:
+            result |= measure_power_cut(Path(work), args.hosts, args.vms, 3 * args.window)
         if "recovery" in parts:
             result |= _measure_recovery(Path(work) / "starved", args)
     return result
@@ -97,7 +104,7 @@ def as_text(result: dict[str, Any]) -> str:
     lines = [
         f"{name:<28}{result[name]!s:>8}  {text}" for name, text in FIELDS.items() if name in result
     ]
-    for part in ("real", "load", "recovery"):
+    for part in ("real", "load", "recovery", "power_cut"):
         details = result.get(part, {})
         lines += [""] if details else []
         lines += [f"{name:<28}{one!s:>8}" for name, one in details.items() if name != "samples"]
@@ -108,6 +115,8 @@ def plot(result: dict[str, Any], path: Path) -> None:
     from bench.plotting import save, subplots
 
     names = [name for name in FIELDS if name in result]
+    if not names:
+        raise BenchError("this part has no figure to plot")
     figure, axes = subplots(len(names), 1, width=7.0, height=0.8 * len(names) + 0.4)
     for name, axis in zip(names, axes, strict=True):
         axis.barh([name], [result[name] or 0], height=0.6)

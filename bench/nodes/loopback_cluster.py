@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import sqlite3
 import subprocess
 import time
@@ -50,6 +51,14 @@ class LoopbackCluster:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
+        self._running.close()
+
+    def kill(self) -> None:
+        """Kill all nodes and their etcd, as a power cut does."""
+        children = [pid for node in self.nodes.values() for pid in child_pids(node.process.pid)]
+        for pid in children:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
         self._running.close()
 
     def form(self) -> None:

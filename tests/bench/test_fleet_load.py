@@ -4,6 +4,7 @@ import pytest
 
 from bench import __main__ as entry
 from bench.fleet import load, subject
+from tests.sampling import soak_only
 
 
 @pytest.mark.parametrize(
@@ -25,3 +26,11 @@ def test_the_vms_of_peers_are_listed_and_fail_over(capsys, monkeypatch):
     assert 0 < result["load"]["failover_first_vm_decided_s"] <= result["failover_100_vms_decided_s"]
     assert result["load"]["unserved_calls"] == {}
     assert "list_changed_ms" in subject.as_text(result)
+
+
+@soak_only
+@pytest.mark.slow
+def test_peers_keep_their_vms_through_a_power_cut(capsys):
+    small = ["--hosts", "7", "--vms", "21", "--window", "0.5"]
+    assert entry.main(["fleet", "--part", "power-cut", *small, "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["power_cut"]["vms_kept"] == 12

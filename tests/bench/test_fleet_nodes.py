@@ -1,4 +1,5 @@
 import json
+import os
 
 import pytest
 
@@ -25,3 +26,14 @@ def test_a_cluster_of_real_nodes_is_compared_with_a_small_one(capsys):
     assert result["idle_percent"] > 0
     assert result["real"]["create_cpu_ms_small"] > 0
     assert "create_cpu_50_to_3" in subject.as_text(result)
+
+
+@soak_only
+@pytest.mark.slow
+@pytest.mark.skipif(os.geteuid() != 0, reason="a cgroup needs root")
+def test_a_starved_cluster_recovers(capsys):
+    small = ["--nodes", "4", "--runs", "1", "--window", "4"]
+    assert entry.main(["fleet", "--part", "recovery", *small, "--json"]) == 0
+    result = json.loads(capsys.readouterr().out)
+    assert result["recovered_s"] is not None
+    assert result["recovery"]["starved_cores"] < result["recovery"]["needed_cores"]
