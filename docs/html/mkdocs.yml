@@ -156,6 +156,7 @@ nav:
       - internals/large-clusters.md
       - internals/large-lists.md
       - internals/large-failover.md
+      - internals/overload.md
       - internals/vm-location.md
       - internals/pool-drivers.md
       - internals/merges.md
