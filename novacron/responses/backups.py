@@ -129,7 +129,7 @@ class BackupSchedule(TypedDict):
     name: Annotated[str, "The schedule's name."]
     target: Annotated[str, "Name of the backup target."]
     all: Annotated[bool, "Whether it covers all VMs."]
-    vms: Annotated[list[str], "Otherwise, the names of its VMs."]
+    vms: Annotated[list[str], "Otherwise, the names of its VMs, also of those at another site."]
     tags: NotRequired[Annotated[list[str], "It also covers the VMs with any of these tags."]]
     at: Annotated[str, "Time of day."]
     days: Annotated[list[str], "Weekdays; empty for every day."]

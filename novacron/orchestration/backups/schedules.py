@@ -98,9 +98,17 @@ class BackupSchedules:
 
     async def _find_vms(self, schedule: str, references: Sequence[str]) -> dict[str, str]:
         await self._neighbours.query_all()
-        known = self._library.census(just_asked=True).vms.values()
-        vms = {vm.id: (vm.id, vm.name) for vm in known if may_cover(schedule, vm.name)}
-        return dict(
+        census = self._library.census(just_asked=True)
+        names = _away_names(census) | {id: vm.name for id, vm in census.vms.items()}
+        vms = {id: (id, name) for id, name in names.items() if may_cover(schedule, name)}
+        old = self._library.schedules.get(schedule.lower())
+        # No request can name a VM at another site whose name a new VM has taken.
+        kept = {
+            id: name
+            for id, name in ((old and old.vms) or {}).items()
+            if id not in names and id in census.away and census.away[id].is_paired
+        }
+        return kept | dict(
             find(one, vms, lambda vm: vm[1], "VM", "novacron vm list") for one in references
         )
 
@@ -127,6 +135,12 @@ class BackupSchedules:
         }
         named = schedule.vms or {}
         absent = [census.fate(id, name) for id, name in named.items() if id not in vms]
+        # Clients save what they have read, so the list also has the VMs that may come back.
+        silent = {one.node.id for one in self._neighbours.cached() if one.state == "silent"}
+        names = _away_names(census) | {
+            id: vm.name for id, vm in census.vms.items() if id in vms or vm.node in silent
+        }
+        listed = [names[id] for id in named if id in names and may_cover(schedule.name, names[id])]
         unused = [tag for tag in schedule.tags if not any(tag in vm.tags for vm in vms.values())]
         errors = {
             vm.name: self._problem(schedule, id)
@@ -148,12 +162,19 @@ class BackupSchedules:
             "paused": schedule.paused,
             "all": schedule.vms is None,
             "managed_by": schedule.managed_by,
-            "vms": sorted(vms[id].name for id in named if id in vms),
+            "vms": sorted(listed),
             "next_run_at": core.next_run(schedule, time.time()),
             "problems": [f"{name}: {error}" for name, error in sorted(errors.items()) if error]
             + [f"{fate.name}: {_why_absent(schedule, fate)}" for fate in absent]
             + [f"no VM has the tag {tag}" for tag in unused],
         }
+
+
+def _away_names(census: Census) -> dict[str, str]:
+    """Return the names, by id, that mean a VM at another site."""
+    taken = {vm.name.lower() for vm in census.vms.values()}
+    by_name = {vm.name.lower(): vm for vm in census.away.values()}
+    return {vm.id: vm.name for name, vm in by_name.items() if name not in taken}
 
 
 def _why_absent(schedule: Schedule, fate: Fate) -> str:
