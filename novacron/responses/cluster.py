@@ -121,6 +121,20 @@ class ReleasedName(TypedDict):
     vms: list[FormerHolder]
 
 
+class FormerVmName(TypedDict):
+    """A name that a VM had before it was renamed, moved or restored."""
+
+    name: Annotated[str, "The former full name, in lower case."]
+    vm: Annotated[str | None, "The VM's present name; null if the caller may not see its project."]
+    vm_id: Annotated[str | None, "The VM's id; null like `vm`."]
+
+
+class FormerVmNames(TypedDict):
+    """The former names of the VMs of this site, also of those that another site runs now."""
+
+    names: list[FormerVmName]
+
+
 class VmFate(TypedDict):
     """The outcome for a VM of a removed node."""
 

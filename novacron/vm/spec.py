@@ -10,7 +10,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, field_serializer, field_validator
 
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
-from novacron.parsing.project_names import SEPARATOR
+from novacron.parsing.project_names import SEPARATOR, project_of
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
 from novacron.vm.versions import (
@@ -22,6 +22,7 @@ from novacron.vm.versions import (
 )
 
 MAX_ANCESTORS = 16
+MAX_FORMER_NAMES = 8
 
 
 def next_generation(current: int) -> int:
@@ -349,6 +350,8 @@ class Vm(VmSpec):
     managed_by: Annotated[dict[str, str], Since(6, "a named apply file"), OMITTED_IF_EMPTY] = {}  # noqa: RUF012
     """By the id of the VM, a disk or a NIC: the name of the apply file that created it, and may
     prune it. No part of the spec, so that no clone or import has it."""
+    former_names: Annotated[tuple[str, ...], Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = ()
+    """The full names, in lower case, that it or the VM that it was restored from had at this site."""
     generation_id: Annotated[str, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = ""
     """What the device of :attr:`vmgenid` tells the guest. No part of the spec or the hardware, so
     that no copy and no snapshot has it."""
@@ -359,6 +362,13 @@ class Vm(VmSpec):
         Save it in the same write as the disks of that time, so that no crash parts the two.
         """
         return self.model_copy(update={"generation_id": new_id() if self.vmgenid else ""})
+
+    def with_name(self, name: str) -> Self:
+        """Return the VM after a rename. Another project's apply file may have the name of its own."""
+        names = dict.fromkeys((*self.former_names, self.name.lower()))
+        former = tuple(one for one in names if one != name.lower())[-MAX_FORMER_NAMES:]
+        marks = self.managed_by if project_of(name) == project_of(self.name) else {}
+        return self.model_copy(update={"name": name, "former_names": former, "managed_by": marks})
 
     def with_manager(self, name: str | None, *ids: str) -> Self:
         """Return the VM with *ids* marked as created by the apply file *name*, if one is given."""

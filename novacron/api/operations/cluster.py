@@ -57,7 +57,9 @@ class Cluster(Group):
 
         neighbours = await self._without_deleted(neighbours)
         # Listed last: a returning node may have dropped a VM during the queries.
-        own = remote_vms.without_leftovers(vms.list(projects), neighbours)
+        own, neighbours = remote_vms.without_leftovers(
+            self._orchestration.context, vms.list(projects), neighbours
+        )
         merge: Callable[..., Any] = remote_vms.list_remote_vms
         # The list of a project passes a filter, which needs the entries themselves. Only the
         # entries of a fresh list have versions, by which their JSON is kept.
@@ -69,6 +71,23 @@ class Cluster(Group):
             "elsewhere": merge({vm["id"] for vm in own}, neighbours, stranded),
             "nodes": [_peer_status_to_json(one) for one in neighbours],
         }
+
+    @operation("vm.name.history", "GET /cluster/former-vm-names", action="vm.read")
+    @members(shows="former_names")
+    async def former_names(self, caller: Caller, request: Nothing) -> responses.FormerVmNames:
+        """List the last eight names that each VM had before a rename, a move or a restore."""
+        # Imported lazily to keep boot fast.
+        from novacron.orchestration.identity.census import take_census
+
+        context = self._orchestration.context
+        neighbours: Sequence[Neighbour] = ()
+        if not context.is_standalone:
+            await context.cluster.refresh()
+            neighbours = await (await self._use(Nodes)).neighbours.query_all(vms_only=True)
+        local = self._host.inventory.vms
+        census = take_census(context.cluster, context.own, local, neighbours, just_asked=True)
+        found = census.former_names()
+        return {"names": [{"name": old, "vm": name, "vm_id": id} for old, id, name in found]}
 
     @operation("vm.name.release", "DELETE /cluster/vm-names/{name}", action="vm.edit")
     @closed("name:name")
@@ -207,15 +226,18 @@ class Cluster(Group):
     async def _locate_vms(self, asked: Sequence[Neighbour]) -> NodeVms:
         # Imported lazily to keep boot fast.
         from novacron.api.operations.node_vms import NodeVms
+        from novacron.api.operations.remote_vms import without_leftovers
         from novacron.orchestration.identity.census import take_census
 
         context, nodes = self._orchestration.context, await self._use(Nodes)
         neighbours = await self._without_deleted(asked)
-        local = self._host.inventory.vms
+        own, neighbours = without_leftovers(context, nodes.local_vms.list(), neighbours)
+        listed = {vm["id"] for vm in own}
+        local = {id: vm for id, vm in self._host.inventory.vms.items() if id in listed}
         census = partial(
             take_census, context.cluster, context.own, local, neighbours, just_asked=True
         )
-        return NodeVms(census, context.own.id, nodes.local_vms.list(), neighbours)
+        return NodeVms(census, context.own.id, own, neighbours)
 
     @operation("node.remove", "DELETE /cluster/nodes/{node}")
     @closed()

@@ -70,7 +70,7 @@ class DeletedVms:
 
 
 class NodeVms:
-    """Takes each VM's node from the census, and its state from that node's list."""
+    """Takes each VM's node from the census, and its state from that node's list without leftovers."""
 
     def __init__(
         self,
@@ -85,9 +85,8 @@ class NodeVms:
         self._up = {own_id, *(one.node.id for one in neighbours if one.state == "answers")}
         self._ids = {own_id: [*local]} | {one.node.id: [*one.vms.ids()] for one in neighbours}
         self._located: Iterable[KnownVm] = ()
-        # A census visits every record, and adds nothing if all nodes respond and agree.
-        listed = [id for ids in self._ids.values() for id in ids]
-        if self._up != self._ids.keys() or len(listed) != len(set(listed)):
+        # A census visits every record, and adds nothing if all nodes respond.
+        if self._up != self._ids.keys():
             self._located = take_census().vms.values()
             self._ids = defaultdict(list)
             for vm in self._located:

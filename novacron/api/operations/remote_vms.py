@@ -6,15 +6,18 @@ Encoding 10,000 entries takes longer than asking 100 nodes for their changes, so
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from novacron.api.json_text import JsonText, encode
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.nodes.vm_list import VmList
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.orchestration.host.context import NodeContext
     from novacron.orchestration.nodes.neighbours import Neighbour
 
 _UPTIME: Final = b',"uptime_seconds":'
@@ -29,18 +32,45 @@ def supersedes(other: responses.VmSummary | None, vm: responses.VmSummary) -> bo
 
 
 def without_leftovers(
-    own: Sequence[responses.VmSummary], neighbours: Iterable[Neighbour]
-) -> list[responses.VmSummary]:
-    """Return this node's VMs without those that a responding node has taken over."""
-    by_id = {vm["id"]: vm for vm in own}
-    leftovers = {
-        id
+    context: NodeContext, own: Sequence[responses.VmSummary], neighbours: Sequence[Neighbour]
+) -> tuple[list[responses.VmSummary], Sequence[Neighbour]]:
+    """Return this node's VMs and the *neighbours*, such that only one responding node lists a VM.
+
+    The lists of VMs and of nodes both begin with this, and so agree on whichever node is asked.
+    """
+    local = {vm["id"]: vm for vm in own}
+    responding = [one for one in neighbours if one.state == "answers"]
+    seen = set(local)
+    disputed: set[str] = set()
+    for one in responding:
+        disputed |= seen.intersection(one.vms.ids())
+        seen.update(one.vms.ids())
+    leftovers: dict[str, set[str]] = defaultdict(set)
+    for id in disputed:
+        listed = [
+            (context.own, local.get(id)),
+            *((one.node, one.vms.get(id)) for one in responding),
+        ]
+        entries: dict[str, responses.VmSummary] = {
+            node.id: {**vm, "node": node.name} for node, vm in listed if vm
+        }
+        record = context.cluster.view(VMS).get(id)
+        for node in entries.keys() - {_holder(entries, record.node if record else "")}:
+            leftovers[node].add(id)
+    return [vm for vm in own if vm["id"] not in leftovers[context.own.id]], [
+        one._replace(vms=one.vms.with_changes((), ids)) if (ids := leftovers[one.node.id]) else one
         for one in neighbours
-        if one.state == "answers"
-        for id in by_id.keys() & one.vms.ids()
-        if supersedes(one.vms.get(id), by_id[id])
-    }
-    return [vm for vm in own if vm["id"] not in leftovers]
+    ]
+
+
+def _holder(entries: Mapping[str, responses.VmSummary], recorded: str) -> str:
+    """The states go before the catalog, which is old on a node that has only just returned."""
+
+    def rank(node: str) -> tuple[bool, bool, bool, str]:
+        is_current = not any(supersedes(other, entries[node]) for other in entries.values())
+        return is_current, entries[node]["state"] == "running", node == recorded, node
+
+    return max(entries, key=rank)
 
 
 def list_remote_vms(

@@ -111,6 +111,10 @@ class VmOperations(Group):
         before = self._host.inventory.find_vm(request.vm)
         vm, cluster = await scheduler.edit(request), self._orchestration.context.cluster
         notes = notes_on_move(cluster, before.id, before.name, vm["name"], vm.get("tags", ()))
+        if (file := before.managed_by.get(before.id)) and not vm.get("managed_by"):
+            notes.append(
+                f"{vm['name']} no longer belongs to the apply file {file}; remove it there, or the file creates a new {before.name}"
+            )
         return {**vm, "notes": notes} if notes else vm
 
     @operation("vm.delete", "DELETE /vms/{vm}")

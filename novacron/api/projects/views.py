@@ -243,6 +243,15 @@ def _site_status(response: Json, scope: ProjectScope) -> Json:
     return {**_each(shown, "sent", without_cause), **hidden, "ok": is_ok}
 
 
+def _former_names(response: Json, scope: ProjectScope) -> Json:
+    def without_foreign_vm(former: Json) -> Json:
+        is_shown = former["vm"] and scope.allows(former["vm"])
+        return former if is_shown else {**former, "vm": None, "vm_id": None}
+
+    shown = _only(response, "names", lambda one: scope.lists(one["name"]))
+    return _each(shown, "names", without_foreign_vm)
+
+
 def _projects(response: Json, scope: ProjectScope) -> Json:
     """Also with a current project: this is the list to choose one from."""
     return _only(response, "projects", lambda one: scope.may_use(one["name"]))
@@ -260,6 +269,7 @@ VIEWS: Final[Mapping[str, Callable[[Json, ProjectScope], Json] | None]] = {
     "named": _named,
     "all": None,
     "vms": _vms,
+    "former_names": _former_names,
     "task": _task,
     "tasks": _tasks,
     "events": _events,

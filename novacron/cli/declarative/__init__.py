@@ -35,7 +35,7 @@ COMMANDS = [
         flag("--yes", "skip the confirmation of --prune"),
         option(
             "--recreate VM",
-            "create this VM anew, although another site has one of its name; repeatable",
+            "create this VM anew, although it was renamed or is at another site; repeatable",
             action="append",
         ),
         QUIET,

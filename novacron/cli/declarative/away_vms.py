@@ -43,6 +43,12 @@ def set_aside(site: Site, cluster: Cluster, recreated: Sequence[str]) -> SetAsid
     return SetAside(changes, notes)
 
 
+def never_here(site: Site, cluster: Cluster, vms: Sequence[str]) -> list[str]:
+    """Return those of *vms* of which this site only holds a copy."""
+    away = {cluster.names.of(one["name"]).lower() for one in cluster.site_status["away"]}
+    return [vm for vm in vms if vm.lower() in site.away.keys() - away]
+
+
 def _named_vms(site: Site) -> Iterator[str]:
     for name, vm in site.vms.items():
         yield from (name, *referenced_vms(vm))
@@ -61,7 +67,7 @@ def _plan_away(site: Site, cluster: Cluster, anew: Collection[str]) -> Iterator[
                 f"site {vm['site']} runs it, so it is left alone; `--recreate {name}` makes a new, empty one"
             )
             yield change
-        elif site.has_created({**vm, "name": change.name}) and name not in cluster.vms:
+        elif site.has_created({**vm, "name": change.name}):
             change.notes.append(f"no longer in the file, but site {vm['site']} runs it")
             yield change
 

@@ -171,6 +171,13 @@ class Cluster:
             found.setdefault(vm["name"].lower(), []).append(vm)
         return found
 
+    def former_names(self) -> list[responses.FormerVmName]:
+        """Return them with full names. An older node knows none."""
+        with contextlib.suppress(NodeDeniedError, ResourceMissingError):
+            listing: responses.FormerVmNames = self.get("cluster/former-vm-names")
+            return listing["names"]
+        return []
+
     def planned_view(self, vm_id: str) -> responses.Vm:
         """Return a VM as it was before the first change."""
         if vm_id not in self._views:

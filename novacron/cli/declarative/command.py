@@ -18,6 +18,7 @@ from novacron.cli.declarative.projects import plan_projects
 from novacron.cli.declarative.protections import plan_protections
 from novacron.cli.declarative.pruning import Pruning
 from novacron.cli.declarative.quota import QuotaCheck
+from novacron.cli.declarative.renamed_vms import check_former_names
 from novacron.cli.declarative.rollout import Rollout
 from novacron.cli.declarative.schedules import plan_schedules
 from novacron.cli.declarative.site import Site, read_site
@@ -85,6 +86,7 @@ def apply_file(args: argparse.Namespace) -> int:
 def _plan(site: Site, cluster: Cluster, recreated: Sequence[str]) -> tuple[Plan, QuotaCheck]:
     """Raises ArgumentError with all that is wrong in the file."""
     shorten_names(site, cluster)
+    earlier = check_former_names(site, cluster, recreated)
     site.raise_problems()
     projects, first_steps = plan_projects(site, cluster)
     resolve_networks(site, cluster)
@@ -101,6 +103,7 @@ def _plan(site: Site, cluster: Cluster, recreated: Sequence[str]) -> tuple[Plan,
         site, cluster, are_vms_final=all(one.action == "none" for one in vms)
     )
     for change in vms:
+        change.notes += earlier.get(change.name.lower(), ())
         change.notes += away.notes.get(change.name.lower(), ())
     site.raise_problems()
     first_steps += pruning.release_networks(changes)

@@ -6,10 +6,11 @@ and removes one that is left empty. A file does that only to its own, and to tho
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from novacron.cli.client_errors import NodeBusyError, NodeDeniedError, NodeRefusedError
+from novacron.cli.declarative.away_vms import never_here
 from novacron.cli.declarative.changes import Call, Change, Comparison, kept_values
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.grants import ONLY_ADMINISTRATORS, why_unpaired
@@ -173,16 +174,10 @@ class _Planner:
             "replace": True,
             "managed_by": (current or self._site.mark).get("managed_by"),
         }
-        if held := self._never_here(wanted["vms"]):
+        if held := never_here(self._site, cluster, wanted["vms"]):
             self._block(change, f"{', '.join(held)} is not at this site yet")
         elif self._ask_site(change, wanted, body):
             change.calls.append(Call("POST", "site-protections", body))
-
-    def _never_here(self, vms: Iterable[str]) -> list[str]:
-        away = {
-            self._cluster.names.of(one["name"]).lower() for one in self._cluster.site_status["away"]
-        }
-        return [vm for vm in vms if vm.lower() in self._site.away.keys() - away]
 
     def _ask_site(self, change: Change, wanted: Entry, body: View) -> bool:
         """Have the other site compare the settings with its grants; return whether it answered."""

@@ -38,6 +38,9 @@ class Pruning:
             return []
         schedules = [one for name, one in cluster.schedules.items() if name not in site.schedules]
         vms = [vm for name, found in cluster.vms.items() if name not in site.vms for vm in found]
+        # The old copy of a VM that another site has taken over may still be listed.
+        away = {vm["id"] for vm in cluster.site_status["away"]}
+        vms = [vm for vm in vms if vm["id"] not in away]
         networks = [one for name, one in cluster.networks.items() if name not in site.networks]
         return [
             *self._plan_each("backup schedule", schedules, self._plan_schedule),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from novacron.cli.declarative.away_vms import never_here
 from novacron.cli.declarative.changes import Call, Change, Comparison, kept_values
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.keys import SCHEDULE
@@ -50,13 +51,17 @@ def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
         if name in cluster.schedules and cluster.schedules[name].get("paused"):
             resume = f"novacron backup schedule resume {cluster.full_name(name)}"
             change.notes.append(f"stays paused until `{resume}`")
-        away = [vm for vm in fields.get("vms", ()) if vm.lower() in site.away]
-        if away:
-            fields["vms"] = [vm for vm in fields["vms"] if vm not in away]
+        if "vms" in current:
+            # A VM that the file creates anew is not the one that the schedule names.
+            new = site.vms.keys() - cluster.vms.keys()
+            current["vms"] = [vm for vm in current["vms"] if vm.lower() not in new]
+        held = never_here(site, cluster, fields.get("vms", ()))
+        if held:
+            fields["vms"] = [vm for vm in fields["vms"] if vm not in held]
         comparison = Comparison(change, SCHEDULE, fields, current)
-        if away:
+        if held:
             change.is_new = False
-            comparison.refuse(f"it would lose {', '.join(away)}, which another site runs now")
+            comparison.refuse(f"it would lose {', '.join(held)}, which another site runs now")
         elif comparison.take(*fields):
             mark = site.mark if change.is_new else {}
             change.calls.append(Call("POST", "backup-schedules", {"name": name, **fields, **mark}))

@@ -138,7 +138,7 @@ class BackupLibrary:
 
     def away(self) -> list[VmAtSite]:
         """Return the VMs that have gone to a site that is still paired."""
-        vms = away_vms(self.cluster).values()
+        vms = away_vms(self.cluster, with_disowned=True).values()
         return [
             VmAtSite(id=vm.id, name=vm.name, site=vm.site, ancestors=vm.former.get("ancestors", {}))
             for vm in vms

@@ -48,12 +48,12 @@ def take_census(
     return Census(vms, away_vms(cluster), is_complete=cluster.is_complete)
 
 
-def away_vms(cluster: ClusterRecords) -> dict[str, AwayVm]:
-    """Return the VMs that other sites have, by id."""
+def away_vms(cluster: ClusterRecords, *, with_disowned: bool = False) -> dict[str, AwayVm]:
+    """Return the VMs that other sites have, by id; those of deleted projects only on request."""
     pairings = {pairing.id: pairing for pairing in cluster.view(PAIRINGS).values()}
     found = {}
     for id, primary in cluster.view(PRIMARIES).items():
-        if not primary.is_here:
+        if not primary.is_here and (with_disowned or not primary.is_disowned):
             former, pairing = primary.former or {}, pairings.get(primary.pairing)
             site = pairing.name if pairing else primary.pairing[:8]
             is_paired = pairing is not None and pairing.state != "revoked"
@@ -65,7 +65,17 @@ def away_vms(cluster: ClusterRecords) -> dict[str, AwayVm]:
 def _from_local(vm: Vm, own: Node) -> KnownVm:
     ancestors, taken = ancestors_of(vm.id, vm.ancestors, vm.instance_id), vm.last_takeover()
     taken_from = taken.node_name if taken else None
-    return KnownVm(vm.id, vm.name, vm.tags, own.id, own.name, ancestors, vm.instance_id, taken_from)
+    return KnownVm(
+        vm.id,
+        vm.name,
+        vm.tags,
+        own.id,
+        own.name,
+        ancestors,
+        vm.instance_id,
+        taken_from,
+        vm.former_names,
+    )
 
 
 def _from_record(id: str, record: VmRecord) -> KnownVm:
@@ -80,6 +90,7 @@ def _from_record(id: str, record: VmRecord) -> KnownVm:
         ancestors_of(id, spec.get("ancestors", {}), spec.get("instance_id")),
         spec.get("instance_id"),
         taken.get("node_name"),
+        spec.get("former_names", ()),
     )
 
 
@@ -87,6 +98,8 @@ def _reported(neighbours: Sequence[Neighbour], catalog: Mapping[str, KnownVm]) -
     for neighbour in neighbours:
         for vm in neighbour.vms:
             recorded = catalog.get(vm["id"])  # A report has no ancestors.
+            # The catalog may not have the latest rename yet.
+            names = (*recorded.former_names, recorded.name.lower()) if recorded else ()
             yield KnownVm(
                 vm["id"],
                 vm["name"],
@@ -96,4 +109,5 @@ def _reported(neighbours: Sequence[Neighbour], catalog: Mapping[str, KnownVm]) -
                 recorded.ancestors if recorded else {},
                 recorded.instance_id if recorded else None,
                 vm.get("taken_from"),
+                [name for name in names if name != vm["name"].lower()],
             )

@@ -42,6 +42,8 @@ class KnownVm(Record):
     instance_id: str | None = None
     taken_from: str | None = None
     """The name of the node that it last failed over from, even if it has migrated since."""
+    former_names: Sequence[str] = ()
+    """In lower case."""
 
     def stands_in_for(self, ancestor: str) -> bool:
         """Return whether every restore since *ancestor* kept the guest's identity, as no drill does."""
@@ -110,6 +112,16 @@ class Census:
         if successor := self._successor(id, name):
             return Fate("restored", successor.name, successor)
         return Fate("away", away.name, site=away.site) if away else Fate("deleted", name)
+
+    def former_names(self) -> list[tuple[str, str, str]]:
+        """Return each name that a VM here or away once had, with that VM's id and present name."""
+        vms = {
+            id: (vm.name, vm.former.get("former_names", ()))
+            for id, vm in self.away.items()
+            if vm.is_paired
+        }
+        vms |= {id: (vm.name, vm.former_names) for id, vm in self.vms.items()}
+        return sorted((old, id, name) for id, (name, former) in vms.items() for old in former)
 
     def follow(self, names: Mapping[str, str], node: str = "") -> dict[str, str]:
         """Return the VMs to protect, names by id, after the renames and restores of *names*.

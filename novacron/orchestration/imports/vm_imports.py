@@ -212,6 +212,8 @@ class VmImports:
 
         async def adapt(vm: Vm) -> Vm:
             target = project_of(name) if name else project or project_of(vm.name)
+            if name and target == project_of(vm.name):
+                vm = vm.model_copy(update={"former_names": vm.with_name(name).former_names})
             # Anyone can write an archive, and name the networks of any project in it.
             if is_archive or target != project_of(vm.name):
                 vm = await self._move_into(target, vm, notes)

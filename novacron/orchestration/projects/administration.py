@@ -17,7 +17,7 @@ from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.projects.contents import ProjectContents
 from novacron.orchestration.projects.core import NOTHING, Use, not_found_error
 from novacron.orchestration.projects.ledger import BRIEF_SECONDS
-from novacron.orchestration.projects.namesakes import without_shares
+from novacron.orchestration.projects.namesakes import disowned, without_shares
 from novacron.orchestration.projects.records import (
     DELETIONS,
     PROJECTS,
@@ -35,6 +35,7 @@ from novacron.orchestration.projects.requests import (
     ProjectSettings,
 )
 from novacron.orchestration.projects.usage import Usage
+from novacron.orchestration.sites.copies.records import PRIMARIES
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
@@ -113,7 +114,7 @@ class ProjectAdministration:
             raise VmConflictError(
                 what, why=f"a cluster can have {MAX_PROJECTS} projects", remedy="delete one first"
             )
-        await _withdraw_shares(collections, name)
+        await _clear_remains(collections, name)
         await collections.update(PROJECTS, name, unless_taken)
 
     async def edit(self, request: EditProject) -> responses.Project:
@@ -157,7 +158,7 @@ class ProjectAdministration:
                 [PROJECTS.delete(name), RESERVATIONS.delete(name), deletion],
             ):
                 with contextlib.suppress(StateError):  # Creating a namesake does it too.
-                    await _withdraw_shares(collections, name)
+                    await _clear_remains(collections, name)
                 return {"deleted": name}
         if not found:
             raise StateUnavailableError(what, why="the project keeps changing", remedy="try again")
@@ -264,8 +265,8 @@ class ProjectAdministration:
         }
 
 
-async def _withdraw_shares(collections: Collections, owner: str) -> None:
-    """Unless the project *owner* exists, take its networks and images off the others' lists."""
+async def _clear_remains(collections: Collections, owner: str) -> None:
+    """Unless the project *owner* exists, end its shares, and disown its VMs at other sites."""
     projects = await collections.read_all(PROJECTS)
     if owner in all_projects(projects):
         return
@@ -274,6 +275,9 @@ async def _withdraw_shares(collections: Collections, owner: str) -> None:
             await collections.update(
                 PROJECTS, name, lambda old: old and without_shares(old, {owner})
             )
+    for id, record in (await collections.read_all(PRIMARIES)).items():
+        if disowned(record, owner) != record:
+            await collections.update(PRIMARIES, id, lambda old: disowned(old, owner))
 
 
 def _is_older(node: Neighbour) -> bool:

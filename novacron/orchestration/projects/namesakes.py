@@ -8,6 +8,7 @@ from typing import Final
 
 from novacron.cluster.collections.collection import Collection, T
 from novacron.orchestration.projects.records import DELETIONS, PROJECTS, Deletion, Project
+from novacron.orchestration.sites.copies.records import Primary
 from novacron.parsing.project_names import project_of
 
 CLOCK_MARGIN_SECONDS: Final = 300.0
@@ -28,6 +29,17 @@ def without_shares(project: Project, owners: Container[str]) -> Project:
     networks = tuple(name for name in project.networks if project_of(name) not in owners)
     images = tuple(name for name in project.images if project_of(name) not in owners)
     return project.model_copy(update={"networks": networks, "images": images})
+
+
+def disowned(record: Primary | None, project: str) -> Primary | None:
+    """Return *record* without its right to return, if its VM has left the deleted *project*."""
+    if record is None or record.is_here or not record.former:
+        return record
+    if project_of(record.former.get("name", record.name)) != project:
+        return record
+    # Every release gives back what the VM had only if it comes from this pairing.
+    former = record.former | {"pairing": ""}
+    return record.model_copy(update={"former": former, "is_disowned": True})
 
 
 def without_ended_rights(

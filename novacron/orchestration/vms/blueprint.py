@@ -111,8 +111,6 @@ def _build_first_nic(request: CreateVm) -> Nic:
 def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     """Return *vm* with *request* applied; VmNotFoundError, VmInvalidError for a bad ``after``."""
     changes = _requested_settings(request, request.name or vm.name, inventory)
-    if request.name is not None:
-        changes["name"] = request.name
     if request.publish is not None and vm.nics:
         ports = tuple(port.to_stored_port() for port in request.publish)
         changes["nics"] = with_published_ports(vm.nics, ports)
@@ -125,7 +123,9 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     # A name given in this request refers to the VM that currently has it.
     named = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
     changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in named}
-    edited = with_device_models(vm.model_copy(update=changes), request)
+    edited = with_device_models(
+        vm.with_name(request.name or vm.name).model_copy(update=changes), request
+    )
     # An ID outlasts the setting, because a running guest has the device until it restarts.
     if not edited.generation_id:
         edited = edited.with_new_generation_id()

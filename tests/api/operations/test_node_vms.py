@@ -80,3 +80,14 @@ async def test_a_migration_does_not_repeat_the_fail_over_metric(new_data_directo
         await do(a.parts, a.parts.migration.migrate, MigrateVm(vm="db", to="b"))
         assert exported_by(b) == {}
         assert (await b.parts.vms.view("db"))["taken_from"] == "c"
+
+
+async def test_both_lists_on_both_nodes_agree_about_a_vm_that_two_nodes_report(pair, monkeypatch):
+    a, b = (node.real[Orchestration] for node in (pair.a, pair.b))
+    db = await put(b.host, "db")
+    await until(lambda: all(db.id in one.context.cluster.view(VMS) for one in (a, b)))
+    monkeypatch.setitem(a.host.inventory.vms, db.id, db)
+    for node in (pair.a, pair.b):
+        listing, nodes = await node.get("/cluster/vms"), await node.get("/cluster/nodes")
+        assert [vm["node"] for vm in (*listing["vms"], *listing["elsewhere"])] == ["b"]
+        assert {one["name"]: one["vms"]["all"] for one in nodes["nodes"]} == {"a": 0, "b": 1}

@@ -69,6 +69,8 @@ class Primary(SharedRecord):
     """The VM's settings on this site's hosts, which it gets back when it returns."""
     has_arrived: bool = False
     """Whether the VM was created here after it came. If it is missing then, it was deleted."""
+    is_disowned: bool = False
+    """Whether its project here was deleted while it was away. A later namesake knows nothing of it."""
 
     @property
     def is_here(self) -> bool:

@@ -43,6 +43,7 @@ class Former(Stored):
     cpu_model: str
     managed_by: dict[str, str] = Field(default_factory=dict)
     ancestors: dict[str, float] = Field(default_factory=dict)
+    former_names: tuple[str, ...] = ()
     tags: tuple[str, ...] = ()
     pairing: str = ""
     """The site that it went to. Any other could claim the VM's id, and so these rights."""
@@ -59,6 +60,7 @@ def former_of(vm: Vm, pairing: str = "") -> Former:
         cpu_model=vm.cpu_model,
         managed_by=vm.managed_by,
         ancestors=vm.ancestors,
+        former_names=vm.former_names,
         tags=vm.tags,
     )
 
@@ -159,11 +161,14 @@ def adapt(vm: Vm, terms: Terms, definitions: Iterable[Mapping[str, Any]]) -> Ada
         "firewall": vm.firewall and _firewall(vm, vm.firewall, terms, renames),
         "pci_devices": _pci_devices(vm, terms, adapted.notes),
         "cpu_model": _cpu_model(vm, terms, adapted.notes),
+        # A rename at the partner counts like one here.
+        "name": former.name if former else vm.name,
+        "former_names": former.former_names if former else (),
         "managed_by": former.managed_by if former else {},
         # The partner's would give it the backups of other VMs.
         "ancestors": former.ancestors if former else {},
     }
-    return adapted._replace(vm=renamed(vm.model_copy(update=changes), vm.name))
+    return adapted._replace(vm=renamed(vm.model_copy(update=changes).with_name(vm.name), vm.name))
 
 
 def former_nic(nic: Nic, terms: Terms) -> Nic | None:
