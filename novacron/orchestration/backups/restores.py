@@ -10,10 +10,10 @@ from novacron.orchestration.backups.lineage import Projects, existing_vm, is_own
 from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.network_definitions import create_command
 from novacron.orchestration.backups.requests import RestoreBackup
-from novacron.orchestration.backups.schedule_notes import notes_on_restore
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.identity.core import ancestors_of
+from novacron.orchestration.identity.restore_notes import Restore, notes_on_restore
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.parsing.project_names import (
@@ -69,6 +69,7 @@ class BackupRestores:
     ) -> None:
         self._live = live
         self._library = library
+        self._inventory = host.inventory
         self._pools = host.pools
         self._tasks = host.tasks
         self._admission = host.admission
@@ -157,8 +158,8 @@ class BackupRestores:
             notes.append(
                 f"several VMs had the name {vm.name}, and this is the one with the id {vm.id[:8]}; `novacron backup list {vm.name}` shows the backups of all"
             )
-        census, schedules = self._library.census(), self._library.schedules.values()
-        return notes + notes_on_restore(census, schedules, vm, _new_name(request, vm.name))
+        restore = Restore(self._library.census(), vm, _new_name(request, vm.name))
+        return notes + notes_on_restore(self._library.cluster, self._inventory.vms, restore)
 
 
 def _new_name(request: RestoreBackup, former: str) -> str:

@@ -1,14 +1,12 @@
-"""What a command says about the backups of a VM that changes site or project, or is restored."""
+"""What a command says about the backups of a VM that changes site or project."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
-from novacron.orchestration.backups.records import SCHEDULES, STATUS, Schedule, may_cover
+from novacron.orchestration.backups.records import SCHEDULES, STATUS
 from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.identity.core import Census
 from novacron.parsing.project_names import project_of
-from novacron.vm.spec import Vm
 
 
 def note_on_leaving(
@@ -40,33 +38,6 @@ def notes_on_move(
             f"backups that were made in project {old} stay there, where the members of {new} "
             f"cannot use them; make a new one with `novacron backup create {new_name}`"
         )
-    return notes
-
-
-def notes_on_restore(
-    census: Census, schedules: Iterable[Schedule], original: Vm, name: str
-) -> list[str]:
-    """Return what ends or is held up if a backup of *original* becomes the VM *name*."""
-    notes = [
-        f"site {vm.site} has a VM {vm.name}, which cannot come here while this one has its name"
-        for vm in census.away.values()
-        if vm.is_paired and vm.name.lower() == name.lower()
-    ]
-    ended = []
-    for schedule in schedules:
-        listed = (schedule.vms or {}).get(original.id)
-        if listed is None or schedule.paused or schedule.covers("", name, original.tags):
-            continue
-        fate = census.fate(original.id, listed)
-        keeps_name = name.lower() in (listed.lower(), original.name.lower())
-        follows = keeps_name and project_of(name) == project_of(listed)
-        is_set_aside = fate.state == "here" and keeps_name and fate.name.lower() != name.lower()
-        # Another project's schedule is not the caller's business.
-        is_visible = may_cover(schedule.name, original.name)
-        if is_visible and (is_set_aside or (fate.state == "deleted" and not follows)):
-            ended.append(schedule.name)
-    if ended:
-        notes.append(f"unlike the original, {name} gets no backups by {_listed(sorted(ended))}")
     return notes
 
 

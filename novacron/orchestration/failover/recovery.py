@@ -267,6 +267,10 @@ class VmRecovery:
         return vm, notes
 
     async def _run_recover_task(self, context: TaskContext, arguments: RecoverTask) -> None:
+        # Imported lazily to keep boot fast.
+        from novacron.orchestration.identity.census import away_vms
+        from novacron.orchestration.identity.restore_notes import notes_on_name
+
         notes: list[str] = []
         if arguments.id not in self._inventory.vms:
             context.progress("checking that no other node runs the VM")
@@ -276,6 +280,7 @@ class VmRecovery:
                 await self._register_vm(plan.record, await self._claim_vm(plan))
             notes += plan.notes
         vm = self._inventory.find_vm(arguments.id)
+        notes += notes_on_name(away_vms(self._catalog.cluster), vm.name, vm.id)
         if not vm.replicate_seconds:
             await self._layers.merge_if_needed(vm)
         if vm.wanted == "running" and vm.id not in self._power.guests:

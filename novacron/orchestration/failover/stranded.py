@@ -24,7 +24,7 @@ from novacron.orchestration.nodes.neighbours import (
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.views import details, summary
 from novacron.tasks.references import as_name, find, is_name, may_be_prefix
-from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
+from novacron.vm.errors import VmError, VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -142,7 +142,17 @@ class StrandedVms:
         """Return False if the VM *name* matches by an id prefix that is another VM's name."""
         if not may_be_prefix(reference) or is_name(reference, name):
             return True
-        return as_name(reference).lower() not in map(str.lower, self._vm_names().values())
+        return not (self._is_name_here(reference) or self._site_with(reference))
+
+    def _is_name_here(self, reference: str) -> bool:
+        return as_name(reference).lower() in map(str.lower, self._vm_names().values())
+
+    def _site_with(self, reference: str) -> str:
+        """Return the other site that has a VM of this name, if any."""
+        from novacron.orchestration.identity.census import away_vms  # Here, to keep boot fast.
+
+        vms = away_vms(self._catalog.cluster).values()
+        return next((vm.site for vm in vms if is_name(reference, vm.name)), "")
 
     def _vm_names(self) -> dict[str, str]:
         """Return the names of the cluster's VMs by id."""
@@ -166,6 +176,12 @@ class StrandedVms:
                 return id
         elif id := await self.find(reference, live_first=False):
             return id
+        if not self._is_name_here(reference) and (site := self._site_with(reference)):
+            raise VmNotFoundError(
+                f"there is no VM {as_name(reference)} at this site",
+                why=f"the VM of that name has moved to site {site}",
+                remedy="if that site is lost, use `novacron site promote`; for a VM whose id begins like this, give more of its id",
+            )
         names = self._vm_names()
         ids = {id: id for id in names}
         return find(reference, ids, names.__getitem__, "VM", "novacron vm list")

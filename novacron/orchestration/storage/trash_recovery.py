@@ -10,6 +10,7 @@ import trio
 from novacron.database.host_records import Remove
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.relations import renamed
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
@@ -43,8 +44,14 @@ class UndoRevival(UndoStep):
 
 class FolderRecovery:
     def __init__(
-        self, host: Host, restores: VmRestores, store: TrashStore, reservations: Reservations
+        self,
+        host: Host,
+        context: NodeContext,
+        restores: VmRestores,
+        store: TrashStore,
+        reservations: Reservations,
     ) -> None:
+        self._cluster, self._own = context.cluster, context.own
         self._reservations = reservations
         self._inventory = host.inventory
         self._pools = host.pools
@@ -58,9 +65,9 @@ class FolderRecovery:
         assert entry.vm is not None
         assert entry.snapshot is not None
         # After a fail-over the original runs elsewhere, under its name and with its addresses.
-        default = with_suffix(entry.vm.name, f"restored-{entry.id[:8]}")
+        name = name or with_suffix(entry.vm.name, f"restored-{entry.id[:8]}")
         parted_at = (entry.folder or entry).created_at
-        vm = _as_new_vm(renamed(entry.vm, name or default), vm_id, parted_at)
+        vm = _as_new_vm(renamed(entry.vm.with_name(name), name), vm_id, parted_at)
         # A kept UUID bars the VM from older releases, which costs nothing if it is barred anyway.
         is_barred = required_version(vm) >= IDENTITY_SPEC_VERSION
         if is_barred or not await self._admission.releases.any_is_older(IDENTITY_SPEC_VERSION):
@@ -81,7 +88,7 @@ class FolderRecovery:
         pools = await self.store.require_pools(folder.directories)
         unreserved = await self.check(entry, vm_id, name)
         vm = await self._reservations.adopt(unreserved)
-        warning = as_warning(notes_on_import(unreserved, vm))
+        warning = as_warning([*notes_on_import(unreserved, vm), *self._notes(entry.vm, vm.name)])
         await context.record_undo(UndoRevival(folder=folder.id, id=vm.id))
         home = volumes.directory_of(vm.id)
         needed = {volume.pool for volume in volumes.volumes_of(vm)}
@@ -119,6 +126,16 @@ class FolderRecovery:
                 self.store.forget(folder.id)
                 for pool in pools:
                     await trash_of(pool).remove(folder.directories[pool.name])
+
+    def _notes(self, original: Vm, name: str) -> list[str]:
+        # Imported lazily to keep boot fast.
+        from novacron.orchestration.identity.census import take_census
+        from novacron.orchestration.identity.restore_notes import Restore, notes_on_restore
+
+        local = self._inventory.vms
+        census = take_census(self._cluster, self._own, local)
+        restore = Restore(census, original, name, keeps_identity=True)
+        return notes_on_restore(self._cluster, local, restore)
 
     async def _save_last_state_files(self, vm: Vm, last: Vm) -> Vm:
         """Copy the state files for the entry of the VM's *last* state, which has no copies."""

@@ -46,7 +46,7 @@ class StorageServices(FeatureServices):
         self.disk_moves = DiskMoves(host, overlays, store, self.restores)
         self.clones = Clones(host, overlays, self.snapshots, reservations)
         self.exports = VmExports(host, self.temporary_snapshots)
-        revival = FolderRecovery(host, self.restores, store, reservations)
+        revival = FolderRecovery(host, context, self.restores, store, reservations)
         self.trash = Trash(host, self.snapshots, self.disks, revival, self.pools, context.own.name)
         self.firmware = self.trash.firmware
 

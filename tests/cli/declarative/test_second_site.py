@@ -1,6 +1,7 @@
 """Files with grants and protections, at two paired sites whose VMs stay stopped."""
 
 import contextlib
+import time
 
 import pytest
 import yaml
@@ -13,6 +14,7 @@ from tests.api.nodes import Node
 from tests.cli.declarative.real_cluster import RealCluster, in_thread
 from tests.cli.declarative.test_site import assert_marked_lines
 from tests.orchestration.sites.recovery.test_two_sites import sites
+from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.waiting import wait_until
 
 TINY = {"state": "stopped", "memory": "64M", "disks": {"root": {"size": "1M"}}}
@@ -156,7 +158,11 @@ def switch_away(main, dr):
     changed = shop()
     changed["protections"]["main"]["every"] = "2h"
     changed["vms"]["web"]["cpus"] = 2
+    changed["backup_schedules"] = {
+        "nightly": {"vms": ["db"], "at": f"{(time.localtime().tm_hour + 12) % 24:02}:00"}
+    }
     main.apply(changed)
+    assert UNCHANGED in main.apply(changed)
     assert (main.names("vms"), main.ask("vms/web")["after"]) == (["web"], ["db"])
     assert protections(main)["main"]["vms"] == ["db"]
     without = shop(vms={"web": TINY}, protections={})
@@ -188,6 +194,7 @@ def lose_the_link(main):
 
 @pytest.mark.slow
 async def test_a_file_protects_vms_and_follows_a_switch(tmp_path, monkeypatch):
+    isolate_restic(tmp_path, monkeypatch)
     monkeypatch.setattr(hearing, "FIRST_ANSWER_SECONDS", 600.0)
     async with sites(tmp_path) as ([main_node], [dr_node]):
         with contextlib.ExitStack() as stack:
@@ -199,6 +206,8 @@ async def test_a_file_protects_vms_and_follows_a_switch(tmp_path, monkeypatch):
             )
             for step in (create_and_print, move_and_prune, apply_in_project):
                 await in_thread(step, main)
+            vault = {"location": str(quick_repository(tmp_path / "vault")), "password": PASSWORD}
+            await main_node.call("POST", "backup-targets", name="vault", **vault)
             await in_thread(switch_away, main, dr)
             await dr_node.stop()
             monkeypatch.setattr(administration, "CALL_SECONDS", 0.1)

@@ -35,7 +35,31 @@ async def test_a_switched_vm_keeps_its_backups_and_its_former_site_leaves_it_alo
         assert "db has gone to site dr, and gets no backups by n;" in as_text(status)
         [schedule] = (await main.call("GET", "backup-schedules"))["schedules"]
         assert "gone to site dr" in schedule["problems"][0]
+        assert schedule["vms"] == ["db"]
+        edit = {"name": "n", "target": "vault", "at": at, "vms": schedule["vms"]}
+        assert await main.call("POST", "backup-schedules", **edit) == schedule
         result = await done(main, "backup-targets/vault/restore-all", skip_deleted=True)
         assert (result["restored"], result["away"]) == ([], ["db"])
         by_hand = await done(main, "backup-targets/vault/restore", source="db")
         assert "site dr has a VM db" in by_hand["warning"]
+        saved = await main.call("POST", "backup-schedules", **edit)
+        assert (saved["vms"], saved["problems"]) == (["db"], schedule["problems"])
+
+
+async def test_a_restore_beside_the_renamed_original_says_that_it_is_not_protected(
+    tmp_path, monkeypatch
+):
+    async def warning(name):
+        result = await done(main, "backup-targets/vault/restore", source="broken", name=name)
+        return result.get("warning", "")
+
+    isolate_restic(tmp_path, monkeypatch)
+    vault = {"location": str(quick_repository(tmp_path / "vault")), "password": PASSWORD}
+    async with sites(tmp_path) as ([main], _):
+        await main.call("POST", "backup-targets", name="vault", **vault)
+        await done(main, "vms", name="db", start=False, **TINY)
+        await main.call("PATCH", "vms/db", name="broken")
+        await done(main, "vms/broken/backups", target="vault")
+        await main.call("POST", "site-protections", site="dr", vms=["broken"])
+        assert "site dr" not in await warning("drill")
+        assert "db is not copied to site dr" in await warning("db")

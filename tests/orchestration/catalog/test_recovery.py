@@ -16,8 +16,9 @@ from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import Settle
 from novacron.orchestration.requests import DeleteVm, OfVm
+from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
 from novacron.orchestration.storage.requests import AddDisk, TakeSnapshot
-from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Move, Taken
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.qemu_host import MIB, create, disk_path, ended, failure, state, until
@@ -319,3 +320,17 @@ async def test_a_name_wins_over_an_id_prefix_whichever_vm_is_stranded(cluster):
         assert await stranded.find(live_named.name, "b") is None
         assert await stranded.resolve_id(live_named.name) == live_named.id
         assert await stranded.resolve_id(lost.id[:7]) == lost.id
+
+
+@pytest.mark.slow
+async def test_the_name_of_a_vm_at_another_site_is_no_id_prefix(cluster):
+    async with cluster("ab") as (a, b):
+        lost = await create(b.parts, "db", pool="team", start=False)
+        await a.is_indexed(lost)
+        await b.stop()
+        away = Primary(pairing="dr", generation=1, name=lost.id[:6], since=0.0)
+        await a.parts.context.cluster.started.update(PRIMARIES, "away", lambda _: away)
+        with pytest.raises(VmNotFoundError, match="site dr"):
+            await a.recover(away.name, node_is_off=True)
+        await a.recover(lost.id[:7], node_is_off=True)
+        assert lost.id in a.parts.inventory.vms
