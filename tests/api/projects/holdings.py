@@ -98,7 +98,8 @@ async def _add_images(pair: Pair, held: Holding) -> None:
 
 async def _add_vms(pair: Pair, held: Holding, subnet: str) -> None:
     b, word, name = pair.b, held.word, held.full("network")
-    other = await create_vm(b, f"{name}-db", nics=[{"network": name, "ips": [f"{subnet}3"]}])
+    await create_vm(b, f"{name}-sql", nics=[{"network": name, "ips": [f"{subnet}3"]}])
+    other = await call(b, "PATCH", f"/vms/{name}-sql", {"name": f"{name}-db"})
     vm = await create_vm(
         b,
         name,
