@@ -13,7 +13,7 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node
-from novacron.orchestration.sites.copies import placement, rules
+from novacron.orchestration.sites.copies import locks, placement, rules
 from novacron.orchestration.sites.copies.capacity import Capacity
 from novacron.orchestration.sites.copies.holder import Holder, discarded
 from novacron.orchestration.sites.copies.messages import (
@@ -27,6 +27,7 @@ from novacron.orchestration.sites.copies.messages import (
 from novacron.orchestration.sites.copies.placement import RoomSurvey
 from novacron.orchestration.sites.copies.records import (
     COPIES,
+    PRIMARIES,
     Copy,
     Policy,
     copy_key,
@@ -130,7 +131,9 @@ class CopyDirectory:
         return copy
 
     async def unlock(self, key: str) -> None:
-        await self._change(key, lambda old: old.model_copy(update={"locked": ""}))
+        """End :meth:`lock`. The copy of a VM that has come stays locked, as its earlier history."""
+        primary, _ = await (await self._cluster.start()).read(PRIMARIES, key.partition("/")[2])
+        await self._change(key, lambda old: locks.after_arrival(old, primary))
 
     async def discard(self, key: str) -> None:
         """Have a copy deleted with all its rounds, once its holder is up. Not for partners."""

@@ -20,7 +20,7 @@ from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.projects.records import PROJECTS
 from novacron.orchestration.replication.blocks import ROUND_ERRORS, describe_failure
-from novacron.orchestration.sites.copies import messages, placement, rules
+from novacron.orchestration.sites.copies import locks, messages, placement, rules
 from novacron.orchestration.sites.copies.directory import CopyDirectory, holder_lost_error
 from novacron.orchestration.sites.copies.holder import Holder
 from novacron.orchestration.sites.copies.messages import (
@@ -150,7 +150,9 @@ class Reception:
         copy = await self._directory.find_or_create(pairing, offer)
 
         def accept(old: Copy | None) -> Copy:
-            old = rules.unlocked_for(old or copy, offer, primary)
+            # The record of now: a promotion may have decided meanwhile.
+            current = self._cluster.view(PRIMARIES).get(offer.vm_id)
+            old = locks.after_offer(old or copy, offer, current)
             rules.check_sender(old, offer, primary)
             stated = offer.model_dump(include=STATED)
             if abs(offset - old.clock_offset_seconds) > CLOCK_STEP_SECONDS:

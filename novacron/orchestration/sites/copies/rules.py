@@ -186,17 +186,6 @@ def check_generation(generation: int, primary: Primary | None, now: float) -> No
         )
 
 
-def unlocked_for(copy: Copy, sender: Sender, primary: Primary | None) -> Copy:
-    """Unlock the copy that brought a VM here, if that has since gone home by way of a third site.
-
-    The sender's word is not enough: the third site must have reported giving the VM away.
-    """
-    if primary is None or primary.pairing in ("", copy.pairing) or not primary.is_passed_on:
-        return copy
-    is_home = copy.generation < primary.generation <= sender.generation
-    return copy.model_copy(update={"locked": ""}) if is_home else copy
-
-
 def check_sender(copy: Copy, sender: Sender, primary: Primary | None) -> None:
     """Raise VmConflictError unless *sender* is the VM's latest owner, and the copy takes rounds."""
     what = f"the copy of {copy.name} takes no round"

@@ -15,10 +15,10 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.migration.records import ArriveFromSite
+from novacron.orchestration.sites.copies import locks
 from novacron.orchestration.sites.copies.directory import CopyDirectory
 from novacron.orchestration.sites.copies.records import COPIES, Primary, copy_key
 from novacron.orchestration.sites.recovery import core, return_protection
-from novacron.orchestration.sites.recovery.arrivals import LOCK_REASON
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.pacing.retry import RetryPolicy
 from novacron.vm.spec import Move, Vm
@@ -75,7 +75,7 @@ class ArrivalRecords:
         await return_protection.begin(primaries.cluster, copy, vm)
         # It is the history from before. A holder that is down takes no round of this site's VM.
         with contextlib.suppress(NovaCronError):
-            await self._copies.lock(copy.key, LOCK_REASON)
+            await self._copies.lock(copy.key, locks.ARRIVED)
 
 
 def _arrival_of(vm: Vm) -> Move | None:

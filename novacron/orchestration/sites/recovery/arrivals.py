@@ -13,6 +13,7 @@ from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.networks.service import NetworkAdministration
+from novacron.orchestration.sites.copies import locks
 from novacron.orchestration.sites.copies.directory import CopyDirectory
 from novacron.orchestration.sites.copies.records import Copy, Primary
 from novacron.orchestration.sites.recovery.inspection import Finding, Inspect, Inspector, refused
@@ -26,7 +27,6 @@ from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import UndoStep
 from novacron.vm.errors import VmError, VmNotFoundError
 
-LOCK_REASON: Final = "the VM was brought to this site"
 POLL_SECONDS: Final = 0.25
 START_SECONDS: Final = 900.0
 """How long a task waits for the next of its VMs to start. They start without it too."""
@@ -138,7 +138,7 @@ class Arrivals:
         locked, lost = [], []
         for copy in order.copies:
             try:
-                locked.append(await self._copies.lock(copy.key, LOCK_REASON))
+                locked.append(await self._copies.lock(copy.key, locks.during_arrival(copy)))
             except VmError as exc:
                 lost.append(refused(copy, exc))
         return [*lost, *await self._inspect(order, locked, ends_tests=True)]
@@ -260,12 +260,9 @@ class Arrivals:
         return found
 
     async def _unlock(self, undo: UnlockCopies) -> None:
-        """The copy of a VM that has come stays as it is: it is the history from before."""
         for key in undo.keys:
-            record = await self._primaries.read(key.partition("/")[2])
-            if record is None or not record.is_here:
-                with contextlib.suppress(VmNotFoundError):
-                    await self._copies.unlock(key)
+            with contextlib.suppress(VmNotFoundError):
+                await self._copies.unlock(key)
 
 
 def _record(one: Finding, token: str, before: dict[str, tuple[str, ...]]) -> Primary:

@@ -8,7 +8,7 @@ import pytest
 from pydantic import ValidationError
 
 from novacron.orchestration.peers import Node
-from novacron.orchestration.sites.copies import rules, succession
+from novacron.orchestration.sites.copies import locks, rules, succession
 from novacron.orchestration.sites.copies.capacity import Amount, shortage
 from novacron.orchestration.sites.copies.messages import (
     Offer,
@@ -120,6 +120,28 @@ def test_only_the_latest_owner_at_the_latest_site_sends_rounds():
     ):
         with pytest.raises(VmConflictError, match=text):
             rules.check_sender(record, sender, site)
+
+
+@pytest.mark.parametrize(
+    ("before", "site", "after"),
+    [
+        ("", None, ""),
+        ("", "p", ""),
+        ("", "third", ""),
+        ("", "", locks.ARRIVED),
+        (locks.ARRIVED, "p", ""),
+        (locks.ARRIVED, "third", locks.ARRIVED),
+        (locks.ARRIVED, "", locks.ARRIVED),
+    ],
+)
+def test_only_its_end_lifts_the_lock_of_a_promotion(before, site, after):
+    passed_on = primary("third", 7).model_copy(update={"is_passed_on": True})
+    locked = copy(locked=locks.during_arrival(copy(locked=before)))
+    assert locks.after_offer(locked, Sender(generation=7), passed_on) == locked
+    record = None if site is None else primary(site, 7)
+    ended = locks.after_arrival(locked, record)
+    assert ended.locked == after
+    assert locks.after_arrival(ended, record) == ended, "a rollback repeats it"
 
 
 def test_only_a_site_that_the_sender_has_named_follows_it(monkeypatch):

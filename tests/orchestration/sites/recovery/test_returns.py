@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import time
+from unittest.mock import patch
 
 import pytest
 
-from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES
+from novacron.orchestration.sites.copies.directory import offer_of
+from novacron.orchestration.sites.copies.messages import OFFER
+from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Policy
+from novacron.orchestration.sites.pairing.site_peers import ANY_NODE
 from novacron.orchestration.sites.recovery import hearing
+from novacron.orchestration.sites.recovery.arrivals import Arrivals
+from novacron.vm.errors import VmConflictError
 from tests.orchestration.sites.recovery.test_promotions import all_paired, copy_to, create
 from tests.orchestration.sites.recovery.test_two_sites import (
     done,
     has_left,
     host,
     send_round,
+    task,
     view,
     vm_of,
 )
@@ -43,8 +50,23 @@ async def test_a_locked_copy_takes_rounds_once_its_vm_is_home_by_way_of_a_third_
         await switch(dr, third)
         assert (await held_from(dr, "main"))["state"] == "locked"
         await until(lambda: view(main, PRIMARIES)[id].is_passed_on)
+        await main.call("POST", "site-protections/remove", site="dr", tags=["prod"])
         await switch(third, main)
         await until(lambda: view(dr, PRIMARIES)[id].is_passed_on)
+
+        async def offer_and_fail(*arguments):
+            with pytest.raises(VmConflictError, match="locked: the VM is being brought"):
+                await OFFER.call(main.sites.peers("dr"), ANY_NODE, first)
+            raise VmConflictError("no room")
+
+        policy = Policy(every_seconds=3600, keep_seconds=3600)
+        first = offer_of(vm_of(main, "db"), policy, view(main, PRIMARIES)[id].generation)
+        with patch.object(Arrivals, "_install", offer_and_fail):
+            failed = await task(dr, "site-copies/promote", vms=["db"], site="main", force=True)
+        assert failed.error["what"] == "no room"
+        assert (await held_from(dr, "main"))["why"] == "the VM was brought to this site"
+
+        await copy_to(main, "dr")
         await send_round(main, "dr", "db")
         await until(lambda: not any(copy.locked for copy in view(dr, COPIES).values()))
 
