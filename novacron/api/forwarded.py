@@ -42,8 +42,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.api")
 
 MAX_FORWARDED_ROLE: Final = Role.OPERATOR
-"""No forwarded operation needs more, and a stolen node certificate must not grant admin rights.
-The one exception is ``gathered`` reads, such as the audit log."""
+"""A stolen node certificate must not grant admin rights. The exceptions are ``gathered`` reads,
+such as the audit log, and :data:`FORWARDED_ADMIN_ACTIONS`."""
+FORWARDED_ADMIN_ACTIONS: Final = frozenset({"site.migrate"})
+"""Only the VM's node can run it. A node gains nothing: it can switch any VM to a site anyway."""
 AUDIT_TIMEOUT_SECONDS: Final = hang_timeout(2.0)  # For recording the outcome of a change.
 MAX_PENDING_STREAMS: Final = 64  # Requested but not yet opened; beyond this the oldest is dropped.
 _MAX_CALLER_FIELD_CHARS: Final = 200
@@ -185,12 +187,6 @@ class ForwardedCalls:
             )
         except NovaCronError as exc:
             log.error("cannot write a denied call to the audit log: %s", exc)
-        if action == "site.migrate":
-            raise ForbiddenError(
-                "cannot migrate the VM to another site through another node",
-                why="that needs an administrator, whose rights nodes do not forward",
-                remedy="run the command on the VM's node, which `novacron vm list` shows",
-            )
         raise ForbiddenError(f"{action} is not allowed", why=decision.why, remedy=decision.remedy)
 
     async def _write_audit_record(
@@ -227,7 +223,8 @@ def _parse_request(
         row = rows[body.name.removeprefix(OF_MEMBER)]
         request = row.request_record().model_validate(body.request)
         role = body.caller.role
-        if role.allows(MAX_FORWARDED_ROLE) and not getattr(row, "gathered", False):
+        keeps_role = getattr(row, "gathered", False) or row.action in FORWARDED_ADMIN_ACTIONS
+        if role.allows(MAX_FORWARDED_ROLE) and not keeps_role:
             role = MAX_FORWARDED_ROLE
         principal = Principal(
             body.caller.kind[:_MAX_CALLER_FIELD_CHARS],

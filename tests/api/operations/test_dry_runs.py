@@ -15,7 +15,7 @@ from tests.api.vm_layer import SMALL_VM, Vm
 
 FOR_ADMINS = ("cluster.shutdown", "network.create", "site.migrate")
 PLANS = [row for row in OPERATIONS if row.dry_run == "always" and row.action not in FOR_ADMINS]
-"""Without those for administrators, whose role is not forwarded to another node."""
+"""Without those for administrators, whose role is usually not forwarded to another node."""
 BODIES: dict[str, dict[str, Any]] = {
     "vm.create.plan": SMALL_VM | {"name": "db"},
     "vm.import.plan": {"descriptor": "name: db\nsata0: local:vm-100-disk-0"},

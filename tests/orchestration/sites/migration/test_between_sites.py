@@ -156,9 +156,6 @@ async def test_a_writing_guest_migrates_to_the_other_site_and_back(tmp_path):
         await send_round(relayed, "main", "db")
         assert sent_bytes() - first_copies < MIB
 
-        refusal = await near.refused("POST", "vms/db/site-migration", site="main")
-        assert "run the command on the VM's node" in refusal
-
         # On the way back the response is lost, and the source restarts before it can ask again.
         async def lose_response(*arguments):
             await call_take(*arguments)
