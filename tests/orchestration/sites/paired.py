@@ -17,7 +17,7 @@ import trio
 
 from bench.processes import free_port
 from novacron.network import Network
-from novacron.orchestration.sites.copies import directory, inquiries, placement
+from novacron.orchestration.sites.copies import directory, former_senders, inquiries, placement
 from novacron.orchestration.sites.migration import reception
 from novacron.orchestration.sites.pairing import channel, connections, routes
 from novacron.orchestration.sites.pairing.component import SitePairing
@@ -41,6 +41,7 @@ PATIENT = {
     channel: ("_NOTICE_SECONDS",),
     connections: ("_START_SECONDS",),
     directory: ("HOLDER_SECONDS",),
+    former_senders: ("ANSWER_SECONDS",),
     inquiries: ("HOLDER_SECONDS",),
     confirmations: ("ANSWER_SECONDS",),
     placement: ("QUERY_SECONDS",),

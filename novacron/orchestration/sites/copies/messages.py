@@ -69,6 +69,18 @@ class EndNotice(OfCopy):
     authorities: tuple[Word, ...] = Field((), max_length=MAX_ROOTS)
 
 
+class Successor(PeerMessage):
+    """A site that claims to have been given a VM, by the fingerprints of its CAs."""
+
+    vm_id: VmId
+    authorities: tuple[Word, ...] = Field(min_length=1, max_length=MAX_ROOTS)
+
+
+class Departure(PeerMessage):
+    generation: Generation = 0
+    """The VM's latest known generation if it has gone to that site, and otherwise 0."""
+
+
 class Offer(OfCopy):
     name: FullName
     tags: tuple[Tag, ...] = Field((), max_length=32)
@@ -189,6 +201,7 @@ class Room(PeerMessage):
 CHECK: Final = PeerCall("site.copy.check", Proposal, Verdict)
 OFFER: Final = PeerCall("site.copy.offer", Offer, Acceptance)
 END: Final = PeerCall("site.copy.end", EndNotice, Empty)
+SUCCESSOR: Final = PeerCall("site.copy.successor", Successor, Departure)
 CONFIRM: Final = PeerCall("site.copy.confirm", Inquiry, CopyFindings)
 LIST: Final = PeerCall("site.copy.rounds", OfCopy, KeptRounds)
 

@@ -22,6 +22,7 @@ from novacron.orchestration.projects.records import PROJECTS
 from novacron.orchestration.replication.blocks import ROUND_ERRORS, describe_failure
 from novacron.orchestration.sites.copies import locks, messages, placement, rules
 from novacron.orchestration.sites.copies.directory import CopyDirectory, holder_lost_error
+from novacron.orchestration.sites.copies.former_senders import FormerSenders
 from novacron.orchestration.sites.copies.holder import Holder
 from novacron.orchestration.sites.copies.messages import (
     Acceptance,
@@ -97,6 +98,8 @@ class Reception:
         self._inventory, self._pools = host.inventory, host.pools
         self._own, self._cluster = context.own, context.cluster
         self._sites, self._holder, self._directory, self._survey = sites, holder, directory, survey
+        self._former_senders = FormerSenders(context.cluster, sites)
+        sites.serve(messages.SUCCESSOR, self._former_senders.answer)
         sites.serve(messages.CHECK, self._check)
         sites.serve(messages.OFFER, self._offer)
         sites.serve(messages.END, self._end)
@@ -136,6 +139,7 @@ class Reception:
         if is_known and primary and primary.is_here and primary.generation > offer.generation:
             return Acceptance(primary_generation=primary.generation, clock=time.time())
         self._check_not_own(pairing, offer.vm_id, offer.name, primary)
+        await self._former_senders.ask_about(pairing, offer.vm_id, offer.generation)
         rules.check_uncontested(
             pairing, offer.vm_id, primary, self._cluster.view(COPIES), offer.generation
         )

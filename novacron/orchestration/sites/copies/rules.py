@@ -11,7 +11,6 @@ from novacron.orchestration.sites.copies.records import (
     Copy,
     Primary,
     StorageUse,
-    live_copies,
 )
 from novacron.orchestration.sites.pairing.records import Grants, Pairing
 from novacron.parsing.project_names import project_of
@@ -150,10 +149,7 @@ def check_uncontested(
     generation: int = 0,
 ) -> None:
     """Refuse a VM of which another partner has a copy here: knowing its id gives no rights."""
-    if primary is not None and primary.pairing in ("", pairing.id):
-        return
-    same = [copy for copy in live_copies(copies) if copy.vm_id == vm_id]
-    if not succession.may_send(pairing, generation, same):
+    if succession.contesting(pairing, vm_id, primary, copies, generation):
         raise VmConflictError(
             f"the receiving site does not accept VM {vm_id[:8]} from this site",
             why="it holds a copy with the same id from a third site, which has not reported giving the VM to this one",

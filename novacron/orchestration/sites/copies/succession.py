@@ -5,9 +5,9 @@ Sites have their own names for each other, so one names another by the fingerpri
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from novacron.orchestration.sites.copies.records import Copy
+from novacron.orchestration.sites.copies.records import Copy, Primary, live_copies
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.trust import root_hashes
 
@@ -31,6 +31,24 @@ def may_send(pairing: Pairing, generation: int, copies: Sequence[Copy]) -> bool:
         return True
     # A site that is lost reports no move. Each holder of the VM may promote it anyway.
     return generation > latest.generation and is_named(pairing, latest.other_holders)
+
+
+def contesting(
+    pairing: Pairing,
+    vm_id: str,
+    primary: Primary | None,
+    copies: Mapping[str, Copy],
+    generation: int,
+) -> Copy | None:
+    """Return the copy from another partner that keeps *pairing* from sending a VM, if any."""
+    if primary is not None and primary.pairing in ("", pairing.id):
+        return None
+    same = [copy for copy in live_copies(copies) if copy.vm_id == vm_id]
+    if may_send(pairing, generation, same):
+        return None
+    return max(
+        (copy for copy in same if copy.pairing != pairing.id), key=lambda copy: copy.generation
+    )
 
 
 def why_ended(copy: Copy, pairings: Iterable[Pairing]) -> str:

@@ -18,6 +18,7 @@ from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.networks.service import NetworkAdministration
 from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.copies import rules
+from novacron.orchestration.sites.copies.former_senders import FormerSenders
 from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Policy, copy_key
 from novacron.orchestration.sites.migration import offers
 from novacron.orchestration.sites.migration.messages import SiteOffer
@@ -58,13 +59,15 @@ class SiteAdmission:
         self._cluster, self._own = context.cluster, context.own
         self._inspector, self._networks = inspector, networks
         self._reservations = Reservations(context.hooks)
+        self._former_senders = FormerSenders(context.cluster, sites)
 
     async def examine(self, pairing: Pairing, offered: SiteOffer, node_name: str) -> Admitted:
-        """Raise VmError unless the partner may migrate this VM here. Changes nothing."""
+        """Raise VmError unless the partner may migrate this VM here. Creates nothing."""
         check_may_start_here(pairing)
         theirs = offers.checked_vm(offered.offer)
         await (await self._cluster.start()).read(PRIMARIES, theirs.id)
         await self._cluster.refresh()
+        await self._former_senders.ask_about(pairing, theirs.id)
         self.check_takeover(pairing, theirs)
         self._inspector.check_absent(theirs.id, theirs.name)
         terms = self._terms(pairing, offered, theirs)

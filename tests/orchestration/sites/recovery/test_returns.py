@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from novacron.orchestration.sites.copies.directory import offer_of
-from novacron.orchestration.sites.copies.messages import OFFER
+from novacron.orchestration.sites.copies.messages import OFFER, SUCCESSOR, Successor
 from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Policy
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE
 from novacron.orchestration.sites.recovery import hearing
@@ -16,6 +16,7 @@ from novacron.orchestration.sites.recovery.arrivals import Arrivals
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.sites.recovery.test_promotions import all_paired, copy_to, create
 from tests.orchestration.sites.recovery.test_two_sites import (
+    cut,
     done,
     has_left,
     host,
@@ -69,6 +70,33 @@ async def test_a_locked_copy_takes_rounds_once_its_vm_is_home_by_way_of_a_third_
         await copy_to(main, "dr")
         await send_round(main, "dr", "db")
         await until(lambda: not any(copy.locked for copy in view(dr, COPIES).values()))
+
+
+async def test_a_former_holder_takes_a_vm_from_the_site_that_its_sender_confirms(tmp_path):
+    async with all_paired(tmp_path, "main", "dr", "third") as (main, dr, third):
+        ids = {name: await create(main, name) for name in ("db", "web")}
+        await copy_to(main, "third", *ids)
+        await main.call("POST", "site-protections/remove", site="third", tags=["prod"])
+        await until(lambda: all(copy.ended_at for copy in view(third, COPIES).values()))
+        early = offer_of(vm_of(main, "db"), Policy(every_seconds=60, keep_seconds=60), 1)
+        with pytest.raises(VmConflictError, match="from a third site"):
+            await OFFER.call(dr.sites.peers("third"), ANY_NODE, early)
+
+        await copy_to(main, "dr")
+        await done(main, "sites/dr/switch", all=True)
+        await until(lambda: has_left(main, *ids) and not host(dr).tasks.unfinished())
+        other = Successor(vm_id=ids["db"], authorities=("another CA",))
+        assert not (await SUCCESSOR.call(third.sites.peers("main"), ANY_NODE, other)).generation
+        with cut(SUCCESSOR)[0]:
+            refusal = await dr.refused("POST", "vms/web/site-migration", site="third")
+        assert "from a third site" in refusal
+
+        await done(dr, "vms/web/site-migration", site="third")
+        await copy_to(dr, "third", "db")
+        history = (await third.call("GET", "site-status?site=main"))["held"]
+        assert [copy["why"] for copy in history] == 2 * [
+            "the VM has moved from site main to site dr"
+        ]
 
 
 async def test_a_copy_ends_when_its_vm_migrates_home_without_a_protection(tmp_path):
