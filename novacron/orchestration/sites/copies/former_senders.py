@@ -16,6 +16,7 @@ from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.sites.copies import succession
 from novacron.orchestration.sites.copies.messages import SUCCESSOR, Departure, Successor
 from novacron.orchestration.sites.copies.records import COPIES, PRIMARIES, Copy, Ending
+from novacron.orchestration.sites.pairing.messages import MAX_ROOTS
 from novacron.orchestration.sites.pairing.records import Pairing
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SiteCaller, Sites
 from novacron.orchestration.sites.pairing.trust import root_hashes
@@ -34,7 +35,9 @@ class FormerSenders:
         copy = succession.contesting(pairing, vm_id, primary, copies, generation)
         if copy is None or copy.ended_at is None:
             return
-        successor = Successor(vm_id=vm_id, authorities=tuple(root_hashes(pairing.trust)))
+        successor = Successor(
+            vm_id=vm_id, authorities=tuple(root_hashes(pairing.trust))[:MAX_ROOTS]
+        )
         if (left_at := await self._departure(copy, successor)) <= copy.generation:
             return
         ending = Ending(reason="moved", generation=left_at, authorities=successor.authorities)
