@@ -10,7 +10,6 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from novacron.cli import main as run_command
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.peers import UnknownRequestError
 from novacron.orchestration.sites.copies import messages
@@ -45,20 +44,6 @@ def _ask_often(monkeypatch):
     monkeypatch.setattr(confirmations, "INTERVAL_SECONDS", 0.2)
     monkeypatch.setattr(confirmations, "LISTING_INTERVAL_SECONDS", 0.2)
     monkeypatch.setattr(sender, "MAX_RETRY_SECONDS", 0.2)
-
-
-@pytest.fixture
-def command(capsys):
-    async def run(node, line, status=0):
-        token = node.security.tokens.admin_path
-        where = ["--address", node.real.addresses["rest"], "--token-file", str(token)]
-        capsys.readouterr()
-        found = await trio.to_thread.run_sync(run_command, ["site", *line.split(), *where])
-        printed = capsys.readouterr()
-        assert found == status, printed
-        return printed.out if "--json" in line else "".join(printed)
-
-    return run
 
 
 async def shown(node, side, why="", **fields):

@@ -160,7 +160,7 @@ async def test_a_third_site_promotes_only_what_no_partner_has(tmp_path):
         assert vm_of(third, "web")
 
 
-async def test_a_promotion_maps_networks(tmp_path):
+async def test_a_promotion_maps_networks(tmp_path, command):
     async with sites(tmp_path) as ([main], [dr]):
         subnet = {"subnets": ["10.20.0.0/24"], "encryption": "off"}
         await main.call("POST", "networks", name="backend", **subnet)
@@ -171,7 +171,7 @@ async def test_a_promotion_maps_networks(tmp_path):
         assert error.what == "the dry run shows that `novacron site switch` would fail"
         assert "--map-network" in error.why
 
-        typo = await dr.refused("POST", PROMOTE, all=True, network_map={"bakend": "dr-backend"})
+        typo = await command(dr, "test --all --map-network bakend=dr-backend", 1)
         assert "no selected copy uses the network bakend" in typo
         request = {"all": True, "network_map": {"backend": "dr-backend"}}
         with patch.object(inspection, "_label", lambda vm: inspection.Label(name=vm.name, tags=())):
@@ -182,13 +182,14 @@ async def test_a_promotion_maps_networks(tmp_path):
         assert [nic.kind for nic in start.call_args.args[0].nics] == ["private"]
         await main.stop()
         await until(lambda: not dr.reaches("main"))
-        await done(dr, PROMOTE, **request)
+        assert "--map-network" in await command(dr, "promote db --dry-run", 1)
+        await command(dr, "promote db --map-network backend=dr-backend")
         assert vm_of(dr, "db").nics[0].network == "dr-backend"
         [back] = view(dr, PROTECTIONS).values()
         assert back.policy.network_map == {"dr-backend": "backend"}
 
 
-async def test_a_promotion_maps_pools_and_tells_of_missing_space(tmp_path, caplog):
+async def test_a_promotion_maps_pools_and_tells_of_missing_space(tmp_path, caplog, command):
     async with all_paired(tmp_path, "main", "dr", with_bulk="dr") as (main, dr):
         for name in ("db", "web"):
             await create(main, name)
@@ -213,10 +214,11 @@ async def test_a_promotion_maps_pools_and_tells_of_missing_space(tmp_path, caplo
         assert sum("merge_postponed" in one["result"] for one in host(dr).tasks.list()) >= 2
         assert caplog.text.count("overlay merge postponed") == 1
 
-        request = {"vms": ["db"], "pool_map": {"local": "bulk"}}
-        assert "not granted pool bulk" in (await task(dr, PROMOTE, **request)).result["failed"][0]
+        promote = "promote db --map-pool local=bulk"
+        for line in (f"{promote} --dry-run", promote):
+            assert "not granted pool bulk" in await command(dr, line, 1)
         await grant([dr], pools=["bulk", "local"])
-        await done(dr, PROMOTE, **request)
+        await command(dr, promote)
         assert pools_of(dr, "db") == {"root": "bulk"}
 
 
