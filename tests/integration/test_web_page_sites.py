@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -14,6 +15,7 @@ from novacron.data_directory import DataDirectory
 from tests.integration.test_web_page import MARKUP, log_in, look, submit, visit
 from tests.integration.test_web_page import browser as browser
 from tests.integration.two_nodes import LocalNode, Pair, local_nodes, start_both
+from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm.launching import nothing_left
 from tests.waiting import wait_until
 
@@ -24,8 +26,9 @@ ALERT = "dialog [role=alert]"
 
 
 @pytest.fixture
-def sites(tmp_path: Path) -> Iterator[Pair]:
+def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
     """Two single nodes, each with its own CA."""
+    isolate_restic(tmp_path, monkeypatch)
     with ExitStack() as stack:
         nodes = []
         for site in ("main", "dr"):
@@ -74,15 +77,18 @@ def names(node: LocalNode) -> set[str]:
     return {vm["name"] for vm in node.ask("vms")["vms"]}
 
 
-def test_a_second_site_needs_no_terminal(sites: Pair, browser: Browser) -> None:
+def test_a_second_site_needs_no_terminal(sites: Pair, browser: Browser, tmp_path: Path) -> None:
     main, dr = sites
     for node in sites:
         node.run("project", "create", "shop")
-    for name, tag in (("db", "prod"), ("web", "prod"), ("shop_db", "eu"), ("spare", "idle")):
+    for name, tag in (("db", "prod"), ("web", "prod"), ("shop_db", "eu"), ("shop_spare", "idle")):
         tiny = ("--memory", "64M", "--disk", "1M", "--no-start")
         main.run("vm", "create", name, "--tag", tag, *tiny)
+    schedule_backups(main, tmp_path)
     pair_the_sites(browser, main, dr)
+    move_out_of_a_schedule(browser, main)
     protect(browser, main)
+    withhold_a_grant(browser, dr)
     # Without storage the rounds fail, and the copies become overdue during the next steps.
     dr.run("site", "edit", "main", "--storage", "none")
     migrate(browser, main, dr)
@@ -93,6 +99,37 @@ def test_a_second_site_needs_no_terminal(sites: Pair, browser: Browser) -> None:
     switch(browser, main, dr)
     promote(browser, main, dr)
     discard_and_revoke(browser, dr)
+
+
+def schedule_backups(main: LocalNode, folder: Path) -> None:
+    """No backup runs. The page must say when a VM leaves a schedule."""
+    vault, password = quick_repository(folder / "vault"), folder / "password"
+    password.write_text(PASSWORD)
+    main.run("backup", "target", "add", "vault", str(vault), "--password-file", str(password))
+    at = time.strftime("%H:%M", time.localtime(time.time() + 12 * 3600))
+    for name in ("nightly", "shop_own"):
+        main.run("backup", "schedule", name, "--all", "--to", "vault", "--at", at)
+
+
+def move_out_of_a_schedule(browser: Browser, main: LocalNode) -> None:
+    go(browser, main, "machines/shop_spare")
+    browser.wait_for_text("No protection covers this VM")
+    browser.click("Edit")
+    submit(browser, "Save", {"Name": "default_spare"})
+    dismiss(browser, "spare gets no more backups by schedule shop_own")
+    visit(browser, "Audit log")
+    browser.wait_for_text("shop_spare to spare", "main")
+    visit(browser, "Sites")
+
+
+def withhold_a_grant(browser: Browser, dr: LocalNode) -> None:
+    dr.run("site", "edit", "main", "--projects", "default")
+    go(browser, dr)
+    browser.wait_for_text("Not every copy can be promoted")
+    browser.wait_for_text("without a grant of project shop", "#site-held")
+    assert "Every copy is current" not in browser.text()
+    look(browser, "sites-grant")
+    dr.run("site", "edit", "main", "--projects", "default,shop")
 
 
 def pair_the_sites(browser: Browser, main: LocalNode, dr: LocalNode) -> None:
@@ -171,6 +208,7 @@ def migrate(browser: Browser, main: LocalNode, dr: LocalNode) -> None:
     browser.wait_for_text("No protection covers this VM")
     browser.click("Migrate")
     browser.wait_for_text("Maximum transfer size", "dialog")
+    browser.wait_for_text("Warning spare gets no backups by schedule nightly", "dialog")
     look(browser, "site-migrate")
     browser.fill("Pool map", "fast=local")
     browser.wait_for_text("but the VM uses local", ALERT)
@@ -185,6 +223,7 @@ def show_markup_as_text(browser: Browser, main: LocalNode) -> None:
     site, status = main.ask("sites/dr"), main.ask("site-status")
     [copy, *_] = status["sent"]
     copy |= {"why": MARKUP, "holder": MARKUP}
+    status["sent"].append(copy | {"id": "0123abcd" + copy["id"][8:]})
     rounds = main.ask(f"site-copies/{copy['id']}/rounds")
     rounds["rounds"][0]["taken_at"] = 1e300
     site["nodes"][0]["name"] = site["granted"]["networks"][0] = MARKUP
@@ -192,6 +231,7 @@ def show_markup_as_text(browser: Browser, main: LocalNode) -> None:
         browser.mock_response(path, answer)
     for view, text in (
         ("sites", MARKUP),
+        ("sites", f"{copy['name']} 0123abcd"),
         ("sites/dr", f"Networks {MARKUP}"),
         (f"sites/dr/sent/{copy['id']}", f"Holder {MARKUP} Rounds"),
     ):
@@ -266,7 +306,9 @@ def try_a_copy(browser: Browser, dr: LocalNode) -> None:
     browser.wait_for_text("db main overdue", "#site-held")
     look(browser, "sites-held")
     browser.click("Test copies")
-    submit(browser, "Test", {"VMs": "db", "Wait for": "1s"})
+    submit(browser, "Test", {"VMs": "db", "Wait for": "1s", "Network map": "lan=user"})
+    browser.wait_for_text("no selected copy uses the network lan", ALERT)
+    submit(browser, "Test", {"Network map": "user=user"})
     # The disk is empty, so no guest answers.
     browser.wait_for_text("Test copies failed", "#notices")
     browser.click("Report", "#notices")
@@ -290,6 +332,7 @@ def switch(browser: Browser, main: LocalNode, dr: LocalNode) -> None:
     browser.wait_for_text("would stay stopped", "dialog")
     assert "shop_db" in names(main)
     browser.click("Switch")
+    browser.wait_for_text("shop_db gets no backups by the schedules nightly, shop_own", "#notices")
     dismiss(browser, "Switch VMs done × 1 VM arrived, stopped")
     assert "shop_db" in names(dr)
     browser.wait_for_text("shop_db dr spare dr", "#site-away")
@@ -297,6 +340,10 @@ def switch(browser: Browser, main: LocalNode, dr: LocalNode) -> None:
     browser.wait_for_text("The rounds of db, web end", "dialog")
     browser.click("Remove")
     browser.wait("!document.querySelector('#site-protections').innerText.includes('tag prod')")
+    wait_until(lambda: "shop_db" not in names(main), every=0.2)
+    visit(browser, "Backups")
+    browser.wait_for_text("No schedule of this site backs up shop_db at site dr, spare at site dr.")
+    look(browser, "backups-away")
 
 
 def promote(browser: Browser, main: LocalNode, dr: LocalNode) -> None:
@@ -320,7 +367,14 @@ def promote(browser: Browser, main: LocalNode, dr: LocalNode) -> None:
     first, _, *_ = dr.ask("site-copies/db/rounds")["rounds"]
     browser.evaluate("document.querySelector('tbody tr:last-child button:last-child').focus()")
     browser.press("Enter")
-    check(browser, "Everything that db wrote after the time above will be lost", {})
+    check(browser, "not granted pool vault", {"Pool map": "local=vault"})
+    check(
+        browser,
+        "network lan is not granted",
+        {"Pool map": "local=local", "Network map": "user=lan"},
+    )
+    loss = "Everything that db wrote after the time above will be lost"
+    check(browser, loss, {"Network map": "user=user"})
     look(browser, "site-promote")
     # From the plan, Tab leads to the consent, without which nothing happens.
     browser.press("Tab")
