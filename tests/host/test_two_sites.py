@@ -154,6 +154,33 @@ def test_the_vms_are_copied_while_they_run(sites: Sites) -> None:
     assert len(sites.boots()) == 1
 
 
+def test_a_round_is_sent_on_request(sites: Sites) -> None:
+    [send] = manual.prompted(PROTECTION, "Send a round now")
+    requested_at = time.time()
+    assert sites.type_in(send) == send.output.strip()
+    assert sites.dr.json("site rounds db")["rounds"][-1]["taken_at"] > requested_at
+
+
+def test_a_lost_copy_fails_the_check_until_it_is_sent_again(sites: Sites) -> None:
+    main, dr = sites.main, sites.dr
+    main.novacron("site status --check")
+    dr.novacron("site edit main --storage none")  # Or the new copy could arrive before the check.
+    dr.novacron("site discard web --yes")
+
+    def without_copy() -> list[str]:
+        """A round that fails leaves the copy's time as it is; only the other site's word clears it."""
+        return [copy["name"] for copy in main.json("site status")["sent"] if not copy["copied_at"]]
+
+    assert wait_for(without_copy, "main to ask for the copy") == ["web"]
+    check = main.attempt("sudo novacron site status --check")
+    assert check.returncode == 1
+    assert re.search(r"(?m)^web +dr +prod +failing ", check.stdout), check.stdout
+    grant, _ = manual.prompted(PROTECTION, "Protect VMs")
+    sites.type_in(grant)
+    wait_for(lambda: are_current(main) and are_current(dr, "held"), "the new copy")
+    main.novacron("site status --check")
+
+
 def test_a_drill_boots_a_copy_and_leaves_nothing(sites: Sites) -> None:
     dr = sites.dr
     do_step(dr, "Test the copies", RECOVERY)
@@ -266,6 +293,26 @@ def test_both_hosts_are_in_order(sites: Sites) -> None:
         assert {f"site {other}", "confinement"} <= host.passed_checks()
         host.novacron("pool check")
         assert "Traceback" not in host.run("sudo journalctl -u 'novacron*'")
+
+
+def test_a_promotion_maps_what_the_protection_has_not(sites: Sites) -> None:
+    main, dr = sites.main, sites.dr
+    tiny = "--memory 64M --disk 1M --no-start"
+    main.novacron(f"vm create files {tiny} --pool fast --network lan --ip 10.20.0.99")
+    assert "network lan is not granted" in main.novacron("site protect files --to dr --now")
+    wait_for(lambda: all(copy["rounds"] for copy in dr.json("site status")["held"]), "its record")
+    promote = "site promote files --force"
+    for maps, refusal in (
+        ("", "network lan is not granted"),
+        ("--map-network lan=dr-lan --map-pool fast=bulk", "not granted pool bulk"),
+    ):
+        plan = dr.attempt(f"sudo novacron {promote} {maps} --dry-run")
+        assert plan.returncode == 1
+        assert refusal in plan.stdout + plan.stderr
+    dr.novacron(f"{promote} --map-network lan=dr-lan --map-pool fast=local")
+    vm = dr.json("vm show files")
+    assert [nic["network"] for nic in vm["nics"]] == ["dr-lan"]
+    assert {disk["pool"] for disk in vm["disks"]} == {"local"}
 
 
 def test_every_section_of_the_runbook_with_commands_is_run() -> None:
