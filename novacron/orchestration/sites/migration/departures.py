@@ -150,8 +150,10 @@ class RouteToSite:
         protections = protections_of(cluster.view(PROTECTIONS).values(), vm.id, vm.name, vm.tags)
         policy = protections[target.pairing].policy if target.pairing in protections else None
         definitions = definitions_for(vm, cluster.view(NETWORKS))
+        # These may be names in projects that the partner knows nothing of. It uses neither.
+        shown = vm.model_copy(update={"former_names": (), "managed_by": {}})
         return SiteOffer(
-            offer=offer,
+            offer=offer.model_copy(update={"machine": shown}),
             notes=RoundNotes.model_validate({"networks": definitions}),
             defaults=Maps(pools=policy.pool_map, networks=policy.network_map) if policy else Maps(),
             chosen=Maps(pools=target.pool_map, networks=target.network_map),
