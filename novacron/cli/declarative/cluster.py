@@ -171,12 +171,16 @@ class Cluster:
             found.setdefault(vm["name"].lower(), []).append(vm)
         return found
 
-    def former_names(self) -> list[responses.FormerVmName]:
-        """Return them with full names. An older node knows none."""
-        with contextlib.suppress(NodeDeniedError, ResourceMissingError):
+    @cached_property
+    def former_names(self) -> list[responses.FormerVmName] | None:
+        """With full names. None if the node's release records none."""
+        try:
             listing: responses.FormerVmNames = self.get("cluster/former-vm-names")
-            return listing["names"]
-        return []
+        except NodeDeniedError:
+            return []
+        except ResourceMissingError:
+            return None
+        return listing["names"]
 
     def planned_view(self, vm_id: str) -> responses.Vm:
         """Return a VM as it was before the first change."""

@@ -24,7 +24,7 @@ def check_former_names(
         known[away["id"]] = {**away, "name": cluster.names.of(away["name"])}
         new.discard(cluster.names.of(away["name"]).lower())
     notes: dict[str, list[str]] = {}
-    for former in cluster.former_names():
+    for former in cluster.former_names or ():
         name, present = cluster.names.of(former["name"]), cluster.names.of(former["vm"] or "")
         if name not in new or present.lower() in site.vms:
             continue

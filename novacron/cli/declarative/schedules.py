@@ -55,7 +55,10 @@ def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
             # A VM that the file creates anew is not the one that the schedule names.
             new = site.vms.keys() - cluster.vms.keys()
             current["vms"] = [vm for vm in current["vms"] if vm.lower() not in new]
-        held = never_here(site, cluster, fields.get("vms", ()))
+        held = [vm for vm in fields.get("vms", ()) if vm.lower() in site.away]
+        # A release without former names also neither lists nor accepts a VM that has left.
+        if held and cluster.former_names is not None:
+            held = never_here(site, cluster, held)
         if held:
             fields["vms"] = [vm for vm in fields["vms"] if vm not in held]
         comparison = Comparison(change, SCHEDULE, fields, current)

@@ -2,10 +2,12 @@
 
 import contextlib
 import time
+from unittest.mock import patch
 
 import pytest
 import yaml
 
+from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.site import read_site
 from novacron.cli.stored import ArgumentError
 from novacron.orchestration.sites.protection import administration
@@ -144,6 +146,10 @@ def apply_in_project(main):
     assert protections(main).keys() == {"hand", "main"}
 
 
+def get_from_older_node(cluster, path, get=Cluster.get):
+    return get(cluster, path.replace("former-vm-names", "route-of-a-later-release"))
+
+
 def switch_away(main, dr):
     wait_until(lambda: any(one["rounds"] for one in dr.ask("site-status")["held"]), every=0.1)
     at_dr = {"name": "shop", "vms": {"db": shop()["vms"]["db"]}}
@@ -161,6 +167,8 @@ def switch_away(main, dr):
     changed["backup_schedules"] = {
         "nightly": {"vms": ["db"], "at": f"{(time.localtime().tm_hour + 12) % 24:02}:00"}
     }
+    with patch.object(Cluster, "get", get_from_older_node):
+        assert "it would lose db" in main.attempt(changed, "--dry-run")[0]
     main.apply(changed)
     assert UNCHANGED in main.apply(changed)
     assert (main.names("vms"), main.ask("vms/web")["after"]) == (["web"], ["db"])
