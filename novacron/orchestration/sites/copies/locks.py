@@ -27,6 +27,17 @@ def after_arrival(copy: Copy, primary: Primary | None) -> Copy:
     return copy.model_copy(update={"locked": ARRIVED if is_history else ""})
 
 
+def after_departure(copy: Copy, pairing: str) -> Copy:
+    """Return *copy* once its VM has left for the site *pairing*, whose rounds are welcome now.
+
+    The VM was here, so its arrival is over, even if the node was lost before it recorded that.
+    """
+    if copy.pairing == pairing:
+        return copy.model_copy(update={"locked": ""})
+    is_arriving = copy.locked in (ARRIVING, ARRIVING_AGAIN)
+    return copy.model_copy(update={"locked": ARRIVED}) if is_arriving else copy
+
+
 def after_offer(copy: Copy, sender: Sender, primary: Primary | None) -> Copy:
     """Unlock the copy that brought a VM here, if that has since gone home by way of a third site.
 

@@ -18,7 +18,7 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.migration import messages as migration
 from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.sites.copies import rules
+from novacron.orchestration.sites.copies import locks, rules
 from novacron.orchestration.sites.copies.records import COPIES, Copy, Primary, copy_key
 from novacron.orchestration.sites.pairing.records import PAIRINGS
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE, SiteCaller, Sites
@@ -156,18 +156,23 @@ class Hearing:
         record = await self.primaries.change(id, partial(self._after, pairing, id, claim))
         self.primaries.unsaved.pop(id, None)
         if record is not None and not record.is_here and (before is None or before.is_here):
-            # It was locked when the VM came here, and takes the new primary's rounds now.
-            self._cluster.publish(COPIES, copy_key(pairing, id), self._unlocked)
+            outdated = {
+                key
+                for key, copy in self._cluster.view(COPIES).items()
+                if copy.vm_id == id and locks.after_departure(copy, pairing) != copy
+            }
+            for key in outdated | {copy_key(pairing, id)}:
+                self._cluster.publish(COPIES, key, partial(self._left_behind, pairing))
         was_kept = before is None or (before.is_here and before.handover is None)
         if record is not None and not record.is_here and was_kept:
             site = site_name(self._cluster, pairing)
             log.warning("site %s has promoted the VM's copy", site, extra={"vm": record.name})
         return record
 
-    def _unlocked(self, copy: Copy | None) -> Copy | None:
+    def _left_behind(self, pairing: str, copy: Copy | None) -> Copy | None:
         record = self.primaries.of(copy.vm_id) if copy else None
         is_away = record is not None and not record.is_here
-        return copy.model_copy(update={"locked": ""}) if copy and is_away else copy
+        return locks.after_departure(copy, pairing) if copy and is_away else copy
 
     async def settle(self, id: str, token: str) -> Primary | None:
         """End the switch *token* of a VM: it stays here unless the other site has taken it.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -47,7 +47,9 @@ async def test_a_locked_copy_takes_rounds_once_its_vm_is_home_by_way_of_a_third_
     monkeypatch.setattr(hearing, "ASK_INTERVAL_SECONDS", 0.2)
     async with all_paired(tmp_path, "main", "dr", "third") as (main, dr, third):
         id = await create(main, "db")
-        await switch(main, dr)
+        with patch.object(Arrivals, "_unlock", AsyncMock()):  # As if its node were lost by then.
+            await switch(main, dr)
+        assert "is being brought" in (await held_from(dr, "main"))["why"]
         await switch(dr, third)
         assert (await held_from(dr, "main"))["state"] == "locked"
         await until(lambda: view(main, PRIMARIES)[id].is_passed_on)
