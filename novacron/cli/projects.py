@@ -133,6 +133,10 @@ def _format_changed(args: argparse.Namespace, project: responses.Project) -> str
     return f"changed project {cell(project['name'])}\n{_format_project(args, project)}"
 
 
+def _format_deleted(args: argparse.Namespace, response: responses.Deleted) -> str:
+    return "\n".join([f"deleted project {args.name}", *map(cell, response.get("notes", ()))])
+
+
 _PROJECT = argument("NAME", "project name", type=parse_project)
 _SETTINGS = together(
     option("--description TEXT", "a note of up to 1000 characters"),
@@ -234,7 +238,7 @@ COMMANDS = [
             "delete - Delete an empty project",
             "Delete a project that has no VMs, networks, images, trash, replicas or backup schedules.\nIts tokens and grants end, and what it shared is withdrawn. All nodes must be up.",
             {"novacron project delete shop": ""},
-            Call("DELETE /projects/{name}", "deleted project {name}"),
+            Call("DELETE /projects/{name}", _format_deleted),
             _PROJECT,
         ),
         default="list",

@@ -127,6 +127,7 @@ class FormerVmName(TypedDict):
     name: Annotated[str, "The former full name, in lower case."]
     vm: Annotated[str | None, "The VM's present name; null if the caller may not see its project."]
     vm_id: Annotated[str | None, "The VM's id; null like `vm`."]
+    vm_created_at: Annotated[float | None, "Seconds since the epoch; null like `vm`."]
 
 
 class FormerVmNames(TypedDict):

@@ -290,6 +290,7 @@ class Deleted(TypedDict):
     """The result of a deletion."""
 
     deleted: Annotated[str, "Id of the deleted object."]
+    notes: NotRequired[Annotated[list[str], "For a project: its VMs that stay at other sites."]]
 
 
 class Pool(TypedDict):

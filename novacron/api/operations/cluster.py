@@ -86,8 +86,12 @@ class Cluster(Group):
             neighbours = await (await self._use(Nodes)).neighbours.query_all(vms_only=True)
         local = self._host.inventory.vms
         census = take_census(context.cluster, context.own, local, neighbours, just_asked=True)
-        found = census.former_names()
-        return {"names": [{"name": old, "vm": name, "vm_id": id} for old, id, name in found]}
+        return {
+            "names": [
+                {"name": old, "vm": name, "vm_id": id, "vm_created_at": at}
+                for old, id, name, at in census.former_names()
+            ]
+        }
 
     @operation("vm.name.release", "DELETE /cluster/vm-names/{name}", action="vm.edit")
     @closed("name:name")

@@ -246,9 +246,13 @@ def _site_status(response: Json, scope: ProjectScope) -> Json:
 def _former_names(response: Json, scope: ProjectScope) -> Json:
     def without_foreign_vm(former: Json) -> Json:
         is_shown = former["vm"] and scope.allows(former["vm"])
-        return former if is_shown else {**former, "vm": None, "vm_id": None}
+        return former if is_shown else {**former, "vm": None, "vm_id": None, "vm_created_at": None}
 
-    shown = _only(response, "names", lambda one: scope.lists(one["name"]))
+    shown = _only(
+        response,
+        "names",
+        lambda one: scope.lists_former_name(one["name"], one["vm"], one["vm_created_at"]),
+    )
     return _each(shown, "names", without_foreign_vm)
 
 

@@ -75,6 +75,7 @@ def _from_local(vm: Vm, own: Node) -> KnownVm:
         vm.instance_id,
         taken_from,
         vm.former_names,
+        vm.created_at,
     )
 
 
@@ -91,6 +92,7 @@ def _from_record(id: str, record: VmRecord) -> KnownVm:
         spec.get("instance_id"),
         taken.get("node_name"),
         spec.get("former_names", ()),
+        spec.get("created_at", 0.0),
     )
 
 
@@ -110,4 +112,5 @@ def _reported(neighbours: Sequence[Neighbour], catalog: Mapping[str, KnownVm]) -
                 recorded.instance_id if recorded else None,
                 vm.get("taken_from"),
                 [name for name in names if name != vm["name"].lower()],
+                vm.get("created_at", 0.0),
             )

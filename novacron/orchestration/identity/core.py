@@ -44,6 +44,7 @@ class KnownVm(Record):
     """The name of the node that it last failed over from, even if it has migrated since."""
     former_names: Sequence[str] = ()
     """In lower case."""
+    created_at: float = 0.0
 
     def stands_in_for(self, ancestor: str) -> bool:
         """Return whether every restore since *ancestor* kept the guest's identity, as no drill does."""
@@ -113,15 +114,17 @@ class Census:
             return Fate("restored", successor.name, successor)
         return Fate("away", away.name, site=away.site) if away else Fate("deleted", name)
 
-    def former_names(self) -> list[tuple[str, str, str]]:
-        """Return each name that a VM here or away once had, with that VM's id and present name."""
+    def former_names(self) -> list[tuple[str, str, str, float]]:
+        """Return each name that a VM here or away once had, with its id, name and creation time."""
         vms = {
-            id: (vm.name, vm.former.get("former_names", ()))
+            id: (vm.name, vm.former.get("former_names", ()), vm.former.get("created_at", 0.0))
             for id, vm in self.away.items()
             if vm.is_paired
         }
-        vms |= {id: (vm.name, vm.former_names) for id, vm in self.vms.items()}
-        return sorted((old, id, name) for id, (name, former) in vms.items() for old in former)
+        vms |= {id: (vm.name, vm.former_names, vm.created_at) for id, vm in self.vms.items()}
+        return sorted(
+            (old, id, name, at) for id, (name, former, at) in vms.items() for old in former
+        )
 
     def follow(self, names: Mapping[str, str], node: str = "") -> dict[str, str]:
         """Return the VMs to protect, names by id, after the renames and restores of *names*.

@@ -12,6 +12,7 @@ import trio
 from novacron.cluster.state.errors import StateError, StateUnavailableError, VoterRequiredError
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.identity.census import away_vms
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.projects.contents import ProjectContents
@@ -36,7 +37,7 @@ from novacron.orchestration.projects.requests import (
 )
 from novacron.orchestration.projects.usage import Usage
 from novacron.orchestration.sites.copies.records import PRIMARIES
-from novacron.parsing.project_names import DEFAULT_PROJECT, full_name
+from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.storage.pools import Pools
@@ -157,9 +158,10 @@ class ProjectAdministration:
                 [PROJECTS.expect(name, project_revision), RESERVATIONS.expect(name, revision)],
                 [PROJECTS.delete(name), RESERVATIONS.delete(name), deletion],
             ):
+                notes = self._notes_on_away_vms(name)
                 with contextlib.suppress(StateError):  # Creating a namesake does it too.
                     await _clear_remains(collections, name)
-                return {"deleted": name}
+                return {"deleted": name, "notes": [*notes]}
         if not found:
             raise StateUnavailableError(what, why="the project keeps changing", remedy="try again")
         left = "; ".join(f"{kind} {listed(names)}" for kind, names in found.items())
@@ -169,6 +171,14 @@ class ProjectAdministration:
         if any("site" in kind for kind in found):
             remedy += ", `site unprotect` removes a protection, and `site edit --projects` a grant"
         raise VmConflictError(what, why=f"the project is not empty: {left}", remedy=remedy)
+
+    def _notes_on_away_vms(self, project: str) -> Sequence[str]:
+        return sorted(
+            f"VM {vm.name} went to site {vm.site} and is no longer listed here; "
+            "it can return only if you grant that site its project and networks"
+            for vm in away_vms(self._cluster).values()
+            if vm.former and project_of(vm.name) == project
+        )
 
     async def older_nodes(self) -> Sequence[str]:
         """Return the names of the nodes whose release, as they last reported it, has no projects."""

@@ -90,6 +90,13 @@ class ProjectScope(Record):
         is_listed = self.listed is None or project in self.listed
         return is_listed and self.allows_task(kind, subject, at)
 
+    def lists_former_name(self, name: str, vm: str | None, created_at: float | None) -> bool:
+        """A VM that is outside a project, and older, may have had *name* in a deleted namesake."""
+        project = project_of(name)
+        if vm is None or created_at is None or project_of(vm) == project:
+            return self.lists(name)
+        return self.lists(name) and not self._predates(project, created_at)
+
     def allows_trash(self, vm_name: str | None, reason: str) -> bool:
         """Orphaned files may be those of any project, also if they were given a VM's name."""
         if vm_name is None or reason == "orphan":

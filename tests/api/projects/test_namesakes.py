@@ -54,6 +54,29 @@ async def test_members_see_no_tasks_or_events_of_a_deleted_namesake(pair):
 
 
 @pytest.mark.slow
+async def test_members_see_no_former_vm_names_of_a_deleted_namesake(pair):
+    async def pass_through_shop(name):
+        await create_vm(b, f"shop_{name}")
+        await call(b, "PATCH", f"/vms/shop_{name}", {"name": f"default_{name}"})
+        await until(lambda: any(vm.name == name for vm in view(VMS).values()))
+        await until(lambda: not any(one.held for one in view(RESERVATIONS).values()))
+
+    a, b = pair.a, pair.b
+    view, view_of_b = (node.real[Orchestration].context.cluster.view for node in (a, b))
+    await add_project("shop", a, b)
+    await pass_through_shop("payroll")
+    await call(a, "DELETE", "/projects/shop")
+    await until(lambda: "shop" not in {*view(PROJECTS), *view_of_b(PROJECTS)})
+    await add_project("shop", a, b)
+    await pass_through_shop("web")
+    secret = await token(a, "shop", scope="cluster")
+    for node in (a, b):
+        async with node.client(secret) as member:
+            shown = (await member.get("/cluster/former-vm-names")).json()["names"]
+        assert shown == [{"name": "shop_web", "vm": None, "vm_id": None, "vm_created_at": None}]
+
+
+@pytest.mark.slow
 async def test_what_a_deleted_project_shared_is_withdrawn(node):
     async def shared():
         blog = await node.get("/projects/blog")

@@ -35,7 +35,8 @@ async def test_a_namesake_inherits_no_vm_at_another_site(tmp_path):
             await done(main, f"trash/{entry['id']}", "DELETE")
         assert await away() == names
 
-        await main.call("DELETE", "projects/shop")
+        [note] = (await main.call("DELETE", "projects/shop"))["notes"]
+        assert "VM shop_db went to site dr" in note
         await main.call("POST", "projects", name="shop")
         assert await away() == ["db"]
         records = view(main, PRIMARIES).values()

@@ -44,6 +44,7 @@ class Former(Stored):
     managed_by: dict[str, str] = Field(default_factory=dict)
     ancestors: dict[str, float] = Field(default_factory=dict)
     former_names: tuple[str, ...] = ()
+    created_at: float = 0.0
     tags: tuple[str, ...] = ()
     pairing: str = ""
     """The site that it went to. Any other could claim the VM's id, and so these rights."""
@@ -61,6 +62,7 @@ def former_of(vm: Vm, pairing: str = "") -> Former:
         managed_by=vm.managed_by,
         ancestors=vm.ancestors,
         former_names=vm.former_names,
+        created_at=vm.created_at,
         tags=vm.tags,
     )
 
