@@ -171,6 +171,17 @@ class Cluster:
             found.setdefault(vm["name"].lower(), []).append(vm)
         return found
 
+    @cached_property
+    def former_names(self) -> list[responses.FormerVmName] | None:
+        """With full names. None if the node's release records none."""
+        try:
+            listing: responses.FormerVmNames = self.get("cluster/former-vm-names")
+        except NodeDeniedError:
+            return []
+        except ResourceMissingError:
+            return None
+        return listing["names"]
+
     def planned_view(self, vm_id: str) -> responses.Vm:
         """Return a VM as it was before the first change."""
         if vm_id not in self._views:

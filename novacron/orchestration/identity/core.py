@@ -42,6 +42,9 @@ class KnownVm(Record):
     instance_id: str | None = None
     taken_from: str | None = None
     """The name of the node that it last failed over from, even if it has migrated since."""
+    former_names: Sequence[str] = ()
+    """In lower case."""
+    created_at: float = 0.0
 
     def stands_in_for(self, ancestor: str) -> bool:
         """Return whether every restore since *ancestor* kept the guest's identity, as no drill does."""
@@ -110,6 +113,18 @@ class Census:
         if successor := self._successor(id, name):
             return Fate("restored", successor.name, successor)
         return Fate("away", away.name, site=away.site) if away else Fate("deleted", name)
+
+    def former_names(self) -> list[tuple[str, str, str, float]]:
+        """Return each name that a VM here or away once had, with its id, name and creation time."""
+        vms = {
+            id: (vm.name, vm.former.get("former_names", ()), vm.former.get("created_at", 0.0))
+            for id, vm in self.away.items()
+            if vm.is_paired
+        }
+        vms |= {id: (vm.name, vm.former_names, vm.created_at) for id, vm in self.vms.items()}
+        return sorted(
+            (old, id, name, at) for id, (name, former, at) in vms.items() for old in former
+        )
 
     def follow(self, names: Mapping[str, str], node: str = "") -> dict[str, str]:
         """Return the VMs to protect, names by id, after the renames and restores of *names*.

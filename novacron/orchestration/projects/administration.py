@@ -12,12 +12,13 @@ import trio
 from novacron.cluster.state.errors import StateError, StateUnavailableError, VoterRequiredError
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.identity.census import away_vms
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.projects.contents import ProjectContents
 from novacron.orchestration.projects.core import NOTHING, Use, not_found_error
 from novacron.orchestration.projects.ledger import BRIEF_SECONDS
-from novacron.orchestration.projects.namesakes import without_shares
+from novacron.orchestration.projects.namesakes import disowned, without_shares
 from novacron.orchestration.projects.records import (
     DELETIONS,
     PROJECTS,
@@ -35,7 +36,8 @@ from novacron.orchestration.projects.requests import (
     ProjectSettings,
 )
 from novacron.orchestration.projects.usage import Usage
-from novacron.parsing.project_names import DEFAULT_PROJECT, full_name
+from novacron.orchestration.sites.copies.records import PRIMARIES
+from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.storage.pools import Pools
@@ -113,7 +115,7 @@ class ProjectAdministration:
             raise VmConflictError(
                 what, why=f"a cluster can have {MAX_PROJECTS} projects", remedy="delete one first"
             )
-        await _withdraw_shares(collections, name)
+        await _clear_remains(collections, name)
         await collections.update(PROJECTS, name, unless_taken)
 
     async def edit(self, request: EditProject) -> responses.Project:
@@ -156,9 +158,10 @@ class ProjectAdministration:
                 [PROJECTS.expect(name, project_revision), RESERVATIONS.expect(name, revision)],
                 [PROJECTS.delete(name), RESERVATIONS.delete(name), deletion],
             ):
+                notes = self._notes_on_away_vms(name)
                 with contextlib.suppress(StateError):  # Creating a namesake does it too.
-                    await _withdraw_shares(collections, name)
-                return {"deleted": name}
+                    await _clear_remains(collections, name)
+                return {"deleted": name, "notes": [*notes]}
         if not found:
             raise StateUnavailableError(what, why="the project keeps changing", remedy="try again")
         left = "; ".join(f"{kind} {listed(names)}" for kind, names in found.items())
@@ -168,6 +171,14 @@ class ProjectAdministration:
         if any("site" in kind for kind in found):
             remedy += ", `site unprotect` removes a protection, and `site edit --projects` a grant"
         raise VmConflictError(what, why=f"the project is not empty: {left}", remedy=remedy)
+
+    def _notes_on_away_vms(self, project: str) -> Sequence[str]:
+        return sorted(
+            f"VM {vm.name} went to site {vm.site} and is no longer listed here; "
+            "it can return only if you grant that site its project and networks"
+            for vm in away_vms(self._cluster).values()
+            if vm.former and project_of(vm.name) == project
+        )
 
     async def older_nodes(self) -> Sequence[str]:
         """Return the names of the nodes whose release, as they last reported it, has no projects."""
@@ -264,8 +275,8 @@ class ProjectAdministration:
         }
 
 
-async def _withdraw_shares(collections: Collections, owner: str) -> None:
-    """Unless the project *owner* exists, take its networks and images off the others' lists."""
+async def _clear_remains(collections: Collections, owner: str) -> None:
+    """Unless the project *owner* exists, end its shares, and disown its VMs at other sites."""
     projects = await collections.read_all(PROJECTS)
     if owner in all_projects(projects):
         return
@@ -274,6 +285,9 @@ async def _withdraw_shares(collections: Collections, owner: str) -> None:
             await collections.update(
                 PROJECTS, name, lambda old: old and without_shares(old, {owner})
             )
+    for id, record in (await collections.read_all(PRIMARIES)).items():
+        if disowned(record, owner) != record:
+            await collections.update(PRIMARIES, id, lambda old: disowned(old, owner))
 
 
 def _is_older(node: Neighbour) -> bool:

@@ -1,10 +1,13 @@
 """Files with grants and protections, at two paired sites whose VMs stay stopped."""
 
 import contextlib
+import time
+from unittest.mock import patch
 
 import pytest
 import yaml
 
+from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.site import read_site
 from novacron.cli.stored import ArgumentError
 from novacron.orchestration.sites.protection import administration
@@ -13,6 +16,7 @@ from tests.api.nodes import Node
 from tests.cli.declarative.real_cluster import RealCluster, in_thread
 from tests.cli.declarative.test_site import assert_marked_lines
 from tests.orchestration.sites.recovery.test_two_sites import sites
+from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.waiting import wait_until
 
 TINY = {"state": "stopped", "memory": "64M", "disks": {"root": {"size": "1M"}}}
@@ -142,6 +146,10 @@ def apply_in_project(main):
     assert protections(main).keys() == {"hand", "main"}
 
 
+def get_from_older_node(cluster, path, get=Cluster.get):
+    return get(cluster, path.replace("former-vm-names", "route-of-a-later-release"))
+
+
 def switch_away(main, dr):
     wait_until(lambda: any(one["rounds"] for one in dr.ask("site-status")["held"]), every=0.1)
     at_dr = {"name": "shop", "vms": {"db": shop()["vms"]["db"]}}
@@ -156,7 +164,13 @@ def switch_away(main, dr):
     changed = shop()
     changed["protections"]["main"]["every"] = "2h"
     changed["vms"]["web"]["cpus"] = 2
+    changed["backup_schedules"] = {
+        "nightly": {"vms": ["db"], "at": f"{(time.localtime().tm_hour + 12) % 24:02}:00"}
+    }
+    with patch.object(Cluster, "get", get_from_older_node):
+        assert "it would lose db" in main.attempt(changed, "--dry-run")[0]
     main.apply(changed)
+    assert UNCHANGED in main.apply(changed)
     assert (main.names("vms"), main.ask("vms/web")["after"]) == (["web"], ["db"])
     assert protections(main)["main"]["vms"] == ["db"]
     without = shop(vms={"web": TINY}, protections={})
@@ -188,6 +202,7 @@ def lose_the_link(main):
 
 @pytest.mark.slow
 async def test_a_file_protects_vms_and_follows_a_switch(tmp_path, monkeypatch):
+    isolate_restic(tmp_path, monkeypatch)
     monkeypatch.setattr(hearing, "FIRST_ANSWER_SECONDS", 600.0)
     async with sites(tmp_path) as ([main_node], [dr_node]):
         with contextlib.ExitStack() as stack:
@@ -199,6 +214,8 @@ async def test_a_file_protects_vms_and_follows_a_switch(tmp_path, monkeypatch):
             )
             for step in (create_and_print, move_and_prune, apply_in_project):
                 await in_thread(step, main)
+            vault = {"location": str(quick_repository(tmp_path / "vault")), "password": PASSWORD}
+            await main_node.call("POST", "backup-targets", name="vault", **vault)
             await in_thread(switch_away, main, dr)
             await dr_node.stop()
             monkeypatch.setattr(administration, "CALL_SECONDS", 0.1)
