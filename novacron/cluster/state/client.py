@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, MutableSequence, Sequence
 from types import TracebackType
 from typing import Final, Self
 
@@ -108,7 +108,7 @@ class StateClient(StateStore):
         prefix: str,
         since: Revision | None,
         within: float,
-        pages: list[Page],
+        pages: MutableSequence[Page],
         *,
         eventual: bool,
     ) -> Listing:
