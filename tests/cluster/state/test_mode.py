@@ -45,7 +45,9 @@ async def test_gossip_mode_begins_after_five_seconds_and_ends_after_three_reads_
         return found.gossip_reason
 
     leader = SimpleNamespace(get=get, there=True)
-    gossip = GossipStore("a", SimpleNamespace(nodes=list, members_version=None))
+    gossip = GossipStore(
+        "a", SimpleNamespace(nodes=list, is_large=lambda: False, members_version=None)
+    )
     gossip.exchange.sync_with = merge
     found = mode.GossipMode(StateClient("a", lambda: [leader]), gossip)
     async with trio.open_nursery() as nursery:
