@@ -20,6 +20,12 @@ USER = "novacron"
 # Debian 13's OSD does not find its object classes by default.
 _CLASSES = next(Path("/usr/lib").glob("*/rados-classes"), "/usr/lib/rados-classes")
 
+# By default the daemons format several lines for each request, to print them after a crash.
+_QUIET = "\n".join(
+    f"debug {part} = 0/0"
+    for part in ("osd", "optracker", "objclass", "bluestore", "bluefs", "bdev", "mon", "paxos")
+)
+
 _CONFIG = """
 [global]
 fsid = {fsid}
@@ -53,7 +59,10 @@ osd op queue = wpq
 osd op num shards = 2
 osd snap trim sleep hdd = 0
 osd client watch timeout = {watch_seconds}
+[mon]
+{quiet}
 [osd]
+{quiet}
 public addr = {host}
 cluster addr = {host}
 [mgr]
@@ -154,6 +163,7 @@ class Ceph:
         self.config.write_text(
             _CONFIG.format(
                 classes=_CLASSES,
+                quiet=_QUIET,
                 root=root,
                 fsid=fsid,
                 port=port,

@@ -16,6 +16,7 @@ from tests.model.cluster.plants import PLANTS
 
 _CLONE_NEWNS, _MS_BIND, _MS_REC_SLAVE = 0x20000, 0x1000, 0x84000
 BACKUP_RETRY_SECONDS = 10.0
+SCHEDULE_POLL_SECONDS = 1.0
 
 
 def _use_boot_id(file: Path) -> None:
@@ -45,6 +46,7 @@ def _shorten_days(night: Path) -> None:
 
     core.latest_run = lambda schedule, now: float(night.read_text())
     runner.RETRY_SECONDS = BACKUP_RETRY_SECONDS
+    runner.POLL_INTERVAL_SECONDS = min(runner.POLL_INTERVAL_SECONDS, SCHEDULE_POLL_SECONDS)
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@
 
 enum { SECTOR = 512, BLOCK = 4096, FIRST_BLOCK = 8, BLOCKS = 1016, NUMBERS_PER_CHECK = 20 };
 enum { DISK_BYTES = (FIRST_BLOCK + BLOCKS) * BLOCK, COUNTER_SECTOR = DATA_SECTOR - 1 };
-enum { NUMBERS_PER_WORD = 10 };
+enum { NUMBERS_PER_WORD = 20 };
 enum { FROM_DISK, TO_DISK, CHAINED = 1, DEVICE_WRITES = 2 };
 
 /* The emulator checks no segment limits, so real mode reaches all memory. */

@@ -12,7 +12,7 @@ from typing import NamedTuple
 BLOCK_BYTES, FIRST_BLOCK, BLOCKS = 4096, 8, 1016
 DISK_BYTES = (FIRST_BLOCK + BLOCKS) * BLOCK_BYTES
 COUNTER_OFFSET = 31 * 512
-NUMBERS_PER_WORD = 10
+NUMBERS_PER_WORD = 20
 _WORD = 0xFFFFFFFF
 
 
@@ -183,8 +183,8 @@ class Oracle:
         if writer is None or writer.is_stale or found < floor:
             raise Violation(f"lost write: {who} has {found}, but was due after {floor}")
         # swtpm does not encrypt what it stores.
-        if not any(word.to_bytes(4, "big") in tpm for word in writer.words_of_copy(floor)):
-            raise Violation(f"wrong TPM: {who} has no word that was stored since {floor}")
+        if not any(word.to_bytes(4, "big") in tpm for word in writer.words_of_copy(found)):
+            raise Violation(f"wrong TPM: {who} has no word that was stored since {found}")
         self.checks += 1
 
     def _check_tpm(self, boot: Boot, host: str, number: int, word: int) -> None:
@@ -210,7 +210,11 @@ class Oracle:
         site = self._sites[boot.host]
         if writer:
             ceiling = None if site == vm.lost_site else vm.ceiling
-            boot.may_find = writer.words_of_copy(vm.floor, ceiling)
+            # A copy's TPM is no older than its disk. That in a shared pool may be, and so may a
+            # copy that was taken from there before the next guest wrote.
+            is_copy = boot.is_test or site != self._sites[writer.host]
+            may_lag = vm.may_lose_host and not (is_copy and writer is vm.current)
+            boot.may_find = writer.words_of_copy(vm.floor if may_lag else boot.origin, ceiling)
         if boot.is_test:
             _check_copy(vm, boot.origin, who)
             vm.tests.append(boot)

@@ -46,10 +46,11 @@ class Steps:
         self._world, self._seed = world, seed
         self._operator = Operator(world)
         self._random = Random(seed)
-        self._deck: list[str] = []
         self._steps = [
             step for step, n in WEIGHTS.items() if step in (only or WEIGHTS) for _ in range(n)
         ]
+        kinds = sorted(set(self._steps))
+        self._deck = self._random.sample(kinds, len(kinds))
         self.done = 0
         self.tally = world.tally
 
@@ -57,7 +58,7 @@ class Steps:
         self._operator.set_up()
 
     def take_any(self) -> None:
-        """Steps are dealt from a shuffled deck, so that a run of 25 has every kind."""
+        """Steps are dealt from shuffled decks, the first of which has each kind once."""
         world, began = self._world, time.monotonic()
         random = self._random = Random(f"{self._seed} {self.done}")
         self._deck = self._deck or random.sample(self._steps, len(self._steps))
@@ -75,7 +76,7 @@ class Steps:
         if world.is_full and step != "fail_over" and random.random() < 0.5:
             self._count("backups due in a step")
             self._operator.safeguards.let_night_fall()
-            world.watch(random.uniform(0, 5))
+            world.watch(random.uniform(0, 3))
         getattr(self, step)()
         self._operator.settle()
         for vm in world.vms:

@@ -201,31 +201,33 @@ def test_the_way_back_may_not_end_on_the_old_disk(
 
 @pytest.fixture
 def with_tpm(oracle: Oracle) -> Guest:
-    """It has written 45 and stored four words, and its copy was reported to have 25."""
+    """It has written 90 and stored four words, and its copy was reported to have 50."""
     guest = Guest(oracle, "main-1", 101, bytes(DISK_BYTES))
     guest.say("?", 0)
     for _ in range(4):
-        guest.write(10).say("+", 0)
-    oracle.vms["db"].floor = oracle.vms["db"].running.confirmed._replace(writes=2 * 25)
-    return guest.write(5)
+        guest.write(20).say("+", 0)
+    oracle.vms["db"].floor = oracle.vms["db"].running.confirmed._replace(writes=2 * 50)
+    return guest.write(10)
 
 
-@pytest.mark.parametrize(("lost_site", "oldest"), [("", 40), ("main", 20)])
-def test_only_a_promotion_may_find_an_older_tpm_and_none_older_than_its_copy(
-    oracle: Oracle, with_tpm: Guest, lost_site: str, oldest: int
+@pytest.mark.parametrize(
+    ("lost_site", "found", "oldest"), [("", 90, 80), ("main", 50, 40), ("main", 61, 60)]
+)
+def test_only_a_promotion_may_find_an_older_tpm_and_none_older_than_its_disk(
+    oracle: Oracle, with_tpm: Guest, lost_site: str, found: int, oldest: int
 ) -> None:
     oracle.vms["db"].lost_site = lost_site
-    guest = Guest(oracle, "dr-1", 102, with_tpm.disk)
-    for word in (0, word_of(101, oldest - 10), word_of(999, oldest)):
+    guest = Guest(oracle, "dr-1", 102, with_tpm.had[found])
+    for word in (0, word_of(101, oldest - 20), word_of(999, oldest)):
         with pytest.raises(Violation, match="wrong TPM"):
             guest.say("?", word)
     guest.say("?", word_of(101, oldest))
 
 
 def test_a_running_guest_must_find_its_last_word(with_tpm: Guest) -> None:
-    with_tpm.write(5).say("?", word_of(101, 40))
+    with_tpm.write(10).say("?", word_of(101, 80))
     with pytest.raises(Violation, match="wrong TPM"):
-        with_tpm.say("?", word_of(101, 30))
+        with_tpm.say("?", word_of(101, 60))
 
 
 def test_a_backup_must_have_what_was_written_before_it_was_due(
@@ -235,10 +237,10 @@ def test_a_backup_must_have_what_was_written_before_it_was_due(
         vm = oracle.vms["db"]
         oracle.check_backup(vm, disk, word_of(101, stored).to_bytes(4, "big"), vm.floor)
 
-    check(with_tpm.had[25], 20)
+    check(with_tpm.had[50], 40)
     with pytest.raises(Violation, match="lost write"):
-        check(with_tpm.had[24], 20)
+        check(with_tpm.had[49], 40)
     with pytest.raises(Violation, match="wrong disk"):
-        check(b"x" + with_tpm.had[25][1:], 20)
+        check(b"x" + with_tpm.had[50][1:], 40)
     with pytest.raises(Violation, match="wrong TPM"):
-        check(with_tpm.had[25], 10)
+        check(with_tpm.had[61], 40)

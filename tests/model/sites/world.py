@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import ssl
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from http import HTTPStatus
+from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -18,12 +21,13 @@ from tests.model.cluster.witness import Witness, build_image
 from tests.model.mounts import mount_tmpfs
 from tests.model.sites.history import DISK_BYTES, History, Oracle
 from tests.trials.site import PATIENCE, Site
+from tests.waiting import DEADLINE
 
 HOSTS = {"main": 3, "dr": 2}
 LINK = Settings(delay_ms=40, rate_bps=50e6)
 SKEW_SECONDS = 150
 SHARED_POOL, OWN_POOL = "team", "fast"
-LONG_WAIT_SECONDS = 30.0
+LONG_WAIT_SECONDS = 10.0
 _T = TypeVar("_T")
 
 
@@ -33,7 +37,35 @@ class SiteHost(RebootingHost):
     log: Path
     """What all its nodes have logged, up to the one that runs."""
 
+    _connection: HTTPSConnection | None = None
+
+    def ask(self, path: str) -> Any:
+        """Over one connection, because a handshake costs more than most responses."""
+        if self._connection is None:
+            context = ssl.create_default_context(cafile=self.data / "pki" / "ca.pem")
+            self._connection = HTTPSConnection(self.rest, timeout=DEADLINE, context=context)
+        connection, token = self._connection, (self.data / "secrets" / "admin.token").read_text()
+        was_open, headers = (
+            connection.sock is not None,
+            {"Authorization": f"Bearer {token.strip()}"},
+        )
+        try:
+            with self.namespace.entered():
+                connection.request("GET", f"/api/v1/{path}", headers=headers)
+            response = connection.getresponse()
+        except (ConnectionError, ssl.SSLError):
+            connection.close()
+            if not was_open:
+                raise
+            return self.ask(path)  # The node closes idle connections.
+        body = response.read()
+        if response.status != HTTPStatus.OK:
+            raise OSError(f"{self.name} has refused {path}: {body.decode()}")
+        return json.loads(body)
+
     def kill(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
         process = self.process
         super().kill()
         if process is not None:
@@ -204,6 +236,6 @@ class World:
         found: dict[str, Any] = {}
         for name, host in self.hosts.items():
             for path in ("cluster/vms", "site-status", "tasks?state=all", "trash"):
-                with suppress(OSError):  # It may be off.
+                with suppress(OSError, HTTPException):  # It may be off.
                     found[f"{name} {path}"] = host.ask(path)
         return found
