@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 
 from novacron.orchestration.vms.overlays import Overlays
@@ -21,6 +22,8 @@ class Capture(Record):
     """The content of its state files, by name."""
     frozen: bool = False
     """Whether the guest was running and had frozen its file systems."""
+    taken_at: float | None = None
+    """When a running guest's writes began to go elsewhere. Its task may end seconds later."""
 
 
 async def capture(
@@ -42,5 +45,6 @@ async def capture(
         for driver, current, _ in tracked:
             await driver.add_bitmap(current, bitmap, guest)
         await live_layers.switch_overlays(guest, overlays)
+        taken_at = time.time()
         state = await state_files.read_all(pools, vm, {})
-    return Capture(vm, state, frozen)
+    return Capture(vm, state, frozen, taken_at)

@@ -21,6 +21,7 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.sites.rounds.frames import Channel
 from novacron.orchestration.sites.rounds.transmission import Progress, transmitting
+from novacron.orchestration.storage.capture import Capture
 from novacron.orchestration.storage.temporary_snapshots import TemporarySnapshots
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.pacing.rates import Bucket
@@ -107,8 +108,9 @@ class RoundSender:
             if not (held or urgent):
                 await self._claims.wait_turn(Use.ROUND, vm_id)
             opening = self._held if held else self._captured
-            async with opening(vm_id, tracker, known) as (moment, frozen):
-                taken_at, images = time.time(), self._inventory.images
+            async with opening(vm_id, tracker, known) as (id, capture):
+                moment, frozen = Moment(id, capture.vm, capture.state), capture.frozen
+                taken_at, images = capture.taken_at or time.time(), self._inventory.images
                 vm = archive.portable_spec(moment.vm)
                 spec = archive.encode_vm_spec_json(vm, archive.image_origins(vm, images))
                 async with open_sources(self._pools, moment, images, tracker, known) as sources:
@@ -138,14 +140,14 @@ class RoundSender:
     @contextlib.asynccontextmanager
     async def _captured(
         self, vm_id: str, tracker: str, known: Mapping[str, KnownPart]
-    ) -> AsyncIterator[tuple[Moment, bool]]:
+    ) -> AsyncIterator[tuple[str, Capture]]:
         vm, id = self._inventory.find_vm(vm_id), secrets.token_hex(16)
         name, prune = snapshot_name(Use.ROUND, id), partial(self._prune, tracker, known)
         async with self._snapshots.reading(vm, name):
             with self._claims.revocable(name) as scope:
                 bitmap = site_bitmap(tracker, id)
                 capture = await self._snapshots.create(vm, name, "", bitmap, prune)
-                yield Moment(id, capture.vm, capture.state), capture.frozen
+                yield id, capture
             now = self._inventory.vms.get(vm_id)
             # Without the snapshot, a merge may have changed what was read.
             if scope.cancel_called or not now or all(one.name != name for one in now.snapshots):
@@ -158,12 +160,12 @@ class RoundSender:
     @contextlib.asynccontextmanager
     async def _held(
         self, vm_id: str, tracker: str, known: Mapping[str, KnownPart]
-    ) -> AsyncIterator[tuple[Moment, bool]]:
+    ) -> AsyncIterator[tuple[str, Capture]]:
         vm, id = self._stopped(vm_id), secrets.token_hex(16)
         await self._prune(tracker, known, vm, None)
         for disk in writable_disks(vm):
             await driver_for(self._pools, disk.pool).add_bitmap(disk.file, site_bitmap(tracker, id))
-        yield Moment(id, vm, await state_files.read_all(self._pools, vm, {})), False
+        yield id, Capture(vm, await state_files.read_all(self._pools, vm, {}))
 
     def _stopped(self, vm_id: str) -> Vm:
         vm = self._inventory.find_vm(vm_id)
