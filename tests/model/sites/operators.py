@@ -109,11 +109,24 @@ class Operator:
             try:
                 return self.start(host, *command)
             except AssertionError as exc:
-                if not (self._world.is_full and "is being backed up" in str(exc)):
+                if not self._blames_backup(str(exc)):
                     raise
                 return None
 
         return self._world.until(attempt, "the backup that refuses a move", every=1.0)
+
+    def move(self, host: SiteHost, *command: str) -> None:
+        """Run it to its end. A task that was queued behind a backup's snapshot is refused too."""
+
+        def has_moved() -> bool:
+            problem = self.finish(self.start_move(host, *command))
+            assert not problem or self._blames_backup(problem), f"{command} has failed: {problem}"
+            return not problem
+
+        self._world.until(has_moved, " ".join(command))
+
+    def _blames_backup(self, problem: str) -> bool:
+        return self._world.is_full and "is being backed up" in problem
 
     def finish(self, task: Task) -> str:
         """Wait for its end, and return its problem."""
@@ -197,9 +210,7 @@ class Operator:
         [host] = (self._world.host_of(vm) for vm in self._world.vms if vm.name == SHARED)
         if host.site.ceph:
             if self.has_mapped_pool:
-                move = "vm", "disk", "move", SHARED, "root", "--pool", SHARED_POOL
-                problem = self.finish(self.start_move(host, *move))
-                assert not problem, f"the move to Ceph has failed: {problem}"
+                self.move(host, "vm", "disk", "move", SHARED, "root", "--pool", SHARED_POOL)
             pools = {disk["pool"] for disk in host.ask(f"vms/{SHARED}")["disks"]}
             assert pools == {SHARED_POOL}, f"{SHARED} is in {pools}, and not in Ceph"
         self.has_mapped_pool = False

@@ -270,8 +270,9 @@ class Steps:
         if prefix and site.ceph and vm.name == SHARED:
             options += ["--map-pool", f"{SHARED_POOL}={OWN_POOL}"]
             self._operator.has_mapped_pool = True
-        task = self._operator.start_move(source, "vm", "migrate", vm.name, *options)
+        command = "vm", "migrate", vm.name, *options
         if self._random.random() < DISTURBED:
+            task = self._operator.start_move(source, *command)
             self._wait_into("migrate", task)
             with self._any_fault([source, target]):
                 pass
@@ -279,7 +280,7 @@ class Steps:
             if not problem:
                 world.until(lambda: world.host_of(vm).site is site, f"{vm.name} at {site.name}")
             return
-        self._expect_success("migrate", task)
+        self._operator.move(source, *command)
         world.until(lambda: world.host_of(vm) is target, f"{vm.name} to write on {target.name}")
         assert vm.running is boot, "the migration has restarted the guest"
 
