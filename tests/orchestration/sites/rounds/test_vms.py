@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import signal
+import time
 from hashlib import sha256
 from unittest.mock import AsyncMock
 
@@ -131,6 +132,22 @@ async def plan_while_a_round_freezes(parts, vm):
     async with snapshots.reading(vm, "site-1"), trio.open_nursery() as nursery:
         await snapshots.create(vm, "site-1", "", "", freeze)
     await idle(parts)
+
+
+async def test_a_round_is_dated_before_it_waits_for_the_state_files(host, monkeypatch):
+    read_all, read_at = state_files.read_all, []
+
+    async def note_time(*arguments):
+        read_at.append(time.time())
+        return await read_all(*arguments)
+
+    async with host.running() as parts:
+        equip(parts)
+        vm = await create(parts, "db", disk_bytes=MIB)
+        monkeypatch.setattr(state_files, "read_all", note_time)
+        async with contextlib.aclosing(parts.copies):
+            sent = await send(parts, parts.copies.copy("dr", "", vm.id))
+        assert sent.taken_at <= read_at[0]
 
 
 async def test_rounds_stay_incremental_and_give_way_to_a_migration(pair):
