@@ -114,7 +114,9 @@ class Hearing:
         """Return whether the site is alive. One that is slow, but stays connected, is."""
         if pairing not in self._paired():
             return False
-        for seconds in (PROBE_SECONDS, ANSWER_SECONDS):
+        # A link that has just been cut counts as connected until its pings are missed, and then
+        # until the next survey of the nodes that relay. The attempts outlast both.
+        for seconds in (PROBE_SECONDS, ANSWER_SECONDS, ANSWER_SECONDS):
             with trio.move_on_after(seconds), contextlib.suppress(NovaCronError):
                 await self.ask(pairing, seconds)
                 return True
