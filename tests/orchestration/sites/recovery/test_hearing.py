@@ -17,6 +17,10 @@ CUT_NOTICED_SECONDS = (
 )
 
 
+async def ask_in_vain(*_):
+    await trio.sleep_forever()
+
+
 @pytest.mark.parametrize(
     ("connected_seconds", "is_alive"), [(0, False), (CUT_NOTICED_SECONDS, False), (inf, True)]
 )
@@ -25,7 +29,7 @@ async def test_only_a_site_that_stays_connected_is_alive(
 ):
     peers = SimpleNamespace(status=lambda: SiteStatus(trio.current_time() < connected_seconds))
     hearing = SimpleNamespace(
-        ask=lambda *_: trio.sleep_forever(),
+        ask=ask_in_vain,
         _paired=lambda: ["main"],
         _sites=SimpleNamespace(peers=lambda _: peers),
     )
