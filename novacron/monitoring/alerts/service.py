@@ -129,6 +129,9 @@ class Alerting:
     ) -> list[Alert]:
         # What a Prometheus that scrapes this node would add.
         target = {"job": "novacron", "instance": self._node}
+        # The rules read few metrics. A sample's name is its metric's, perhaps with a suffix.
+        stems = self._metrics | {name.rpartition("_")[0] for name in self._metrics}
+        series = [metric for metric in series if metric.name in stems]
         samples = [
             (sample.name, _scraped_labels(sample.labels, target), float(sample.value))
             for family in exposition.build_prometheus_registry(series).collect()
