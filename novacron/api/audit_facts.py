@@ -15,21 +15,23 @@ if TYPE_CHECKING:
 
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Access, Services
+    from novacron.tasks.queue import Tasks
 
 MAX_LISTED_VMS: Final = 100
 """A record whose details are too large loses all of them."""
 _WITH_SETTINGS: Final = ("project.create", "project.edit")
 """The actions whose values are recorded. Others may have secrets, as in a kernel's command line."""
-_ID_HELD_FIRST: Final = {
-    "vm.create": "id",
-    "vm.import": "id",
-    "vm.import.foreign": "id",
-    "vm.recover": "id",
-    "backup.restore": "id",
-    "vm.clone": "new_id",
-    "replica.clone": "new_id",
+_HELD_IDS: Final = {
+    "vm.create": ("id", 0),
+    "vm.import": ("id", 0),
+    "vm.import.foreign": ("id", 0),
+    "vm.recover": ("id", 0),
+    "backup.restore": ("id", 0),
+    "vm.clone": ("new_id", 0),
+    "replica.clone": ("new_id", 0),
+    "trash.restore": ("new_id", 1),
 }
-"""The kinds of task that bring a VM to their node, and the fact that gets its id."""
+"""The kinds of task that bring a VM to their node: the fact for its id, and its place in ``holds``."""
 
 
 def note_request(caller: Caller, action: str, access: Access, request: BaseModel) -> None:
@@ -74,17 +76,33 @@ def note_response(
     task = response if action == "task.cancel" else response.get("task")
     if not isinstance(task, Mapping):
         return
-    facts["task"], kind, subject = task["id"], task["kind"], task["subject"]
-    # Until an archive or a backup is read, its task may have a label in place of a name.
-    is_new = short_name(subject) != short_name(str(facts.get("backup", subject)))
-    is_certain = action == "vm.recover" or is_new or not _looks_like_id(subject)
-    is_named = " " not in subject and is_certain
-    if is_named and action in ("vm.recover", "backup.restore", "image.import"):
+    facts["task"], subject = task["id"], task["subject"]
+    if _is_name_of_result(action, subject, facts):
         facts["name"] = subject
-    if (fact := _ID_HELD_FIRST.get(kind)) and services.orchestration is not None:
-        for local in services.orchestration.host.tasks.matching(task["id"]):
-            if local.holds:
-                facts[fact] = local.holds[0]
+    if services.orchestration is not None:
+        _note_new_vm(services.orchestration.host.tasks, task["id"], facts)
+
+
+def _note_new_vm(tasks: Tasks, task_id: str, facts: dict[str, Any]) -> None:
+    for task in tasks.matching(task_id):
+        if task.kind == "backup.restore_live":
+            _note_new_vm(tasks, task.arguments["restore"], facts)
+        elif task.kind in _HELD_IDS:
+            fact, place = _HELD_IDS[task.kind]
+            if place < len(task.holds):
+                facts[fact] = task.holds[place]
+
+
+def _is_name_of_result(action: str, subject: str, facts: Mapping[str, Any]) -> bool:
+    """Until an archive or a backup is read, a task's *subject* may be a label or an id."""
+    if " " in subject:
+        return False
+    if action == "backup.restore":
+        from novacron.orchestration.backups.core import may_be_backup_id
+
+        name = short_name(subject)
+        return name != short_name(facts.get("backup", subject)) or not may_be_backup_id(name)
+    return action == "vm.recover" or (action == "image.import" and not _looks_like_id(subject))
 
 
 def _looks_like_id(reference: str) -> bool:

@@ -73,18 +73,27 @@ async def test_new_names_and_a_projects_settings_are_recorded(node: Node) -> Non
     await call(node, "DELETE", f"/trash/{entry['id'][:8]}")
     await assert_outcome(node, "trash.purge", name="shop_db", id=clone["id"])
 
+    await call(node, "DELETE", "/vms/shop_legacy?trash=true")
+    [entry] = (await node.get("/trash"))["entries"]
+    await call(node, "POST", f"/trash/{entry['id']}/restore", {"name": "web"})
+    revived = await node.get("/vms/shop_web")
+    await assert_outcome(node, "trash.restore", id=id, new_name="shop_web", new_id=revived["id"])
+
     image = await upload(node, "shop_golden")
     await call(node, "DELETE", f"/cluster/images/{image['id'][:8]}")
     await assert_outcome(node, "image.delete", name="shop_golden", id=image["id"])
 
 
-async def test_a_restore_records_a_new_name_that_could_begin_an_id(
-    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("old", "new"), [("web", "db01"), ("db", None), ("db01", None)])
+async def test_a_restore_records_a_name_that_could_begin_an_id(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old: str, new: str | None
 ) -> None:
     isolate_restic(tmp_path, monkeypatch)
     vault = {"location": str(quick_repository(tmp_path / "vault")), "password": PASSWORD}
     await call(node, "POST", "/backup-targets", {"name": "vault", **vault})
-    await create_vm(node, "web")
-    await call(node, "POST", "/vms/web/backups", {"target": "vault"})
-    await call(node, "POST", "/backup-targets/vault/restore", {"source": "web", "name": "db01"})
-    await assert_outcome(node, "backup.restore", name="db01", backup="web")
+    await add_project("shop", node)
+    await create_vm(node, old)
+    await call(node, "POST", f"/vms/{old}/backups", {"target": "vault"})
+    await call(node, "DELETE", f"/vms/{old}")
+    await call(node, "POST", "/backup-targets/vault/restore", {"source": old, "name": new})
+    await assert_outcome(node, "backup.restore", name=new or old, backup=old)

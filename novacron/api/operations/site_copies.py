@@ -53,4 +53,6 @@ class SiteCopyOperations(Group):
     async def discard(self, caller: Caller, request: requests.OfSiteCopy) -> responses.Deleted:
         """Delete a copy that this site holds, with all its rounds. If the VM is still protected, its
         next round begins a new one."""
-        return await (await self._use(SiteProtection)).administration.discard(request)
+        name, id = await (await self._use(SiteProtection)).administration.discard(request)
+        caller.note_subject(name, id)
+        return {"deleted": name}

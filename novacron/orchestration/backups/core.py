@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 
 from novacron.orchestration.backups.records import Schedule
 from novacron.orchestration.backups.requests import Weekday
+from novacron.tasks.references import may_be_id
 from novacron.vm.backups.index import Backup
 
 WEEKDAYS: Final = get_args(Weekday)
@@ -60,6 +61,11 @@ def expired(schedule: Schedule, backups: Sequence[Backup]) -> list[Backup]:
         last = {format(datetime.fromtimestamp(one.created_at, zone), period): one.id for one in own}
         kept.update(list(last.values())[-count:])
     return [one for one in own if rules and one.id not in kept]
+
+
+def may_be_backup_id(text: str) -> bool:
+    """Return whether *text* may select a backup by its own id or its VM's, as db and db01 do not."""
+    return len(text) >= MIN_ID_PREFIX and may_be_id(text)
 
 
 def with_id(backups: Sequence[Backup], prefix: str) -> list[Backup]:

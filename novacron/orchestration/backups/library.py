@@ -28,7 +28,7 @@ from novacron.orchestration.projects.records import PROJECTS
 from novacron.parsing.project_names import project_of
 from novacron.security.access.scope import BACKUP_SUBJECT, TARGET_SUBJECT
 from novacron.tasks.queue import TaskContext
-from novacron.tasks.references import as_name, may_be_id
+from novacron.tasks.references import as_name
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.locks import ResticNode
@@ -119,8 +119,10 @@ class BackupLibrary:
             return ""
         if source is None:
             return TARGET_SUBJECT + target
-        is_id = may_be_id(source) and all(vm.name.lower() != source.lower() for vm in self.vms())
-        return BACKUP_SUBJECT + source if is_id else ""
+        if not core.may_be_backup_id(source):
+            return ""
+        is_name = any(vm.name.lower() == source.lower() for vm in self.vms())
+        return "" if is_name else BACKUP_SUBJECT + source
 
     def census(
         self, records: Mapping[str, VmRecord] | None = None, *, just_asked: bool = False

@@ -265,10 +265,11 @@ class Administration:
             ],
         }
 
-    async def discard(self, request: OfSiteCopy) -> responses.Deleted:
+    async def discard(self, request: OfSiteCopy) -> tuple[str, str]:
+        """Return the name and the id of the VM whose copy it was."""
         found = await self._find(request, held_only=True)
         await self._copies.discard(copy_key(found.pairing.id, found.vm_id))
-        return {"deleted": found.name}
+        return found.name, found.vm_id
 
     async def _find(self, request: OfSiteCopy, *, held_only: bool) -> _Found:
         await self._cluster.load()
