@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from dataclasses import replace
 from typing import Any
@@ -21,9 +20,17 @@ def _add_restored(operator: Operator, kept: Kept, name: str) -> Vm:
     old, site = kept.vm, kept.vm.site
     view = operator.host(site).get(f"vms/{name}")
     vm = Vm(view["id"], name, site, view["node"], old.disks, old.pools, old.tags)
-    # Whether the guest keeps its identity depends on MAC addresses, which the model lacks.
-    replaced = old.descent.replaced | {old.id} if operator.record(vm).get("instance_id") else ()
-    vm.descent = Descent(old.descent.ancestors | {old.id}, frozenset(replaced), kept.backups)
+    vm.origin = old.origin or old.id
+    is_same_guest = bool(operator.record(vm).get("instance_id"))
+    has_kin = any(vm.origin in (other.id, other.origin) for other in site.vms.values())
+    if kept not in site.backups:
+        operator.expect("the same guest, from the trash", [is_same_guest], [True])
+    elif name != old.name or not has_kin:  # Else MAC addresses decide, which the model lacks.
+        operator.expect("the same guest, from a backup", [is_same_guest], [name == old.name])
+    replaced = old.descent.replaced | {old.id} if is_same_guest else ()
+    # Also the original's later backups, so that the operator can try another.
+    backups = site.keep(old).backups if kept in site.backups else kept.backups
+    vm.descent = Descent(old.descent.ancestors | {old.id}, frozenset(replaced), backups)
     assert vm.id != old.id, "a restored VM has the id of its original"
     site.vms[vm.id] = vm
     return vm
@@ -86,8 +93,6 @@ def _restore(operator: Operator, backup: Kept, name: str, **options: Any) -> Vm:
     )
     request["source"] = short(source["source"]) if caller else source["source"]
     audit = {"action": "backup.restore", "name": name, "backup": source["source"]}
-    if re.fullmatch("[0-9a-f]{4}", short(name)) and short(name) == short(source["source"]):
-        del audit["name"]  # Until the target is read, the source may be an id.
     result = operator.call(
         backup.vm.site, f"POST {_TARGET}/restore", request, audit=audit, caller=caller
     )
@@ -150,12 +155,14 @@ def restore_all(operator: Operator, site: Site) -> None:
         vm.peer = vm.peer if vm.peer and vm.peer.id in site.vms else None
 
 
-def _take_from_trash(operator: Operator, kept: Kept, action: str, route: str, body: Any) -> Any:
+def _take_from_trash(
+    operator: Operator, kept: Kept, action: str, route: str, body: Any, **facts: str
+) -> Any:
     vm, site = kept.vm, kept.vm.site
     alike = [other for other in site.trash if other.vm.id == vm.id]
     entries = operator.host(site).get("cluster/trash")["entries"]
     entry = [row for row in entries if row["vm_id"] == vm.id][alike.index(kept)]
-    audit = {"action": action, "name": vm.name, "id": vm.id}
+    audit = {"action": action, "name": vm.name, "id": vm.id, **facts}
     result = operator.call(site, route.format(entry["id"]), body, audit=audit, node=vm.node)
     site.trash.remove(kept)
     return result
@@ -165,7 +172,9 @@ def _take_from_trash(operator: Operator, kept: Kept, action: str, route: str, bo
 def restore_from_trash(operator: Operator, kept: Kept, name: str) -> Vm | None:
     request = {"name": typed(name)}
     with refused_for(name_taken(kept.vm.site, name)):
-        _take_from_trash(operator, kept, "trash.restore", "POST trash/{}/restore", request)
+        _take_from_trash(
+            operator, kept, "trash.restore", "POST trash/{}/restore", request, new_name=name
+        )
         _add_restored(operator, kept, name)
     return kept.vm.site.named(name)
 

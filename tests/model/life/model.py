@@ -52,6 +52,8 @@ class Vm:
     pools: dict[str, str]
     tags: tuple[str, ...] = ()
     descent: Descent = Descent()
+    origin: str = ""
+    """The id of its first ancestor, at whichever site."""
     managed_by: str | None = None
     taken_at: float = 0.0
     """When it failed over to its present node."""
@@ -73,7 +75,7 @@ class Kept:
     id: str
     vm: Vm
     backups: frozenset[str] = field(repr=False)
-    """Those that a VM inherits which is restored from it."""
+    """Those that the VM had at that time."""
     reason: str | None = None
     """The schedule of a backup, or why it is in the trash."""
 

@@ -48,11 +48,16 @@ class Operator:
             response = host.call(route, body, **how)
         except ApiError:
             refusal = {"action": audit["action"], "outcome": "failure"}
+            refusal |= {key: audit[key] for key in ("name", "id") if "id" in audit}
             self.wait_equal(partial(_audit, host, caller, began, refusal))
             raise
         facts = {"outcome": "success", **audit}
         if task := response.get("task"):
             facts["task"], task = task["id"], host.ended(task)
+            if task["state"] == "done" and audit["action"] in ("vm.create", "backup.restore"):
+                facts["id"] = task["result"]["vm"]["id"]
+            elif task["state"] == "done" and "new_name" in audit:
+                facts["new_id"] = task["result"]["vm"]["id"]
         self.wait_equal(partial(_audit, host, caller, began, facts))
         if task and task["state"] != "done":
             raise ApiError({**task["error"], "detail": task["error"]})
@@ -112,13 +117,12 @@ class Operator:
 
 
 def _audit(host: LifeHost, caller: str, since: float, expected: dict[str, Any]) -> Differences:
-    query = f"audit?limit=2&actor=token:{host.tokens[caller]['id']}&since={since - 0.001}"
+    query = f"audit?limit=3&actor=token:{host.tokens[caller]['id']}&since={since - 0.001}"
     query += f"&action={expected['action']}"
     wanted = [expected, {"action": expected["action"], "outcome": "started"}]
     records = ({**record["details"], **record} for record in host.get(query)["records"])
-    found = [
-        {key: row.get(key) for key in keys} for row, keys in zip(records, wanted, strict=False)
-    ]
+    shown = zip(records, [*wanted, expected], strict=False)  # A third record is one too many.
+    found = [{key: row.get(key) for key in keys} for row, keys in shown]
     return differ("audit log", found, wanted)
 
 

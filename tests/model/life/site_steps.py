@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -54,14 +55,15 @@ def discard(operator: Operator, site: Site, copy: Copy) -> None:
     vm = copy.vm
     is_unique = sum(other.vm.name == vm.name for other in site.held.values()) == 1
     route = f"DELETE site-copies/{vm.name if is_unique else vm.id}?site={vm.site}"
-    operator.call(site, route, audit={"action": "site.discard"})
+    operator.call(site, route, audit={"action": "site.discard", "name": vm.name, "id": vm.id})
     del site.held[vm.site, vm.id]
 
 
-def _check_notes(operator: Operator, vm: Vm, to: Site, result: Any) -> None:
-    ending = [f"to site {site} stop" for site in vm.site.holders(vm) if site is not to]
-    ending += [f"{vm.name} gets no backups"] if vm.site.schedules(vm) else []
-    operator.expect("what ends", [text for text in ending if text in str(result)], ending)
+def _check_notes(operator: Operator, to: Site, result: Any, *vms: Vm) -> None:
+    ending = {f"to site {at} stop" for vm in vms for at in vm.site.holders(vm) if at is not to}
+    ending |= {f"{vm.name} gets no backups" for vm in vms if vm.site.schedules(vm)}
+    said = re.findall(r"to site \w+ stop|[\w-]+ gets no backups", str(result))
+    operator.expect("what ends", {*said}, ending)
 
 
 def _once_heard(call: Callable[[], Any]) -> Any:
@@ -87,11 +89,11 @@ def switch(operator: Operator, to: Site, *vms: Vm) -> None:
         result = _once_heard(lambda: operator.call(site, route, {"vms": names}, audit=audit))
         if result["failed"]:
             raise ApiError({"detail": result["failed"]})
-        nodes = {row["id"]: row["node"] for row in result["vms"]}
-        operator.expect("site switch", nodes, [vm.id for vm in vms])
+        rows = {row["id"]: row for row in result["vms"]}
+        operator.expect("site switch", rows, [vm.id for vm in vms])
+        _check_notes(operator, to, result, *vms)
         for vm in vms:
-            _check_notes(operator, vm, to, result)
-            site.give(vm, to, nodes[vm.id], {})
+            site.give(vm, to, rows[vm.id]["node"], {})
 
 
 @step
@@ -99,7 +101,7 @@ def migrate_to_site(operator: Operator, vm: Vm, to: Site, node: str) -> None:
     with refused_for(name_taken(to, vm.name)):
         route, request = "POST vms/{}/site-migration", {"site": to.name, "to": node}
         result = _once_heard(lambda: operator.change(vm, "site.migrate", route, request, ADMIN))
-        _check_notes(operator, vm, to, result)
+        _check_notes(operator, to, result, vm)
         vm.site.give(vm, to, node, {})
 
 
@@ -131,7 +133,7 @@ def _promote(
     if any(sender is not lost for sender, _ in site.held):
         request = request | {"site": lost.name}
     try:
-        audit = {"action": "site.promote"}
+        audit = {"action": "site.promote", "vms": request.get("vms")}
         rows = operator.call(site, "POST site-copies/promote", request, audit=audit)["vms"]
     except ApiError as exc:
         if any(vm not in gone for vm in living) or exc.code != "vm.not_found":

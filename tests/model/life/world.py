@@ -33,7 +33,6 @@ GRANTS = {
 }
 _SETTINGS = {
     "api.rate_limit": "1000000",
-    "monitoring.alerts.interval": "1",
     "orchestration.keep_tasks": "50",
     "vm.accelerator": "tcg",
     "vm.cpu_overcommit": "100",
