@@ -22,11 +22,12 @@ def _add_restored(operator: Operator, kept: Kept, name: str) -> Vm:
     vm = Vm(view["id"], name, site, view["node"], old.disks, old.pools, old.tags)
     vm.origin = old.origin or old.id
     is_same_guest = bool(operator.record(vm).get("instance_id"))
+    keeps_name = short(name) == short(old.name)
     has_kin = any(vm.origin in (other.id, other.origin) for other in site.vms.values())
     if kept not in site.backups:
         operator.expect("the same guest, from the trash", [is_same_guest], [True])
-    elif name != old.name or not has_kin:  # Else MAC addresses decide, which the model lacks.
-        operator.expect("the same guest, from a backup", [is_same_guest], [name == old.name])
+    elif not keeps_name or not has_kin:  # Else MAC addresses decide, which the model lacks.
+        operator.expect("the same guest, from a backup", [is_same_guest], [keeps_name])
     replaced = old.descent.replaced | {old.id} if is_same_guest else ()
     # Also the original's later backups, so that the operator can try another.
     backups = site.keep(old).backups if kept in site.backups else kept.backups

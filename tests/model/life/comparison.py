@@ -18,6 +18,8 @@ from tests.model.nodes import ApiError
 from tests.model.vault import TARGET
 
 TAKEOVER_ALERT_SECONDS = 900
+NOTABLE_SECONDS = 4
+"""A difference that goes only after this time is printed."""
 ALERTS = "NovaCronVm", "NovaCronBackup", "NovaCronSite", "NovaCronReplica"
 """The others are about the host, which the model shares with other programs."""
 Differences = Iterator[str]
@@ -284,7 +286,7 @@ class Comparison:
 
 def lasting(compare: Callable[[], Differences], seconds: float, known: set[str]) -> list[str]:
     """Return the differences, other than *known* ones, that have not gone after *seconds*."""
-    give_up, pause = time.monotonic() + seconds, 0.02
+    began, pause, last = time.monotonic(), 0.03, ""
     while True:
         try:
             found = [*compare()]
@@ -295,6 +297,10 @@ def lasting(compare: Callable[[], Differences], seconds: float, known: set[str])
         ) as exc:  # A file may be replaced while it is read.
             found = [repr(exc)]
         found = [line for line in found if line not in known]
-        if not found or time.monotonic() > give_up:
+        waited = time.monotonic() - began
+        if last and not found and waited > NOTABLE_SECONDS:
+            print(f"    for {waited:.0f} s: {last}", flush=True)
+        if not found or waited > seconds:
             return found
-        time.sleep(pause := min(1.5 * pause, 0.3))
+        last = found[0]
+        time.sleep(pause := min(2 * pause, 0.4))

@@ -18,13 +18,13 @@ from tests.model.plants import _replace
 PAUSES = {
     "sites.pairing.channel.REDIAL": RetryPolicy(delay=0.25, max_delay=0.5),
     "sites.pairing.routes.WAIT_SECONDS": 0.5,
-    "backups.runner.POLL_INTERVAL_SECONDS": 0.3,
+    "backups.runner.POLL_INTERVAL_SECONDS": 1.0,
     "backups.schedule_follower.RESYNC_SECONDS": 2.0,
-    "sites.protection.confirmations.INTERVAL_SECONDS": 1.0,
+    "sites.protection.confirmations.INTERVAL_SECONDS": 2.0,
     "sites.protection.metrics.INTERVAL_SECONDS": 1.0,
     "sites.protection.sender.RETRY_SECONDS": 0.2,
     "sites.protection.sender.MAX_RETRY_SECONDS": 2.0,
-    "sites.recovery.hearing.ASK_INTERVAL_SECONDS": 1.0,
+    "sites.recovery.hearing.ASK_INTERVAL_SECONDS": 2.0,
     # A site that is connected gets a second, long wait.
     "sites.recovery.hearing.PROBE_SECONDS": 0.5,
 }

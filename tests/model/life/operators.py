@@ -57,7 +57,7 @@ class Operator:
             if task["state"] == "done" and audit["action"] in ("vm.create", "backup.restore"):
                 facts["id"] = task["result"]["vm"]["id"]
             elif task["state"] == "done" and "new_name" in audit:
-                facts["new_id"] = task["result"]["vm"]["id"]
+                facts["new_id"] = task["result"].get("vm", task["result"])["id"]
         self.wait_equal(partial(_audit, host, caller, began, facts))
         if task and task["state"] != "done":
             raise ApiError({**task["error"], "detail": task["error"]})
