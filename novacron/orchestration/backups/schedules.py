@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -99,18 +99,20 @@ class BackupSchedules:
     async def _find_vms(self, schedule: str, references: Sequence[str]) -> dict[str, str]:
         await self._neighbours.query_all()
         census = self._library.census(just_asked=True)
-        names = _away_names(census) | {id: vm.name for id, vm in census.vms.items()}
-        vms = {id: (id, name) for id, name in names.items() if may_cover(schedule, name)}
         old = self._library.schedules.get(schedule.lower())
-        # No request can name a VM at another site whose name a new VM has taken.
-        kept = {
-            id: name
-            for id, name in ((old and old.vms) or {}).items()
-            if id not in names and id in census.away and census.away[id].is_paired
-        }
-        return kept | dict(
+        named = (old and old.vms) or {}
+        here = {id: vm.name for id, vm in census.vms.items()}
+        names = _away_names(census, named) | here
+        vms = {id: (id, name) for id, name in names.items() if may_cover(schedule, name)}
+        found = dict(
             find(one, vms, lambda vm: vm[1], "VM", "novacron vm list") for one in references
         )
+        # No request can name a VM at another site whose name means another VM.
+        hiding = {name.lower() for name in (here | found).values()}
+        hidden = (vm for vm in census.away.values() if vm.is_paired and vm.name.lower() in hiding)
+        return {
+            vm.id: named[vm.id] for vm in hidden if vm.id in named and vm.id not in names
+        } | found
 
     def _problem(self, schedule: Schedule, vm_id: str) -> str:
         """From the shared status, so that it also covers a node that is down or too old."""
@@ -137,7 +139,7 @@ class BackupSchedules:
         absent = [census.fate(id, name) for id, name in named.items() if id not in vms]
         # Clients save what they have read, so the list also has the VMs that may come back.
         silent = {one.node.id for one in self._neighbours.cached() if one.state == "silent"}
-        names = _away_names(census) | {
+        names = _away_names(census, named) | {
             id: vm.name for id, vm in census.vms.items() if id in vms or vm.node in silent
         }
         listed = [names[id] for id in named if id in names and may_cover(schedule.name, names[id])]
@@ -170,10 +172,11 @@ class BackupSchedules:
         }
 
 
-def _away_names(census: Census) -> dict[str, str]:
-    """Return the names, by id, that mean a VM at another site."""
+def _away_names(census: Census, named: Container[str]) -> dict[str, str]:
+    """Return the names, by id, that mean a VM at another site. Among namesakes, *named* ids win."""
     taken = {vm.name.lower() for vm in census.vms.values()}
-    by_name = {vm.name.lower(): vm for vm in census.away.values()}
+    ranked = sorted(census.away.values(), key=lambda vm: vm.id in named)
+    by_name = {vm.name.lower(): vm for vm in ranked}
     return {vm.id: vm.name for name, vm in by_name.items() if name not in taken}
 
 

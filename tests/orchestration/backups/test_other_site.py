@@ -63,3 +63,27 @@ async def test_a_restore_beside_the_renamed_original_says_that_it_is_not_protect
         await main.call("POST", "site-protections", site="dr", vms=["broken"])
         assert "site dr" not in await warning("drill")
         assert "db is not copied to site dr" in await warning("db")
+
+
+async def test_each_schedule_keeps_its_own_of_two_vms_that_have_left_under_one_name(
+    tmp_path, monkeypatch
+):
+    async def save(name):
+        request = {"name": name, "target": "vault", "at": at, "vms": ["db"]}
+        await main.call("POST", "backup-schedules", **request)
+
+    isolate_restic(tmp_path, monkeypatch)
+    vault = {"location": str(quick_repository(tmp_path / "vault")), "password": PASSWORD}
+    at = time.strftime("%H:%M", time.localtime(time.time() + 12 * 3600))
+    async with sites(tmp_path) as ([main], [dr]):
+        await main.call("POST", "backup-targets", name="vault", **vault)
+        for name in ("first", "second"):
+            await done(main, "vms", name="db", start=False, **TINY)
+            await save(name)
+            await done(main, "vms/db/site-migration", site="dr")
+            await until(lambda: has_left(main, "db"))
+            await dr.call("PATCH", "vms/db", name=name)
+        for name in ("first", "second"):
+            await save(name)
+        listed = (await main.call("GET", "backup-schedules"))["schedules"]
+        assert [(row["vms"], len(row["problems"])) for row in listed] == [(["db"], 1)] * 2
