@@ -16,10 +16,14 @@ from tests.model.vault import TARGET
 _TARGET = f"backup-targets/{TARGET}"
 
 
-def _add_restored(operator: Operator, kept: Kept, name: str) -> Vm:
-    old, site = kept.vm, kept.vm.site
+def _add_restored(operator: Operator, kept: Kept, name: str, *, by_plan: bool = False) -> Vm:
+    """The plan of ``restore --all`` knows the VM by its last name, whichever its backup has."""
+    old, site = replace(kept.vm, name=name) if by_plan else kept.vm, kept.vm.site
     view = operator.host(site).get(f"vms/{name}")
-    vm = Vm(view["id"], name, site, view["node"], old.disks, old.pools, old.tags)
+    vm = Vm(view["id"], old.name, site, view["node"], old.disks, old.pools, old.tags)
+    vm.former_names = () if kept in site.backups else old.former_names
+    vm.rename(name)
+    vm.former_names = vm.former_names if vm.project == old.project else ()
     vm.origin = old.origin or old.id
     is_same_guest = bool(operator.record(vm).get("instance_id"))
     keeps_name = short(name) == short(old.name)
@@ -49,7 +53,9 @@ def schedule(operator: Operator, site: Site, *vms: Vm) -> None:
     request = {"name": "named", "target": TARGET, "at": "02:00", "vms": names}
     audit = {"action": "backup.schedule.set", "name": "named", "vms": names}
     operator.call(site, "POST backup-schedules", request, audit=audit)
-    site.scheduled = {vm.id: Named(vm.name) for vm in vms}
+    hidden = {id for id, (vm, _) in site.away.items() if site.named(vm.name)}
+    site.scheduled = {id: entry for id, entry in site.scheduled.items() if id in hidden}
+    site.scheduled |= {vm.id: Named(vm.name) for vm in vms}
 
 
 @step
@@ -135,12 +141,13 @@ def restore_in_place(operator: Operator, vm: Vm) -> None:
 def restore_all(operator: Operator, site: Site) -> None:
     """The VMs that the last backup saw come back, unless they are here or at another site."""
     listed, wanted, away = {vm.id for vm in site.outline}, {}, set()
+    gone = site.away | site.disowned
     for vm in site.outline:
         own = [b for b in site.own_backups(vm) if b.vm.id not in listed - {vm.id}]
         if not own or vm.id in site.vms or site.named(vm.name):
             continue
-        namesakes = (left for left, _ in site.away.values() if left.name == vm.name)
-        if vm.id in site.away or any(vm.id in heir.descent.ancestors for heir in namesakes):
+        namesakes = (left for left, _ in gone.values() if left.name == vm.name)
+        if vm.id in gone or any(vm.id in heir.descent.ancestors for heir in namesakes):
             away.add(vm.name)
         else:
             wanted[vm.name] = own[-1]
@@ -151,7 +158,7 @@ def restore_all(operator: Operator, site: Site) -> None:
     operator.expect("restore --all", found, [(name, kept.id) for name, kept in wanted.items()])
     operator.expect("restore --all, away", away & {*result["away"]}, away)
     for name, backup in wanted.items():
-        _add_restored(operator, backup, name)
+        _add_restored(operator, backup, name, by_plan=True)
     for vm in site.vms.values():  # This command also links rules anew, which is not modelled.
         vm.peer = vm.peer if vm.peer and vm.peer.id in site.vms else None
 

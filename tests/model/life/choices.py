@@ -241,31 +241,21 @@ class Choices:
         copies = ((site, copy) for site in self._model.sites for copy in site.held.values())
         site_steps.discard(self._operator, *self._any(copies))
 
-    def _clear_way(self, vms: Iterable[Vm]) -> None:
-        """A holder is not told where a VM goes that is no longer protected there. It then refuses
-        the VM from any other site until the old copy is discarded, as its error says."""
-        for vm in vms:
-            for site in vm.site.partners:
-                if (copy := site.held.get((vm.site, vm.id))) and copy.state == "unprotected":
-                    site_steps.discard(self._operator, site, copy)
-
     def _protected(self) -> tuple[Site, Site, list[Vm]]:
         site, to = self._any((vm.site, to) for vm in self._model.vms for to in vm.site.holders(vm))
         return site, to, [vm for vm in site.vms.values() if to in site.holders(vm)]
 
     def switch(self) -> None:
         _, to, vms = self._protected()
-        self._clear_way(vms := self._some(vms))
-        site_steps.switch(self._operator, to, *vms)
+        site_steps.switch(self._operator, to, *self._some(vms))
 
     def migrate_to_site(self) -> None:
-        self._clear_way([vm := self._vm()])
+        vm = self._vm()
         to = self._any(vm.site.partners)
         site_steps.migrate_to_site(self._operator, vm, to, self._any(to.nodes))
 
     def promote(self) -> None:
         lost, site, vms = self._protected()
-        self._clear_way(vm for vm in lost.vms.values() if lost.holders(vm))
         vm = self._any(vms)
         selections = [{"all": True}, {"vms": [vm.name]}, *({"tags": [tag]} for tag in vm.tags)]
         request: dict[str, Any] = self._any(selections)

@@ -52,7 +52,7 @@ class Comparison:
         return [
             *(self.copies, self.tasks, self.vms, self.names, self.counts, self.projects),
             *(self.members, self.trash, self.schedules, self.backups, self.backups_by_name),
-            *(self.firewalls, self.alerts, self.disks),
+            *(self.former_names, self.firewalls, self.alerts, self.disks),
         ]
 
     def tasks(self, host: LifeHost) -> Differences:
@@ -77,6 +77,14 @@ class Comparison:
                 disks = (disk for disk in view["disks"] if disk["kind"] == "disk")
                 found = view["id"], sorted(columns(disks, "name pool"))
                 yield from differ(f"vm show {vm.name}", [found], [(vm.id, _sorted(vm.pools))])
+
+    def former_names(self, host: LifeHost) -> Differences:
+        known = (*self._vms, *(vm for vm, _ in self._site.away.values()))
+        return differ(
+            "former names",
+            columns(host.get("cluster/former-vm-names")["names"], "name vm vm_id"),
+            [(name, vm.name, vm.id) for vm in known for name in vm.former_names],
+        )
 
     def counts(self, host: LifeHost, taken: tuple[str, Vm] | None = None) -> Differences:
         """*taken* is a node that is off, and the VM that has failed over from it."""
@@ -166,7 +174,8 @@ class Comparison:
 
     def schedules(self, host: LifeHost) -> Differences:
         site, rows = self._site, host.get("backup-schedules")["schedules"]
-        named = sorted(vm.name for vm in self._vms if vm.id in site.scheduled)
+        known = (*self._vms, *site.listed_away)
+        named = sorted({vm.name for vm in known if vm.id in site.scheduled})
         expected = [("tagged", [], False), ("shop_all", [], False)]
         expected += [("named", named, False)] if site.scheduled else []
         return differ("backup schedule", columns(rows, "name vms paused"), expected)

@@ -55,6 +55,7 @@ class Vm:
     origin: str = ""
     """The id of its first ancestor, at whichever site."""
     managed_by: str | None = None
+    former_names: tuple[str, ...] = ()
     taken_at: float = 0.0
     """When it failed over to its present node."""
     peer: Vm | None = None
@@ -63,6 +64,11 @@ class Vm:
     @property
     def project(self) -> str:
         return project_of(self.name)
+
+    def rename(self, name: str) -> None:
+        self.former_names = tuple(n for n in (*self.former_names, self.name) if n != name)[-8:]
+        self.managed_by = self.managed_by if project_of(name) == self.project else None
+        self.name = name
 
     def __repr__(self) -> str:
         return f"{self.name}({self.id[:8]})@{self.site}/{self.node}"
@@ -106,6 +112,8 @@ class Site:
         self.vms: dict[str, Vm] = {}
         self.away: dict[str, tuple[Vm, Site]] = {}
         """Each VM as it left, and where it went."""
+        self.disowned: dict[str, tuple[Vm, Site]] = {}
+        """The VMs that were away when their project was deleted."""
         self.trash: list[Kept] = []
         self.backups: list[Kept] = []
         self.outline: list[Vm] = []
@@ -127,6 +135,11 @@ class Site:
 
     def named(self, name: str) -> Vm | None:
         return next((vm for vm in self.vms.values() if vm.name == name), None)
+
+    @property
+    def listed_away(self) -> list[Vm]:
+        """A VM of this site hides those of its name that are away."""
+        return [vm for vm, _ in self.away.values() if not self.named(vm.name)]
 
     def may_use(self, project: str, image: str) -> bool:
         return project_of(image) == project or image in self.shares[project]
@@ -183,6 +196,16 @@ class Site:
             elif vm := self.heir(id, entry.name) or restored.get(entry.name):
                 named.setdefault(vm.id, named.pop(id)).name = vm.name
 
+    def ask_former_sender(self, vm: Vm, *, for_round: bool) -> None:
+        """Learn why *vm* comes from another site than its ended copy did, unless that is plain."""
+        _, went_to = (self.away | self.disowned).get(vm.id, (None, None))
+        if went_to is vm.site or (vm.site, vm.id) in self.held:
+            return
+        for copy in self.held.values():
+            is_expected = for_round and vm.site in copy.holders
+            if (copy.vm.id, copy.state) == (vm.id, "unprotected") and not is_expected:
+                copy.state = "moved"
+
     def give(self, vm: Vm, to: Site, node: str, chosen: dict[str, str]) -> None:
         """By a switch, a promotion or a migration. *chosen* is the operator's map of pools."""
         holders, entry = self.holders(vm), self.protected[to].get(vm.id)
@@ -197,14 +220,17 @@ class Site:
         for named in self.protected.values():
             if vm.id in named and named[vm.id].is_way_back:
                 del named[vm.id]
+        to.disowned.pop(vm.id, None)
         former, went_to = to.away.pop(vm.id, (None, None))
         former = former if went_to is self else None
         vm.pools = {
             disk: former.pools[disk] if former and pool not in chosen else pool_map.get(pool, pool)
             for disk, pool in vm.pools.items()
         }
-        vm.descent = former.descent if former else Descent()
-        vm.managed_by = former.managed_by if former else None
+        known = former or Vm(vm.id, vm.name, to, node, {}, {})
+        known.rename(vm.name)
+        vm.descent, vm.former_names = known.descent, known.former_names
+        vm.managed_by = known.managed_by
         vm.site, vm.node, vm.taken_at, to.vms[vm.id] = to, node, 0.0, vm
         if to in holders and self not in to.holders(vm):
             back = {here: there for there, here in pool_map.items()}
@@ -234,6 +260,7 @@ class Model:
                     copy.state = "unprotected"
         for vm in self.vms:
             for site in (holders := vm.site.holders(vm)):
+                site.ask_former_sender(vm, for_round=True)
                 old = site.held.get((vm.site, vm.id))
                 if not old or (old.state, old.vm.name, old.holders) != ("ok", vm.name, holders):
                     site.held[vm.site, vm.id] = Copy(replace(vm), holders, began)

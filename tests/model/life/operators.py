@@ -42,8 +42,6 @@ class Operator:
         Raises ApiError if the call is refused or its task fails.
         """
         host, began, caller = self.host(site), time.time(), how.get("caller", ADMIN)
-        if audit["action"] == "site.migrate":  # Nodes do not forward an administrator's rights.
-            host = self.world.hosts[site.vms[audit["id"]].node]
         try:
             response = host.call(route, body, **how)
         except ApiError:

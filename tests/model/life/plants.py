@@ -25,7 +25,7 @@ def inherited_shares() -> None:
     """A deleted project's images stay in the lists of the others."""
     from novacron.orchestration.projects import administration
 
-    _replace(administration, "_withdraw_shares", _nothing)
+    _replace(administration, "without_shares", lambda project, owners: project)
 
 
 def inherited_tasks() -> None:

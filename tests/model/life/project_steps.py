@@ -22,7 +22,7 @@ def share(operator: Operator, site: Site, project: str, *images: str) -> None:
 
 @step
 def apply(operator: Operator, site: Site, project: str, *names: str, prune: bool = False) -> None:
-    """The file creates only the VMs that are neither here, nor away, nor here as a copy."""
+    """The file creates only the VMs that are neither here, nor away, renamed, or here as a copy."""
     away = {vm.name for vm, _ in site.away.values()}
     held = {copy.vm.name for copy in site.held.values() if copy.state in ("ok", "locked")}
     listed, entries = [full(project, name) for name in names], {}
@@ -33,6 +33,8 @@ def apply(operator: Operator, site: Site, project: str, *names: str, prune: bool
         entries[name] |= {"image": typed(images[0])} if images else {}
     absent = [name for name in listed if not site.named(name) and name not in away]
     is_refused = not held.isdisjoint(absent)
+    own = (vm for vm in (*site.vms.values(), *site.listed_away) if vm.managed_by == project)
+    has_old_name = any(vm.name not in listed and {*vm.former_names} & {*absent} for vm in own)
     host, root = operator.host(site), operator.world.sites[site.name].root
     # Members do not see the copies.
     caller = operator.caller(*listed, *(["default"] if is_refused else []))
@@ -42,7 +44,9 @@ def apply(operator: Operator, site: Site, project: str, *names: str, prune: bool
     (root / "token").touch(0o600)
     (root / "token").write_text(host.tokens[caller]["secret"])
     options = ["--token-file", str(root / "token"), *(["--prune", "--yes"] if prune else [])]
-    host.run("apply", str(root / "file.yaml"), *options, fails=int(is_refused))
+    host.run("apply", str(root / "file.yaml"), *options, fails=int(is_refused or has_old_name))
+    if has_old_name:
+        return
     for vm in [*site.vms.values()] if prune else ():
         if vm.managed_by == vm.project == project and vm.name not in listed:
             site.remove(vm, trash=True)
@@ -72,3 +76,5 @@ def replace_project(operator: Operator, site: Site, project: str) -> None:
     for name, images in site.shares.items():
         site.shares[name] = tuple(image for image in images if project_of(image) != project)
     site.shares[project] = SHARES[project]
+    for id in [id for id, (vm, _) in site.away.items() if vm.project == project]:
+        site.disowned[id] = site.away.pop(id)

@@ -98,6 +98,7 @@ def switch(operator: Operator, to: Site, *vms: Vm) -> None:
 
 @step
 def migrate_to_site(operator: Operator, vm: Vm, to: Site, node: str) -> None:
+    to.ask_former_sender(vm, for_round=False)
     with refused_for(name_taken(to, vm.name)):
         route, request = "POST vms/{}/site-migration", {"site": to.name, "to": node}
         result = _once_heard(lambda: operator.change(vm, "site.migrate", route, request, ADMIN))

@@ -79,6 +79,25 @@ def unprotected_return(operator: Operator) -> None:
     site_steps.migrate_to_site(operator, vm, third, "node-e")
 
 
+def ended_copy(operator: Operator) -> None:
+    """The holder of an ended copy is not told where the VM goes, and yet takes it from there."""
+    main, dr, third = operator.model.sites
+    vm = vm_steps.create(operator, third, "wiki", "node-e", OWN)
+    site_steps.protect(operator, vm, main)
+    site_steps.unprotect(operator, vm, main)
+    site_steps.migrate_to_site(operator, vm, dr, "node-d")
+    site_steps.protect(operator, vm, main)
+
+
+def renamed_in_file(operator: Operator) -> None:
+    _, dr, third = operator.model.sites
+    project_steps.apply(operator, third, "shop", "cart")
+    vm_steps.rename(operator, vm := third.named("shop_cart"), "shop_till")
+    project_steps.apply(operator, third, "shop", "cart", prune=True)
+    site_steps.migrate_to_site(operator, vm, dr, "node-d")
+    project_steps.apply(operator, third, "shop", "cart")
+
+
 def second_restore(operator: Operator) -> None:
     """The VM was restored once before, at another site."""
     _, dr, third = operator.model.sites
@@ -106,6 +125,8 @@ STORIES = {
         successor,
         round_trip,
         unprotected_return,
+        ended_copy,
+        renamed_in_file,
         second_restore,
         lost_host,
     )

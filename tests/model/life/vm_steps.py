@@ -100,7 +100,7 @@ def _rename(operator: Operator, vm: Vm, name: str) -> None:
     with refused_for(name_taken(vm.site, name), *_unshared(operator, vm, name)):
         request = {"name": typed(name, caller)}
         view = operator.change(vm, "vm.edit", "PATCH vms/{}", request, caller, new_name=name)
-        vm.name = name
+        vm.rename(name)
         said = [schedule for schedule in schedules if schedule in str(view.get("notes"))]
         operator.expect("the schedules that end", said, {*schedules} - {*vm.site.schedules(vm)})
 
