@@ -146,8 +146,12 @@ class Census:
 
     @cached_property
     def _stand_ins(self) -> Mapping[str, KnownVm]:
-        restored = (vm for vm in self.vms.values() if any(map(vm.stands_in_for, vm.ancestors)))
-        return {vm.name.lower(): vm for vm in restored}
+        # A restore without a time may have happened at another site, to any VM of that name.
+        return {
+            vm.name.lower(): vm
+            for vm in self.vms.values()
+            if any(until != FOREVER and vm.stands_in_for(id) for id, until in vm.ancestors.items())
+        }
 
     @cached_property
     def _descendants(self) -> Mapping[str, Sequence[KnownVm]]:

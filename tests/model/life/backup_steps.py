@@ -32,6 +32,7 @@ def _add_restored(operator: Operator, kept: Kept, name: str, *, by_plan: bool = 
         operator.expect("the same guest, from the trash", [is_same_guest], [True])
     elif not keeps_name or not has_kin:  # Else MAC addresses decide, which the model lacks.
         operator.expect("the same guest, from a backup", [is_same_guest], [keeps_name])
+    vm.guest = (old.guest or old.id) if is_same_guest else ""
     replaced = old.descent.replaced | {old.id} if is_same_guest else ()
     # Also the original's later backups, so that the operator can try another.
     backups = site.keep(old).backups if kept in site.backups else kept.backups

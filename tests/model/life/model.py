@@ -54,6 +54,8 @@ class Vm:
     descent: Descent = Descent()
     origin: str = ""
     """The id of its first ancestor, at whichever site."""
+    guest: str = ""
+    """The id of the first ancestor whose guest it still is, which it also tells other sites."""
     managed_by: str | None = None
     former_names: tuple[str, ...] = ()
     taken_at: float = 0.0
@@ -64,6 +66,9 @@ class Vm:
     @property
     def project(self) -> str:
         return project_of(self.name)
+
+    def replaces(self, id: str) -> bool:
+        return id in self.descent.replaced if self.descent.ancestors else id == self.guest
 
     def rename(self, name: str) -> None:
         self.former_names = tuple(n for n in (*self.former_names, self.name) if n != name)[-8:]
@@ -179,10 +184,12 @@ class Site:
 
     def heir(self, id: str, name: str) -> Vm | None:
         """Return the VM that was restored in place of a deleted one."""
-        if (namesake := self.named(name)) and id in namesake.descent.ancestors:
+        if (namesake := self.named(name)) and id in (
+            namesake.descent.ancestors or {namesake.guest}
+        ):
             return namesake
         beside = (vm for vm in self.vms.values() if vm.project == project_of(name))
-        heirs = [vm for vm in beside if id in vm.descent.replaced]
+        heirs = [vm for vm in beside if vm.replaces(id)]
         return heirs[0] if len(heirs) == 1 else None
 
     def follow(self, named: dict[str, Named]) -> None:

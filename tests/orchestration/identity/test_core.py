@@ -26,6 +26,11 @@ CASES = {
     "a restored drill": ([vm("3", "drill", "1", "2", instance="2")], "deleted", {"1": "db"}),
     "claimed by a project": ([vm("2", "shop_db", "1", instance="1")], "deleted", {"1": "db"}),
     "from its ancestor's backup": ([vm("2", "db", "0", instance="0")], "deleted", {"2": "db"}),
+    "a namesake that was restored at another site": (
+        [vm("2", "db", instance="0")._replace(ancestors=ancestors_of("2", {}, "0"))],
+        "deleted",
+        {"1": "db"},
+    ),
     "renamed beside a copy": ([vm("1", "old"), vm("2", "db", "1")], "here", {"1": "old"}),
     "restored while its node is lost": (
         [vm("1", "db", node="lost"), vm("2", "db", "1", instance="1")],
