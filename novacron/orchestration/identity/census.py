@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.identity.core import AwayVm, Census, KnownVm, ancestors_of, locate
@@ -15,6 +16,9 @@ if TYPE_CHECKING:
     from novacron.orchestration.nodes.neighbours import Neighbour
     from novacron.orchestration.peers import Node
     from novacron.vm.spec import Vm
+
+ARRIVAL_SECONDS: Final = 900.0
+"""How long a VM is awaited. An arrival may fail, and release b6d326f0 records none."""
 
 
 def take_census(
@@ -45,7 +49,20 @@ def take_census(
         if id in listed or record.node not in current or record.destination or record.missing
     }
     vms = locate(confirmed, recorded, _reported(silent, catalog))
-    return Census(vms, away_vms(cluster), is_complete=cluster.is_complete)
+    return Census(
+        vms, away_vms(cluster), is_complete=cluster.is_complete, arriving=_arriving(cluster)
+    )
+
+
+def _arriving(cluster: ClusterRecords) -> set[str]:
+    """Return the ids of the VMs that this site has taken from another, and has yet to create."""
+    earliest = time.time() - ARRIVAL_SECONDS
+    return {
+        id
+        for id, primary in cluster.view(PRIMARIES).items()
+        if primary.is_here and not primary.has_arrived and primary.since > earliest
+        if 0 < primary.installed == primary.generation  # Not one whose departure was called off.
+    }
 
 
 def away_vms(cluster: ClusterRecords, *, with_disowned: bool = False) -> dict[str, AwayVm]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final, Literal
 
@@ -68,7 +68,8 @@ class AwayVm(Record):
 
 class Fate(Record):
     state: Literal["here", "away", "restored", "deleted", "unknown"]
-    """restored: it is gone, and :attr:`vm` took its place. unknown: this node's records may be old."""
+    """restored: it is gone, and :attr:`vm` took its place. unknown: this node's records may be old,
+    or the VM is just arriving from another site."""
     name: str
     """The present name, or else the last known one."""
     vm: KnownVm | None = None
@@ -96,9 +97,15 @@ class Census:
     """The VMs at one moment, by id. One that has just left is in both *vms* and *away*."""
 
     def __init__(
-        self, vms: Mapping[str, KnownVm], away: Mapping[str, AwayVm], *, is_complete: bool = True
+        self,
+        vms: Mapping[str, KnownVm],
+        away: Mapping[str, AwayVm],
+        *,
+        is_complete: bool = True,
+        arriving: Container[str] = (),
     ) -> None:
         self.vms, self.away, self.is_complete = vms, away, is_complete
+        self._arriving = arriving
 
     def fate(self, id: str, name: str) -> Fate:
         """Return what became of the VM *id*, which the caller last knew as *name*."""
@@ -107,7 +114,7 @@ class Census:
             return Fate("away", away.name, site=away.site)
         if vm := self.vms.get(id):
             return Fate("here", vm.name, vm)
-        if not self.is_complete:
+        if not self.is_complete or id in self._arriving:
             return Fate("unknown", name)
         if successor := self._successor(id, name):
             return Fate("restored", successor.name, successor)

@@ -79,6 +79,17 @@ def unprotected_return(operator: Operator) -> None:
     site_steps.migrate_to_site(operator, vm, third, "node-e")
 
 
+def return_beside_copy(operator: Operator) -> None:
+    """For a moment the VM is at neither site, and its old disks are a VM that could succeed it."""
+    _, dr, third = operator.model.sites
+    vm = vm_steps.create(operator, dr, "git", "node-d", OWN)
+    site_steps.protect(operator, vm, third)
+    site_steps.switch(operator, third, vm)
+    site_steps.switch(operator, dr, vm)
+    backup_steps.restore_from_trash(operator, third.trash[-1], "git-old")
+    site_steps.switch(operator, third, vm)
+
+
 def ended_copy(operator: Operator) -> None:
     """The holder of an ended copy is not told where the VM goes, and yet takes it from there."""
     main, dr, third = operator.model.sites
@@ -125,6 +136,7 @@ STORIES = {
         successor,
         round_trip,
         unprotected_return,
+        return_beside_copy,
         ended_copy,
         renamed_in_file,
         second_restore,

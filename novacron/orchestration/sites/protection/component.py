@@ -39,8 +39,9 @@ class SiteProtection(Feature["ProtectionServices"]):
     def build(self) -> ProtectionServices:
         from novacron.orchestration.sites.protection.wiring import ProtectionServices
 
+        neighbours = self.copies.nodes.services.neighbours
         return ProtectionServices(
-            self.host, self.context, self.copies.services, self._storage.services
+            self.host, self.context, self.copies.services, self._storage.services, neighbours
         )
 
     def _copies_on(self, node: str) -> list[HeldSiteCopy]:

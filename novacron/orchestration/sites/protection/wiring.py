@@ -9,6 +9,7 @@ from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.sites.copies.wiring import CopyServices
 from novacron.orchestration.sites.protection.administration import Administration
 from novacron.orchestration.sites.protection.confirmations import Confirmations
@@ -32,6 +33,7 @@ class ProtectionServices(FeatureServices):
         context: NodeContext,
         copies: CopyServices,
         storage: StorageServices,
+        neighbours: Neighbours,
     ) -> None:
         self._copies = copies
         self.rounds = RoundSender(
@@ -46,7 +48,7 @@ class ProtectionServices(FeatureServices):
         requests = RoundRequests(context, self.sender)
         self.administration = Administration(context, copies, vms, self.report, requests)
         self.confirmations = Confirmations(context.cluster, copies.sites, self.sender)
-        self._named_vms = NamedVms(host, context)
+        self._named_vms = NamedVms(host, context, neighbours)
         self._metrics = SiteMetrics(context, copies.sites, self.report)
 
     async def seed(self, pairing: str, vm: Vm, round_id: str) -> None:
