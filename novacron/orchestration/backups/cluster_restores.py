@@ -128,9 +128,11 @@ class ClusterRestores:
         else:
             all_readable = all(one.deleted for one in unreadable)
             await self._restore_vms(task, request, plan, outcome, may_revive=all_readable)
-            new_ids = restore_plan.new_ids(selection, [*present.vms, *outcome.new_vms])
+            new_ids = restore_plan.new_ids(
+                selection, [*present.vms, *outcome.new_vms], present.away
+            )
             await self._relink(survey.nodes, new_ids, outcome)
-            await self._save_schedules(plan.schedules, new_ids, outcome)
+            await self._save_schedules(plan, new_ids, outcome)
             if outcome.failures:
                 raise _incomplete(outcome)
         await task.commit(result=_result(request, plan, outcome))
@@ -287,21 +289,18 @@ class ClusterRestores:
                 outcome.failures.append(f"firewall rules and start order on {node.name}: {exc}")
 
     async def _save_schedules(
-        self, schedules: Sequence[Schedule], new_ids: Mapping[str, str], outcome: _Outcome
+        self, plan: Plan, new_ids: Mapping[str, str], outcome: _Outcome
     ) -> None:
-        """Add *schedules*; those and the ones of an earlier run then name the restored VMs."""
+        """Add the plan's schedules; those and the ones of an earlier run then name the restored VMs."""
 
         def relinked(new: Schedule | None, old: Schedule | None) -> Schedule | None:
             schedule = old or (new and new.model_copy(update={"since": time.time()}))
-            if schedule is None or schedule.vms is None:
-                return schedule
-            vms = {new_ids.get(id, id): name for id, name in schedule.vms.items()}
-            return schedule.model_copy(update={"vms": vms})
+            return schedule and restore_plan.relinked(schedule, plan, new_ids)
 
         stale = [
             one for one in self._library.schedules.values() if new_ids.keys() & (one.vms or {})
         ]
-        due = dict.fromkeys(one.name for one in stale) | {one.name: one for one in schedules}
+        due = dict.fromkeys(one.name for one in stale) | {one.name: one for one in plan.schedules}
         for name, new in due.items():
             try:
                 collections = await self._library.cluster.start()

@@ -94,9 +94,12 @@ def _is_restored_as(choice: Choice, vm: Lineage) -> bool:
     return is_own(choice.backup._replace(vm_name=choice.vm.name), vm)
 
 
-def new_ids(selection: Selection, vms: Sequence[Lineage]) -> dict[str, str]:
+def new_ids(
+    selection: Selection, vms: Sequence[Lineage], away: Sequence[VmAtSite] = ()
+) -> dict[str, str]:
     """Return the id of the one of *vms* that was restored for each former id."""
-    by_name, alive = {vm.name.lower(): vm for vm in vms}, {vm.id for vm in vms}
+    by_name = {vm.name.lower(): vm for vm in vms}
+    alive = {vm.id for vm in vms} | {vm.id for vm in away}
     pairs = [
         (one.vm, vm.id)
         for one in selection.choices
@@ -106,6 +109,20 @@ def new_ids(selection: Selection, vms: Sequence[Lineage]) -> dict[str, str]:
     found = {id: new for old, new in reversed(pairs) for id in old.ancestors if id not in chosen}
     found |= {old.id: new for old, new in pairs}
     return {old: new for old, new in found.items() if old not in alive}
+
+
+def relinked(schedule: Schedule, plan: Plan, new_ids: Mapping[str, str]) -> Schedule:
+    """Return *schedule* with the ids of the restored VMs.
+
+    One that runs has followed its VMs so far, and must not pass from a deleted one to its drill.
+    """
+    if schedule.vms is None:
+        return schedule
+    if not schedule.paused:
+        planned = {vm.choice.vm.id for vm in plan.vms}
+        new_ids = {old: new for old, new in new_ids.items() if old in planned}
+    vms = {new_ids.get(id, id): name for id, name in schedule.vms.items()}
+    return schedule.model_copy(update={"vms": vms})
 
 
 def plan(

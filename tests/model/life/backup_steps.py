@@ -158,8 +158,10 @@ def restore_all(operator: Operator, site: Site) -> None:
     found = [(name, row["backup"]["id"]) for name, row in restored.items()]
     operator.expect("restore --all", found, [(name, kept.id) for name, kept in wanted.items()])
     operator.expect("restore --all, away", away & {*result["away"]}, away)
-    for name, backup in wanted.items():
-        _add_restored(operator, backup, name, by_plan=True)
+    for old in (vm for vm in site.outline if vm.name in wanted):
+        new = _add_restored(operator, wanted[old.name], old.name, by_plan=True)
+        if old.id in site.scheduled:
+            site.scheduled[new.id] = site.scheduled.pop(old.id)
     for vm in site.vms.values():  # This command also links rules anew, which is not modelled.
         vm.peer = vm.peer if vm.peer and vm.peer.id in site.vms else None
 

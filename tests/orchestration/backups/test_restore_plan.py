@@ -5,6 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from novacron.orchestration.backups import restore_plan
+from novacron.orchestration.backups.records import Schedule
 from novacron.orchestration.backups.restore_placement import place
 from novacron.orchestration.backups.restore_plan import Present
 from novacron.orchestration.backups.restore_selection import LastSeen, select
@@ -290,6 +291,29 @@ def test_a_cluster_that_is_lost_twice_returns_each_vm_once(target):
     assert target.chosen() == [("db", 3, False), ("www", 2, False)]
     third = [Lineage(id="web3", name="www", ancestors={"web": 2})]
     assert restore_plan.new_ids(target.select(), third) == {"web": "web3", "web2": "web3"}
+
+
+def test_what_names_a_vm_at_another_site_does_not_pass_to_its_restored_copy(target):
+    target.back_up("db")
+    target.has("db")
+    copy, away = (
+        Lineage(id="new", name="db", ancestors={"db": 1}),
+        VmAtSite(id="db", name="db", site="dr"),
+    )
+    assert restore_plan.new_ids(target.select(), [copy]) == {"db": "new"}
+    assert restore_plan.new_ids(target.select(), [copy], [away]) == {}
+
+
+def test_a_running_schedule_passes_to_a_restored_vm_but_not_to_a_drill(target):
+    for name in ("db", "web"):
+        target.back_up(name)
+    drill = Lineage(id="drill", name="drill", ancestors={"db": 1})
+    target.has("web", drill)
+    restored = Lineage(id="new", name="web", ancestors={"web": 2})
+    new_ids = restore_plan.new_ids(target.select(), [drill, restored])
+    schedule = Schedule.model_construct(vms={"db": "db", "web": "web"}, paused=False)
+    relinked = restore_plan.relinked(schedule, target.plan(vms=[drill]), new_ids)
+    assert relinked.vms == {"db": "db", "new": "web"}
 
 
 def test_a_copy_without_backups_is_not_restored_from_its_originals(target):
