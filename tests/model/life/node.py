@@ -8,7 +8,9 @@ from __future__ import annotations
 import runpy
 import sys
 from importlib import import_module
+from typing import Any
 
+from novacron.monitoring.alerts.service import Alerting
 from novacron.pacing.retry import RetryPolicy
 from tests.model.life.plants import PLANTS
 from tests.model.plants import _replace
@@ -16,18 +18,31 @@ from tests.model.plants import _replace
 PAUSES = {
     "sites.pairing.channel.REDIAL": RetryPolicy(delay=0.25, max_delay=0.5),
     "sites.pairing.routes.WAIT_SECONDS": 0.5,
-    "backups.runner.POLL_INTERVAL_SECONDS": 0.3,
+    "backups.runner.POLL_INTERVAL_SECONDS": 1.0,
     "backups.schedule_follower.RESYNC_SECONDS": 2.0,
-    "sites.protection.confirmations.INTERVAL_SECONDS": 1.0,
+    "sites.protection.confirmations.INTERVAL_SECONDS": 2.0,
     "sites.protection.metrics.INTERVAL_SECONDS": 1.0,
     "sites.protection.sender.RETRY_SECONDS": 0.2,
     "sites.protection.sender.MAX_RETRY_SECONDS": 2.0,
-    "sites.recovery.hearing.ASK_INTERVAL_SECONDS": 1.0,
+    "sites.recovery.hearing.ASK_INTERVAL_SECONDS": 2.0,
     # A site that is connected gets a second, long wait.
     "sites.recovery.hearing.PROBE_SECONDS": 0.5,
 }
 
+
+def _evaluate_alerts_when_asked() -> None:
+    """Otherwise a step would be judged by the alerts from before it."""
+    view = Alerting.view
+
+    async def fresh_view(self: Alerting) -> Any:
+        await self.evaluate()
+        return await view(self)
+
+    _replace(Alerting, "view", fresh_view)
+
+
 if __name__ == "__main__":
+    _evaluate_alerts_when_asked()
     for path, pause in PAUSES.items():
         module, _, name = path.rpartition(".")
         _replace(import_module(f"novacron.orchestration.{module}"), name, pause)
