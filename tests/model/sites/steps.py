@@ -46,10 +46,11 @@ class Steps:
         self._world, self._seed = world, seed
         self._operator = Operator(world)
         self._random = Random(seed)
-        self._deck: list[str] = []
         self._steps = [
             step for step, n in WEIGHTS.items() if step in (only or WEIGHTS) for _ in range(n)
         ]
+        kinds = sorted(set(self._steps))
+        self._deck = self._random.sample(kinds, len(kinds))
         self.done = 0
         self.tally = world.tally
 
@@ -57,7 +58,7 @@ class Steps:
         self._operator.set_up()
 
     def take_any(self) -> None:
-        """Steps are dealt from a shuffled deck, so that a run of 25 has every kind."""
+        """Steps are dealt from shuffled decks, the first of which has each kind once."""
         world, began = self._world, time.monotonic()
         random = self._random = Random(f"{self._seed} {self.done}")
         self._deck = self._deck or random.sample(self._steps, len(self._steps))
@@ -75,7 +76,7 @@ class Steps:
         if world.is_full and step != "fail_over" and random.random() < 0.5:
             self._count("backups due in a step")
             self._operator.safeguards.let_night_fall()
-            world.watch(random.uniform(0, 5))
+            world.watch(random.uniform(0, 3))
         getattr(self, step)()
         self._operator.settle()
         for vm in world.vms:
@@ -269,8 +270,9 @@ class Steps:
         if prefix and site.ceph and vm.name == SHARED:
             options += ["--map-pool", f"{SHARED_POOL}={OWN_POOL}"]
             self._operator.has_mapped_pool = True
-        task = self._operator.start_move(source, "vm", "migrate", vm.name, *options)
+        command = "vm", "migrate", vm.name, *options
         if self._random.random() < DISTURBED:
+            task = self._operator.start_move(source, *command)
             self._wait_into("migrate", task)
             with self._any_fault([source, target]):
                 pass
@@ -278,7 +280,7 @@ class Steps:
             if not problem:
                 world.until(lambda: world.host_of(vm).site is site, f"{vm.name} at {site.name}")
             return
-        self._expect_success("migrate", task)
+        self._operator.move(source, *command)
         world.until(lambda: world.host_of(vm) is target, f"{vm.name} to write on {target.name}")
         assert vm.running is boot, "the migration has restarted the guest"
 
