@@ -271,8 +271,8 @@ class Tasks:
                 error = {
                     "what": f"{task.kind} of {task.subject} was interrupted",
                     "why": "the node stopped while the task was running; "
-                    + ("the rollback is pending" if task.undo else "the task was rolled back"),
-                    "remedy": "run the operation again",
+                    + ("the rollback is pending" if task.undo else "open steps were rolled back"),
+                    "remedy": "run the operation again, unless it had already taken effect",
                     "code": "task.cut_off",
                 }
                 await self._mark_task_ended(entry, "failed", (), error=error)

@@ -44,7 +44,9 @@ def apply(operator: Operator, site: Site, project: str, *names: str, prune: bool
     (root / "token").touch(0o600)
     (root / "token").write_text(host.tokens[caller]["secret"])
     options = ["--token-file", str(root / "token"), *(["--prune", "--yes"] if prune else [])]
-    host.run("apply", str(root / "file.yaml"), *options, fails=int(is_refused or has_old_name))
+    status = int(is_refused or has_old_name)
+    said = host.run("apply", str(root / "file.yaml"), *options, fails=status)
+    assert ("was renamed to" in said) == has_old_name, said
     if has_old_name:
         return
     for vm in [*site.vms.values()] if prune else ():
