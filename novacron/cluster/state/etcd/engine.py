@@ -6,6 +6,8 @@ from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from typing import Any, Final
 
+import trio
+
 from novacron.cluster.state.engine import (
     MAX_PAGE_ENTRIES,
     Commit,
@@ -16,6 +18,7 @@ from novacron.cluster.state.engine import (
 )
 from novacron.cluster.state.errors import StateCompactedError, StateUnavailableError
 from novacron.cluster.state.etcd.connection import JsonObject
+from novacron.cluster.state.etcd.deletions import DeletionCheck, Verdict
 from novacron.cluster.state.etcd.member import EtcdStream, Member
 from novacron.cluster.state.store import Change, Delete, Entry, Put, Revision
 
@@ -25,6 +28,11 @@ EPOCH_KEY: Final = "/nc/own/epoch"
 WRITER_PREFIX: Final = "/nc/own/writer/"
 """Followed by the writer's name; the value is its last request id."""
 NO_STATE: Final = "etcd holds no cluster state"
+QUIET_SECONDS: Final = 10.0
+"""A watch checks after so long a silence whether its last change was lost."""
+HELD_SECONDS: Final = 1.0
+"""The same, while it holds changes back."""
+QUIET_STEPS: Final = 4
 
 
 class EtcdEngine:
@@ -155,16 +163,13 @@ class EtcdEngine:
 
     async def watch(self, prefix: str, after: Revision) -> _EtcdWatch:
         """Open an etcd watch on the keys under *prefix*, from revision *after*."""
+        keys = {"key": to_base64(KEY_PREFIX + prefix), "range_end": to_base64(_prefix_end(prefix))}
+        deletions = DeletionCheck(self.member, keys, after.number)
         stream = await self.member.watch(
-            {
-                "key": to_base64(KEY_PREFIX + prefix),
-                "range_end": to_base64(_prefix_end(prefix)),
-                "start_revision": str(after.number + 1),
-                "progress_notify": True,
-            }
+            {**keys, "start_revision": str(after.number + 1), "progress_notify": True}
         )
         try:
-            watch = _EtcdWatch(stream, prefix, after)
+            watch = _EtcdWatch(stream, deletions, prefix, after)
             await watch.wait_created()
             # Check the epoch only after the watch has started: a later restore ends the watch.
             _, now = await self._read_range({"key": to_base64(EPOCH_KEY)}, eventual=True)
@@ -172,6 +177,8 @@ class EtcdEngine:
                 raise watch.revision_compacted_error(
                     "the revision predates a migration or restore of the state"
                 )
+            if await deletions.count_first_keys() is Verdict.LOST:
+                raise watch.revision_compacted_error("the revision has been compacted")
         except BaseException:
             await stream.aclose()
             raise
@@ -224,28 +231,58 @@ async def read_member_data(member: Member) -> list[tuple[str, bytes]]:
 
 
 class _EtcdWatch:
-    def __init__(self, stream: EtcdStream, prefix: str, after: Revision) -> None:
+    def __init__(
+        self, stream: EtcdStream, deletions: DeletionCheck, prefix: str, after: Revision
+    ) -> None:
         self._stream = stream
+        self._deletions = deletions
         self._prefix = prefix
         self._position = after
+        # A poll may cancel next() at any point, and the following one must continue from there.
+        self._held: list[Change] = []
+        self._is_unchecked = False
+        self._quiet_seconds = 0.0
 
     async def wait_created(self) -> None:
         """Wait until etcd confirms the watch."""
         self._raise_if_cancelled(await self._stream.next())
 
     async def next(self) -> tuple[Sequence[Change], Revision]:
-        """Wait for etcd's next watch events; return them and the revision reached."""
-        found = await self._stream.next()
+        """Wait for etcd's next watch events; return them and the revision reached.
+
+        No revision is returned before it is known that no deletion up to it is missing.
+        """
+        while True:
+            is_quiet = not self._is_unchecked and not await self._receive()
+            verdict = await self._deletions.check(self._position.number, is_quiet=is_quiet)
+            if verdict is Verdict.LOST:
+                raise self.revision_compacted_error("the revision has been compacted")
+            self._is_unchecked, self._quiet_seconds = False, 0.0
+            if verdict is Verdict.COMPLETE and self._deletions.reached > self._position.number:
+                self._position = Revision(self._position.epoch, self._deletions.reached)
+                changes, self._held = self._held, []
+                return changes, self._position
+
+    async def _receive(self) -> bool:
+        """Hold etcd's next response; return False if it has sent none for a while."""
+        limit_seconds = HELD_SECONDS if self._held else QUIET_SECONDS
+        while self._quiet_seconds < limit_seconds:
+            # In steps, so that a stall of this node does not pass for etcd's silence.
+            step_seconds, began = limit_seconds / QUIET_STEPS, trio.current_time()
+            try:
+                with trio.move_on_after(step_seconds):
+                    self._hold(await self._stream.next())
+                    return True
+            finally:
+                self._quiet_seconds += min(step_seconds, trio.current_time() - began)
+        return False
+
+    def _hold(self, found: JsonObject) -> None:
         self._raise_if_cancelled(found)
         epoch = self._position.epoch
-        changes = [_parse_etcd_watch_event(row, epoch) for row in found.get("events", ())]
-        if changes:
-            self._position = changes[-1].revision
-        else:
-            # Advance on progress notifications, so that a resumed watch skips compacted revisions.
-            number = int(found["header"]["revision"])
-            self._position = Revision(epoch, max(number, self._position.number))
-        return changes, self._position
+        self._held += [_parse_etcd_watch_event(row, epoch) for row in found.get("events", ())]
+        self._deletions.add(found)
+        self._is_unchecked = True
 
     async def aclose(self) -> None:
         await self._stream.aclose()
