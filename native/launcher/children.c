@@ -95,10 +95,12 @@ static void setup_child_fds(const struct launch *launch, int memory, int *report
             report_and_exit(*report, "pass", "descriptors");
 }
 
-/* Reset the OOM score, signals, session, umask and core limit inherited from the launcher. */
+/* Reset the OOM score, signals, session, umask and limits inherited from the launcher. */
 static void reset_process_state(void)
 {
     const struct rlimit no_core = {0, 0}; /* A core dump would contain guest RAM. */
+    /* A real-time guest could keep its own watchdog from running. */
+    const struct rlimit no_realtime = {0, 0};
     int file = open("/proc/self/oom_score_adj", O_WRONLY | O_CLOEXEC);
     sigset_t none;
 
@@ -113,6 +115,7 @@ static void reset_process_state(void)
     (void)setsid();
     (void)umask(0007);
     (void)setrlimit(RLIMIT_CORE, &no_core);
+    (void)setrlimit(RLIMIT_RTPRIO, &no_realtime);
 }
 
 /* Have the kernel kill this process when its parent exits. Call last: a uid change clears it. */

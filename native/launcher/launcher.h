@@ -16,7 +16,7 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 8
+#define LAUNCHER_VERSION 9
 
 enum {
     MAX_CHILDREN = 4096,
@@ -148,6 +148,8 @@ void client_close(int client);
 /* supervisor.c. Both return an exit status; path is the launcher's socket. */
 int supervisor_run(const char *path);
 int supervisor_insert(const char *path);
+/* Give the launcher listening on path its real-time priority. Returns the exit status. */
+int supervisor_prioritize(const char *path);
 
 /* upgrade.c */
 /* Re-execute the launcher as `program`, preserving its state. Returns only on failure, with
@@ -158,6 +160,8 @@ bool upgrade_resume(int state);
 
 /* watchdog.c */
 uint64_t watchdog_now_ms(void);
+/* Give a launcher (0: this one) the lowest real-time priority. Returns false with errno set. */
+bool watchdog_prioritize(pid_t pid);
 /* Freeze the children whose deadline has passed and arm the timer for the next one. */
 void watchdog_check(void);
 /* Set a child's deadline; returns false if it has ended or would outlive the launcher. */

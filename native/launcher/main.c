@@ -19,6 +19,7 @@ static const char usage[] = "usage: novacron-launcher serve [--user NAME] [--all
                             "SECONDS] [--detach] SOCKET\n"
                             "       novacron-launcher supervise [--allow NAME] SOCKET\n"
                             "       novacron-launcher insert-supervisor [--allow NAME] SOCKET\n"
+                            "       novacron-launcher prioritize SOCKET\n"
                             "       novacron-launcher version\n"
                             "       novacron-launcher kvm\n"
                             "       novacron-launcher sandbox [ro=PATH|rw=PATH]... /PROGRAM...\n"
@@ -181,6 +182,8 @@ int main(int count, char **arguments)
         (void)printf("%d\n", LAUNCHER_VERSION);
         return EXIT_SUCCESS;
     }
+    if (count == 3 && strcmp(command, "prioritize") == 0)
+        return supervisor_prioritize(arguments[2]);
     if (strcmp(command, "kvm") == 0)
         return kvm_probe();
     if (count > 2 && strcmp(command, "sandbox") == 0)

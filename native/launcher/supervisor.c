@@ -20,7 +20,7 @@
  * program when the next supervisor asks. If the launcher dies, so does the supervisor, and systemd
  * restarts the unit. */
 
-enum { TIMEOUT_SECONDS = 10 };
+enum { TIMEOUT_SECONDS = 10, RETRY_MS = 10 };
 
 static int print_error(const char *what, const char *name)
 {
@@ -162,6 +162,27 @@ int supervisor_run(const char *path)
             (void)print_error("run", launcher.program);
         }
     }
+}
+
+/* The unit runs this outside its sandbox. So nothing inside needs the right to real-time
+ * scheduling, and a launcher that has outlived an earlier release's unit gets the priority too. */
+int supervisor_prioritize(const char *path)
+{
+    uint64_t deadline = watchdog_now_ms() + (uint64_t)TIMEOUT_SECONDS * 1000;
+    pid_t pid;
+
+    while ((pid = get_launcher_pid(path)) <= 0) {
+        if (watchdog_now_ms() > deadline)
+            return print_error("reach the launcher at", path);
+        (void)poll(NULL, 0, RETRY_MS);
+    }
+    /* It responds once its cgroups are set up. With real-time group scheduling, a real-time process
+     * would keep it from enabling the CPU controller. */
+    if (send_request(path, "hello", NULL) < 0)
+        return EXIT_FAILURE;
+    if (!watchdog_prioritize(pid))
+        return print_error("give real-time priority to", "the watchdog of fail-over VMs");
+    return EXIT_SUCCESS;
 }
 
 /* Return whether pid runs a launcher program from another path, which it would execute in vain. */

@@ -19,13 +19,20 @@ uint64_t watchdog_now_ms(void)
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
 }
 
-/* Lock memory and use real-time scheduling, if permitted, to meet deadlines on a loaded host. */
-static void enable_realtime(void)
+bool watchdog_prioritize(pid_t pid)
 {
     const struct sched_param lowest = {.sched_priority = 1};
 
+    /* It lasts across an upgrade's exec, but no child or thread inherits it. */
+    return sched_setscheduler(pid, SCHED_RR | SCHED_RESET_ON_FORK, &lowest) == 0;
+}
+
+/* Lock memory and use real-time scheduling, if permitted, to meet deadlines on a loaded host. The
+ * unit forbids the request, and grants the priority from outside. `novacron doctor` checks it. */
+static void enable_realtime(void)
+{
     (void)mlockall(MCL_CURRENT);
-    (void)sched_setscheduler(0, SCHED_RR | SCHED_RESET_ON_FORK, &lowest);
+    (void)watchdog_prioritize(0);
 }
 
 static void arm_timer(uint64_t deadline)

@@ -105,6 +105,14 @@ def test_systemd_finds_nothing_wrong_with_the_launchers_unit() -> None:
     assert result.returncode == 0, result.stdout
 
 
+def test_only_the_watchdog_gets_real_time_priority_and_a_refusal_fails_nothing() -> None:
+    found = settings(LAUNCHER)
+    [grant] = found["ExecStartPost"]
+    assert grant == "-+" + found["ExecStart"][0].replace("supervise --allow novacron", "prioritize")
+    assert found["ExecReload"][-1] == grant
+    assert found["RestrictRealtime"] == ["yes"]
+
+
 def test_machines_outlive_both_units() -> None:
     found = settings(LAUNCHER)
     assert found["KillMode"] == ["process"]

@@ -194,6 +194,28 @@ def test_deleted_networks_leave_nothing_on_the_hosts(hosts: list[Host]) -> None:
         wait_for(lambda host=host, left=left: not host.succeeds(left), "the network to go")
 
 
+def test_the_watchdog_has_real_time_priority_and_its_vm_has_none(
+    hosts: list[Host], db: str
+) -> None:
+    host = hosts[2]
+    [qemu] = host.qemu_pids()
+    launcher = host.run(f"ps -o ppid= -p {qemu}")
+    assert set(host.run(f"ps -L -o cls= -p {qemu}").split()) == {"TS"}
+    assert host.run(f"grep 'realtime priority' /proc/{qemu}/limits").split()[-2:] == ["0", "0"]
+    priority = host.run(f"ps -o cls= -o rtprio= -p {launcher}").split()
+    # With real-time group scheduling, the kernel may refuse it even to root.
+    trial = host.attempt(f"sudo chrt --rr --reset-on-fork --pid 1 {launcher}")
+    if "Operation not permitted" in trial.stderr:
+        assert host.finding("watchdog")["code"] == "watchdog.no_priority"
+        return
+    assert priority == ["RR", "1"]
+    # A launcher from an earlier release has none, and the package only reloads it.
+    host.run(f"sudo chrt --other --pid 0 {launcher}")
+    host.run("sudo systemctl reload novacron-launcher")
+    assert host.finding("watchdog")["status"] == "ok"
+    assert host.qemu_pids() == {qemu}
+
+
 def test_a_failover_vm_outlives_restarts_and_an_upgrade(hosts: list[Host], db: str) -> None:
     host = hosts[2]
     pids = host.qemu_pids()

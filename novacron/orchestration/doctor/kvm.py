@@ -21,6 +21,7 @@ from novacron.orchestration.doctor.findings import (
     warning,
 )
 from novacron.orchestration.doctor.launcher import NEEDS_LAUNCHER, is_reachable, probe, vm_user
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.vm.qemu.accelerator import KVM_DEVICE, MAX_PROBE_MICROSECONDS, PROBE_TIMEOUT_SECONDS
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
@@ -49,7 +50,7 @@ async def check_kvm(launcher: Launcher, configured: str, in_use: str) -> Finding
         return NEEDS_LAUNCHER
     for _ in range(MAX_ATTEMPTS):
         output = ""
-        with trio.move_on_after(PROBE_TIMEOUT_SECONDS):
+        with stalls.move_on_after(PROBE_TIMEOUT_SECONDS):
             output = (await probe(launcher, str(PROGRAM), "kvm")).output
         if (_parse_microseconds(output) or 0) <= MAX_PROBE_MICROSECONDS:
             break

@@ -21,13 +21,14 @@ from novacron.orchestration.doctor.findings import (
     skipped,
     warning,
 )
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.launcher import Launch, Launcher
-from novacron.vm.qemu.processes import wait_for_exit
+from novacron.vm.qemu.processes import is_realtime, wait_for_exit
 
 TIMEOUT_SECONDS: Final = 5.0
 """Much shorter than the client's own timeout, which allows for a launcher restart."""
@@ -67,7 +68,7 @@ async def probe(
 
 async def _ping(launcher: Launcher) -> tuple[int, int]:
     """Return the running launcher's version and the uid of its VMs. Raises VmError."""
-    with trio.move_on_after(TIMEOUT_SECONDS):
+    with stalls.move_on_after(TIMEOUT_SECONDS):
         return await launcher.hello()
     raise VmUnresponsiveError(
         "the launcher is not running or hangs, so no VM can start",
@@ -132,6 +133,26 @@ async def check_cgroup_limits(launcher: Launcher) -> Finding:
         "VMs get no memory and CPU limits, so one QEMU can starve the host",
         f"boot with cgroup v2 (systemd.unified_cgroup_hierarchy=1), and run {LAUNCHER_UNIT} "
         "with Delegate=yes",
+    )
+
+
+async def check_watchdog_priority(launcher: Launcher) -> Finding:
+    if not await is_reachable(launcher):
+        return NEEDS_LAUNCHER
+    if is_realtime(await launcher.pid()):
+        return ok("has real-time priority, to freeze fail-over VMs in time")
+    if not launcher.is_service:
+        return skipped(
+            "watchdog.no_service",
+            "has no real-time priority; without its unit, it asks at the first fail-over VM",
+        )
+    return warning(
+        "watchdog.no_priority",
+        "the watchdog has no real-time priority, so an overloaded host may freeze a fail-over VM late",
+        f"reload this release's {LAUNCHER_UNIT}; if its log shows a refusal, use a kernel "
+        "without real-time group scheduling, or give the container CAP_SYS_NICE",
+        f"systemctl reload {LAUNCHER_UNIT}",
+        f"journalctl -u {LAUNCHER_UNIT} -n 20",
     )
 
 

@@ -113,6 +113,7 @@ class Doctor:
         }
         if in_cluster or external_etcd:
             checks["quorum"] = self._check_quorum
+            checks["watchdog"] = partial(launcher.check_watchdog_priority, self._launcher)
         if in_cluster:
             checks["peers"] = self._check_peer_versions_and_clocks
         for pool in self._pools.all():

@@ -22,6 +22,7 @@ import trio
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
+from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.system import descriptor_bundles
@@ -143,13 +144,16 @@ class Launcher:
         """Return the version of the launcher binary on disk."""
         return int(await self._run("version"))
 
+    async def pid(self) -> int:
+        response, _ = await self._request("hello")
+        return int(response[1])
+
     async def check_visible(self) -> None:
         """Raise VmUnavailableError if /proc hides the launcher's processes: VMs would seem stopped."""
-        response, _ = await self._request("hello")
-        if not is_visible(int(response[1])):
+        if not is_visible(pid := await self.pid()):
             raise VmUnavailableError(
                 "the node cannot see the processes of its VMs",
-                why=f"/proc hides the launcher, process {response[1]}, from the node's user",
+                why=f"/proc hides the launcher, process {pid}, from the node's user",
                 remedy="remove ProtectProc= from novacron.service; if /proc is mounted with hidepid=, "
                 "add the node's user to the group in its gid= option",
             )
@@ -199,7 +203,7 @@ class Launcher:
                 await wait_for_exit(child.pid, child.started)
             except trio.Cancelled:
                 with (
-                    trio.move_on_after(KILL_TIMEOUT_SECONDS, shield=True),
+                    stalls.move_on_after(KILL_TIMEOUT_SECONDS, shield=True),
                     contextlib.suppress(VmError),
                 ):
                     await self.kill(id, signal.SIGKILL)
@@ -339,7 +343,7 @@ class Launcher:
                 remedy="shorten the kernel command line",
             )
         try:
-            with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
+            with stalls.fail_after(REQUEST_TIMEOUT_SECONDS):
                 while True:
                     try:
                         response, received = await self._send_request_once(packet, descriptors)

@@ -60,6 +60,15 @@ def is_frozen(pid: int) -> bool:
     return text.rpartition(b")")[2].split()[0] == b"T"
 
 
+def is_realtime(pid: int) -> bool:
+    """Return whether process *pid* has a real-time priority."""
+    try:
+        text = Path(f"/proc/{pid}/stat").read_bytes()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+    return int(text.rpartition(b")")[2].split()[38]) in (os.SCHED_FIFO, os.SCHED_RR)
+
+
 def is_running(pid: int, started: int) -> bool:
     """Return whether the process with this pid and start time is still running."""
     return start_time(pid) == started

@@ -54,6 +54,7 @@ async def test_each_fault_of_a_broken_host_is_named_once(data):
         "peers": "peers.versions",
         "bridge absent0": "bridge.missing",
         **dict.fromkeys(("kvm", "vm", "cgroups", "landlock", "loopback"), "launcher.needed"),
+        "watchdog": "launcher.needed",
         "confinement": "launcher.needed",
     }
     assert {check: found[check] for check in expected} == expected

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
 import shutil
 import signal
 import socket
@@ -14,6 +15,7 @@ import trio
 
 from novacron.cluster.fence.heartbeat import boot_time
 from novacron.config.vm import VmSettings
+from novacron.orchestration.doctor.launcher import check_watchdog_priority
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
@@ -38,7 +40,7 @@ class Unit:
         assert await trio.to_thread.run_sync(main.wait) == 0
 
     async def pid(self):
-        return int((await self.launcher._request("hello"))[0][1])
+        return await self.launcher.pid()
 
     async def vm(self, **more):
         launch = Launch("vm", ("/bin/sleep", "1000"), str(self.directory), MIB, **more)
@@ -168,3 +170,32 @@ async def test_a_new_launcher_can_kill_an_earlier_ones_vm_and_no_other_process(u
         if processes.is_running(vm.pid, vm.started):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(vm.pid, signal.SIGKILL)
+
+
+async def test_the_watchdog_keeps_its_priority_across_an_upgrade_and_from_its_vms(unit):
+    if (await trio.run_process(["chrt", "--rr", "1", "true"], check=False)).returncode:
+        pytest.skip("this user or kernel has no real-time scheduling")
+    # As under systemd, the launcher need not be listening yet.
+    granting = unit.start("prioritize")
+    main = unit.start()
+    assert await trio.to_thread.run_sync(granting.wait) == 0
+    pid = await unit.pid()
+    unit.upgrade_program()
+    main.send_signal(signal.SIGHUP)
+    await unit.until_upgraded(pid)
+    vm = await unit.vm(bound=True)
+    assert os.sched_getscheduler(pid) == os.SCHED_RR | os.SCHED_RESET_ON_FORK
+    assert (await check_watchdog_priority(unit.launcher)).status == "ok"
+    assert os.sched_getscheduler(vm.pid) == os.SCHED_OTHER
+    assert resource.prlimit(vm.pid, resource.RLIMIT_RTPRIO) == (0, 0)
+
+
+@pytest.mark.root("drops a capability")
+async def test_a_refused_priority_is_logged_and_found_by_the_doctor(unit):
+    unit.start()
+    await unit.pid()
+    argv = ["setpriv", "--bounding-set=-sys_nice", unit.program, "prioritize", "socket"]
+    done = await trio.run_process(argv, cwd=unit.directory, capture_stderr=True, check=False)
+    assert done.returncode == 1
+    assert b"cannot give real-time priority" in done.stderr
+    assert (await check_watchdog_priority(unit.launcher)).code == "watchdog.no_priority"
