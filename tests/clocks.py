@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from trio.testing import MockClock
+from trio.lowlevel import current_statistics
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 SLOWED_RATE = 1 / 30
 """Not zero: loops that poll have to go on."""
@@ -29,3 +30,11 @@ def slowed(clock: MockClock) -> Iterator[None]:
 def resume(clock: MockClock) -> None:
     """Return to the real pace, also within :func:`slowed`, once the time-out may strike."""
     clock.rate = 1
+
+
+async def advance(clock: MockClock, seconds: float) -> None:
+    """Let *seconds* pass with the event loop running. One jump would be a stall of the node."""
+    end = clock.current_time() + seconds
+    while (left_seconds := end - clock.current_time()) > 0:
+        await wait_all_tasks_blocked()
+        clock.jump(min(left_seconds, max(0, current_statistics().seconds_to_next_deadline)))

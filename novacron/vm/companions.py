@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.system.system_calls import memfd_create
 from novacron.vm.devices import state_files
 from novacron.vm.devices.device import CompanionDevice
@@ -53,7 +54,7 @@ async def attached(
 
 async def stop(launcher: Launcher, vm_id: str, device: CompanionDevice) -> None:
     """Kill the companion, if any. It exits with QEMU, unless that failed before it connected."""
-    with trio.move_on_after(EXIT_TIMEOUT_SECONDS), contextlib.suppress(VmNotFoundError):
+    with stalls.move_on_after(EXIT_TIMEOUT_SECONDS), contextlib.suppress(VmNotFoundError):
         while True:
             await launcher.kill(_launcher_id(vm_id, device), signal.SIGKILL)
             await trio.sleep(0.01)

@@ -20,6 +20,7 @@ import trio
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_atomically
+from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
@@ -358,7 +359,7 @@ class Hypervisor:
         """Kill a QEMU, and wait until the launcher has reaped it and accepts its id again."""
         with contextlib.suppress(VmNotFoundError):
             await self._launcher.kill(process.vm_id, signal.SIGKILL)
-        with trio.move_on_after(START_TIMEOUT_SECONDS):
+        with stalls.move_on_after(START_TIMEOUT_SECONDS):
             while any(  # noqa: ASYNC110 - no event for this
                 child.id == process.vm_id and not child.ended
                 for child in await self._launcher.children()

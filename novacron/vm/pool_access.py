@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from novacron.durable import write_atomically
+from novacron.pacing import stalls
 from novacron.vm.cloud_init.seed import write_seed
 from novacron.vm.devices import registry
 from novacron.vm.spec import Image, Vm
@@ -117,7 +118,7 @@ class PoolAccess:
                 await config.unlink()
                 await remove_directory_tree(pool.vms / vm_id)
                 if not self._pools.absence_error([pool.name]):
-                    with trio.move_on_after(RELEASE_TIMEOUT_SECONDS):
+                    with stalls.move_on_after(RELEASE_TIMEOUT_SECONDS):
                         await pool_driver(self._pools, pool).writers(vm_id).release()
         # The key of a pool that was removed meanwhile.
         for config in await trio.Path(run_directory).glob("*-*.conf"):

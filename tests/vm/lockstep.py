@@ -3,7 +3,13 @@
 import pytest
 import trio
 
+from novacron.pacing import stalls
 from tests.waiting import until
+
+
+def hide_ticks(monkeypatch):
+    """Keep the jumps of :func:`advance_after_work` from counting as stalls of the node."""
+    monkeypatch.setattr(stalls, "TICK_SECONDS", 3600)
 
 
 async def advance_after_work(clock, interval_seconds, read_progress):

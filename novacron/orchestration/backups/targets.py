@@ -14,6 +14,7 @@ from novacron.orchestration.backups.lineage import Projects
 from novacron.orchestration.backups.records import SCHEDULES, TARGETS, Target
 from novacron.orchestration.backups.requests import AddBackupTarget, ListBackups, OfBackup
 from novacron.orchestration.backups.target_secrets import seal_target
+from novacron.pacing import stalls
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import Backup
@@ -159,7 +160,7 @@ class BackupTargets:
 
 @contextlib.contextmanager
 def responding(target: Target, node: str) -> Iterator[None]:
-    with trio.move_on_after(RESPONSE_SECONDS) as scope:
+    with stalls.move_on_after(RESPONSE_SECONDS) as scope:
         yield
     if scope.cancelled_caught:
         raise VmUnresponsiveError(

@@ -18,6 +18,7 @@ from novacron.orchestration.backups.verification_log import Attempt, Verificatio
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.pacing import stalls
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import as_name
@@ -156,7 +157,7 @@ class BackupVerification:
 
     async def _wait_for_agent(self, vm: Vm, guest: Guest, timeout_seconds: float) -> str:
         """Return why the agent did not answer, or an empty string."""
-        with trio.move_on_after(timeout_seconds) as waiting:
+        with stalls.move_on_after(timeout_seconds) as waiting:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(guest.supervise)
                 await disk_setup.finish_start(self._hypervisor, guest, vm)

@@ -24,6 +24,7 @@ from novacron.orchestration.host.ports import check_forwarding
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
 from novacron.orchestration.host.state_saver import StateSaver
 from novacron.orchestration.host.vm_exits import describe_exit, restarts_after
+from novacron.pacing import stalls
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
@@ -521,7 +522,7 @@ class VmPower:
                     await guest.kill()
             if not guest.ended.is_set():
                 await guest.terminate()
-            with trio.move_on_after(SETTLE_SECONDS):
+            with stalls.move_on_after(SETTLE_SECONDS):
                 await guest.settled.wait()
         await guest.settled.wait()
 
@@ -557,7 +558,7 @@ async def _shut_down(
                 await guest.request_shutdown()
             await trio.sleep_until(next_press)
 
-    with trio.move_on_after(timeout_seconds):
+    with stalls.move_on_after(timeout_seconds):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_pressing_power_button)
             while not (guest.ended.is_set() or should_force()):

@@ -10,6 +10,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.inventory import Inventory
+from novacron.pacing import stalls
 from novacron.vm.devices import state_files
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
@@ -51,7 +52,7 @@ class StateSaver:
     async def wait_saved(self, guest: Guest) -> None:
         """Wait for the attempt to save the last state of *guest*, which has exited."""
         if (finished := self._finished.get(guest)) is not None:
-            with trio.move_on_after(EXIT_WAIT_SECONDS):
+            with stalls.move_on_after(EXIT_WAIT_SECONDS):
                 await finished.wait()
 
     async def catch_up(self, copy: WorkingCopy) -> None:

@@ -17,6 +17,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.metrics import probes
 from novacron.orchestration.metrics.history import FIGURES, HOST_SUBJECT, figures_as_json
 from novacron.orchestration.metrics.store import UsageStore
+from novacron.pacing import stalls
 from novacron.vm.devices import tap_records
 from novacron.vm.errors import VmError
 from novacron.vm.networks.drivers import USER_ADDRESS
@@ -138,7 +139,7 @@ class UsageSampler:
         processes, traffic = await self._read_kernel_counters([guest])
         fresh = _tap_totals(guest, traffic)
         fresh["cpu"], _ = processes.get(guest.process.pid, (0.0, 0))
-        with contextlib.suppress(VmError), trio.move_on_after(HEARTBEAT_TIMEOUT_SECONDS):
+        with contextlib.suppress(VmError), stalls.move_on_after(HEARTBEAT_TIMEOUT_SECONDS):
             await guest.wait_connected(HEARTBEAT_TIMEOUT_SECONDS)
             fresh |= await probes.query_disk_io_bytes(guest)
         run, counters, readings = _qemu_process_key(guest), {}, {}

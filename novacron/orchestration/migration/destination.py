@@ -44,6 +44,7 @@ from novacron.orchestration.migration.records import Arrive, ArriveFromSite, End
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.pacing import stalls
 from novacron.tasks.queue import ENDED, Task, TaskContext
 from novacron.tasks.record import check_done
 from novacron.vm.devices import state_files
@@ -478,16 +479,16 @@ class MigrationDestination:
 
         async def poll_source_until_lost() -> None:
             nonlocal why
-            until = trio.current_time() + PEER_TIMEOUT_SECONDS
-            while trio.current_time() < until:
-                await trio.sleep(POLL_INTERVAL_SECONDS)
-                with trio.move_on_at(until), contextlib.suppress(NovaCronError):
-                    request = LeavingRequest(move=arrival.offer.move)
-                    status = await LEAVING.call(arrival.origin.peers, arrival.node, request)
-                    if not status.under_way:
-                        why = f"{arrival.node_name} abandoned the migration"
-                        return
-                    until = trio.current_time() + PEER_TIMEOUT_SECONDS
+            with stalls.move_on_after(PEER_TIMEOUT_SECONDS) as silence:
+                while True:
+                    await trio.sleep(POLL_INTERVAL_SECONDS)
+                    with contextlib.suppress(NovaCronError):
+                        request = LeavingRequest(move=arrival.offer.move)
+                        status = await LEAVING.call(arrival.origin.peers, arrival.node, request)
+                        if not status.under_way:
+                            why = f"{arrival.node_name} abandoned the migration"
+                            return
+                        silence.restart(PEER_TIMEOUT_SECONDS)
 
         waited = trio.Event()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import AsyncIterator
 
 import trio
@@ -10,6 +11,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.migration.messages import FOUND, LEAVING, FoundRequest, LeavingRequest
 from novacron.orchestration.peers import Node, Peers
+from novacron.pacing import stalls
 from novacron.vm.errors import VmError, VmNotFoundError
 
 PEER_TIMEOUT_SECONDS = 20.0
@@ -39,22 +41,22 @@ class DestinationWatch:
 
     async def _wait_for_failure(self) -> VmError:
         name = self._node.name
-        deadline = trio.current_time() + PEER_TIMEOUT_SECONDS
-        while trio.current_time() < deadline:
-            await trio.sleep(POLL_INTERVAL_SECONDS)
-            try:
-                with trio.move_on_at(deadline):
+        with stalls.move_on_after(PEER_TIMEOUT_SECONDS) as silence:
+            while True:
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+                try:
                     await self._poll()
-                    deadline = trio.current_time() + PEER_TIMEOUT_SECONDS
-            except VmNotFoundError:
-                await trio.sleep(GRACE_SECONDS)
-                return VmError(
-                    "migration aborted, the VM stays on this node",
-                    why=f"the migration failed or was cancelled on {name}",
-                    remedy=f"see the tasks of {name}, then migrate again",
-                )
-            except NovaCronError:
-                continue
+                    silence.restart(PEER_TIMEOUT_SECONDS)
+                except VmNotFoundError:
+                    silence.restart(math.inf)
+                    await trio.sleep(GRACE_SECONDS)
+                    return VmError(
+                        "migration aborted, the VM stays on this node",
+                        why=f"the migration failed or was cancelled on {name}",
+                        remedy=f"see the tasks of {name}, then migrate again",
+                    )
+                except NovaCronError:
+                    continue
         return VmError(
             "migration aborted, the VM stays on this node",
             why=f"no response from {name} for {PEER_TIMEOUT_SECONDS:g} s",

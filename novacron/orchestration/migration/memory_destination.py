@@ -18,6 +18,7 @@ from novacron.orchestration.migration.messages import (
     LeavingRequest,
 )
 from novacron.orchestration.peers import Peers
+from novacron.pacing import stalls
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import migration, mirroring
@@ -107,7 +108,7 @@ class IncomingMemory:
                 self._transfer.close_qemu_socket()
                 await migration.wait_completed(guest, POLL_SECONDS)
                 # Closing the lanes first could drop QEMU's confirmation on its way to the source.
-                with trio.move_on_after(SOURCE_TIMEOUT_SECONDS):
+                with stalls.move_on_after(SOURCE_TIMEOUT_SECONDS):
                     await self._transfer.ended.wait()
 
     async def _report_corrupt_image(self, number: int, why: NativeError) -> None:

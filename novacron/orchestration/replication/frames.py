@@ -16,6 +16,7 @@ from typing import Final
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.units import KIB, MIB
 from novacron.vm.storage import nbd
 
@@ -75,7 +76,7 @@ async def send_ranges(
 async def send_frame(
     stream: trio.abc.Stream, kind: bytes, number: int, offset: int, length: int, data: bytes = b""
 ) -> None:
-    with trio.fail_after(nbd.REQUEST_TIMEOUT_SECONDS):
+    with stalls.fail_after(nbd.REQUEST_TIMEOUT_SECONDS):
         await stream.send_all(_FRAME.pack(kind, number, offset, length) + data)
 
 
@@ -93,7 +94,7 @@ async def apply_frames(
         disk = disks[number]
         if kind == _COMPARE:
             digests = await trio.to_thread.run_sync(_block_digests, await disk.read(offset, length))
-            with trio.fail_after(nbd.REQUEST_TIMEOUT_SECONDS):
+            with stalls.fail_after(nbd.REQUEST_TIMEOUT_SECONDS):
                 await stream.send_all(b"".join(digests))
         elif kind == _ZEROES:
             # Zeroes in a hole would take space in the file's tables.
@@ -108,7 +109,7 @@ async def apply_frames(
 
 
 async def receive_exactly(stream: trio.abc.Stream, count: int) -> bytes:
-    with trio.fail_after(nbd.REQUEST_TIMEOUT_SECONDS):
+    with stalls.fail_after(nbd.REQUEST_TIMEOUT_SECONDS):
         return await nbd.receive_exactly(stream, count)
 
 

@@ -35,6 +35,7 @@ from novacron.orchestration.replication.messages import (
 )
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.replica_index import KIND, Replica, ReplicaIndex, Round
+from novacron.pacing import stalls
 from novacron.vm.devices.firmware import firmware_of, with_firmware
 from novacron.vm.devices.registry import state_files
 from novacron.vm.devices.state_files import write as write_state_file
@@ -148,7 +149,7 @@ class ReplicaStore:
         """A large round's commit outlasts any request, whose timeout would cost us the replica."""
         if (ended := self._commits.get(vm.id)) is None:
             return
-        with trio.move_on_after(COMMIT_WAIT_SECONDS):
+        with stalls.move_on_after(COMMIT_WAIT_SECONDS):
             await ended.wait()
             return
         if vm.id in self._stalled:

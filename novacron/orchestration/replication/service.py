@@ -30,6 +30,7 @@ from novacron.orchestration.scheduler.candidates import build_fleet, host_of_nei
 from novacron.orchestration.spec_versions import SpecUnsupportedError, check_spec_supported
 from novacron.orchestration.vms.replica_status import Replicated, ReplicationStatus
 from novacron.orchestration.watches import watch_events
+from novacron.pacing import stalls
 from novacron.tasks.events import Event
 from novacron.vm.errors import ReplicaCommittingError, VmUnavailableError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
@@ -121,7 +122,10 @@ class Replication:
             async with rounds.lock:
                 rounds.began = -inf
                 # A hung QEMU must remain stoppable.
-                with trio.move_on_after(START_TIMEOUT_SECONDS), contextlib.suppress(*ROUND_ERRORS):
+                with (
+                    stalls.move_on_after(START_TIMEOUT_SECONDS),
+                    contextlib.suppress(*ROUND_ERRORS),
+                ):
                     await self._release_disk_snapshot(id, rounds)
 
     async def wait_round(self, id: str) -> None:
@@ -226,7 +230,7 @@ class Replication:
             rounds.was_aborted = rounds.scope.cancelled_caught
             # Also on shutdown: QEMU would otherwise keep saving every block the guest overwrites.
             with (
-                trio.move_on_after(REPLY_TIMEOUT_SECONDS, shield=True),
+                stalls.move_on_after(REPLY_TIMEOUT_SECONDS, shield=True),
                 contextlib.suppress(*ROUND_ERRORS),
             ):
                 await self._release_disk_snapshot(id, rounds)

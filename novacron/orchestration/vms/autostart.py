@@ -18,6 +18,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.host.vm_exits import restarts_after
+from novacron.pacing import stalls
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
@@ -136,7 +137,7 @@ class Autostart:
     async def _wait_for_dependencies(self, vm: Vm, ready: dict[str, trio.Event]) -> None:
         """Wait until the VMs in ``vm.after`` are ready; a timeout ends a cycle or a stuck wait."""
         others = [one for one in self._inventory.vms.values() if one.name in vm.after]
-        with trio.move_on_after(self._settings.ready_timeout) as scope:
+        with stalls.move_on_after(self._settings.ready_timeout) as scope:
             for other in others:
                 if other.id in ready and other.id != vm.id:
                     await ready[other.id].wait()
@@ -151,7 +152,7 @@ class Autostart:
         guest = self._power.guests.get(vm.id)
         if guest is None or vm.ready == "started":
             return
-        with trio.move_on_after(self._settings.ready_timeout):
+        with stalls.move_on_after(self._settings.ready_timeout):
             while True:
                 if guest.ended.is_set() or await is_guest_ready(vm, guest, self._power):
                     return

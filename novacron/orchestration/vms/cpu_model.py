@@ -6,9 +6,8 @@ import contextlib
 import logging
 from weakref import WeakKeyDictionary
 
-import trio
-
 from novacron.orchestration.host.cold_starts import next_cpu_model
+from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.placement.processors import (
     NAMED_LEVELS,
@@ -61,7 +60,7 @@ class CpuWarnings:
         if model in ("", CPU_MODEL):
             return []
         if guest not in self._cpus and guest.state in ("running", "paused"):
-            with trio.move_on_after(QUERY_SECONDS), contextlib.suppress(VmError):
+            with stalls.move_on_after(QUERY_SECONDS), contextlib.suppress(VmError):
                 self._cpus[guest] = await query_guest_cpu(guest, model)
         if (cpu := self._cpus.get(guest)) is None:
             return []

@@ -22,6 +22,7 @@ from novacron.files.disk_reserve import REMEDY, DiskReserve
 from novacron.observe import Gauge
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
+from novacron.pacing import stalls
 from novacron.pacing.retry import seconds_to_tick
 from novacron.parsing.text import format_size
 from novacron.units import GIB
@@ -87,7 +88,7 @@ class DiskGuard:
             return False
 
         shared = False
-        with trio.move_on_after(STEP_TIMEOUT_SECONDS):
+        with stalls.move_on_after(STEP_TIMEOUT_SECONDS):
             shared = await trio.to_thread.run_sync(measure_if_shared, abandon_on_cancel=True)
         if not (shared and reserve.wanted_bytes):
             return
@@ -153,7 +154,7 @@ class DiskGuard:
                 else:
                     self._full_pools.discard(pool.name)
 
-        with trio.move_on_after(STEP_TIMEOUT_SECONDS):
+        with stalls.move_on_after(STEP_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
                 for pool in self._pools.all():
                     is_present = self._pools.status(pool).state != "absent"
@@ -177,7 +178,7 @@ class DiskGuard:
 
         if not (guests := self._guests_to_handle()):
             return
-        with trio.move_on_after(STEP_TIMEOUT_SECONDS):
+        with stalls.move_on_after(STEP_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
                 for guest in guests:
                     vm = self._inventory.vms.get(guest.id)

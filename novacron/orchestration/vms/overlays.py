@@ -16,6 +16,7 @@ from novacron.orchestration.host.claim_rules import Use, Verdict, snapshots_met
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import check_not_handed_over
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -376,6 +377,6 @@ def _with_volume_renamed(vm: Vm, old: Volume, new: str) -> Vm:
 
 
 async def _wait_for_qemu_exit(guest: Guest) -> bool:
-    with trio.move_on_after(EXIT_SECONDS):
+    with stalls.move_on_after(EXIT_SECONDS):
         await guest.settled.wait()
     return guest.settled.is_set()

@@ -19,6 +19,7 @@ import trio
 
 import novacron
 from novacron.durable import make_directory
+from novacron.pacing import stalls
 from novacron.system.system_calls import memfd_create
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.messages import damaged_error
@@ -123,10 +124,10 @@ class DiskServer:
         assert self._process is not None
         assert self._process.stdout is not None
         response = b""
-        with trio.move_on_after(START_STALL_SECONDS) as scope:
+        with stalls.move_on_after(START_STALL_SECONDS) as scope:
             await self._send(orders)
             async for piece in self._process.stdout:
-                scope.deadline = trio.current_time() + START_STALL_SECONDS
+                scope.restart(START_STALL_SECONDS)
                 if (response := (response + piece).lstrip(b" ")).endswith(b"\n"):
                     return dict(json.loads(response))
         why = f"no progress for {START_STALL_SECONDS:g} s" if scope.cancelled_caught else ""
@@ -141,7 +142,7 @@ class DiskServer:
         if process is None:
             return
         process.kill()
-        with trio.move_on_after(EXIT_SECONDS, shield=True):
+        with stalls.move_on_after(EXIT_SECONDS, shield=True):
             for pipe in filter(None, (process.stdin, process.stdout)):
                 await pipe.aclose()
             await process.wait()

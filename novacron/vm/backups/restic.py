@@ -18,6 +18,7 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.pacing import stalls
 from novacron.system.system_calls import memfd_create
 from novacron.units import KIB, MIB
 from novacron.vm.backups.location import Location
@@ -399,7 +400,7 @@ class _Run:
         for number in (signal.SIGINT, signal.SIGKILL):
             if process.poll() is None:
                 process.send_signal(number)
-                with trio.move_on_after(EXIT_SECONDS):
+                with stalls.move_on_after(EXIT_SECONDS):
                     await process.wait()
         # Only now: restic takes the end of its input for the end of the file.
         for pipe in (process.stdin, process.stdout, process.stderr):

@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.system.memory_file import MemoryFile
 from novacron.units import KIB
 from novacron.vm.backups.location import Location
@@ -72,7 +73,7 @@ class TargetFiles(ABC):
         what = f"cannot {action} backup target {self.name} on {self._node}"
         self._location.check(what)
         try:
-            with trio.move_on_after(TIMEOUT_SECONDS):
+            with stalls.move_on_after(TIMEOUT_SECONDS):
                 return await call()
         except OSError as exc:
             raise error_from_output(what, 1, str(exc), self.name, self._node) from exc

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.vm.errors import VmError
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
 from novacron.vm.qemu.guest import Guest
@@ -50,7 +51,7 @@ async def load(guest: Guest, node: str, fetch: Callable[[], Awaitable[bytes]]) -
     finally:
         # Disks in shared pools load their bitmaps only at the switchover.
         bitmaps.clear_cache(guest)
-        with trio.move_on_after(CLEANUP_SECONDS, shield=True), contextlib.suppress(VmError):
+        with stalls.move_on_after(CLEANUP_SECONDS, shield=True), contextlib.suppress(VmError):
             await guest.execute("block-dirty-bitmap-remove", recent)
 
 
@@ -81,5 +82,5 @@ async def _opened(guest: Guest, path: Path) -> AsyncIterator[str]:
             await guest.execute("block-export-del", {"id": path.name})
         yield path.name
     finally:
-        with trio.move_on_after(CLEANUP_SECONDS, shield=True), contextlib.suppress(VmError):
+        with stalls.move_on_after(CLEANUP_SECONDS, shield=True), contextlib.suppress(VmError):
             await guest.execute("blockdev-del", node, within=IO_TIMEOUT_SECONDS)

@@ -13,6 +13,7 @@ from typing import Any
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.vm.cloud_init.seed import write_seed
 from novacron.vm.devices import registry
 from novacron.vm.devices.device import StateFile, state_file_protocol
@@ -253,7 +254,7 @@ async def _count_writes(guest: Guest, disk: Disk) -> tuple[int, int]:
 
 async def settle(guest: Guest, new: Disk) -> bool:
     """End the mirror, and return whether the guest has switched to *new*."""
-    with trio.move_on_after(CANCEL_TIMEOUT_SECONDS) as waiting:
+    with stalls.move_on_after(CANCEL_TIMEOUT_SECONDS) as waiting:
         await job_exports.stop(guest)
         await block_jobs.cancel(guest)
     if waiting.cancelled_caught:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.vm.devices.registry import drive_of
@@ -171,7 +172,7 @@ class Copier:
             raise failure
 
     async def _open_monitor(self, path: Path) -> QmpMonitor:
-        with trio.move_on_after(START_TIMEOUT_SECONDS):
+        with stalls.move_on_after(START_TIMEOUT_SECONDS):
             while True:
                 with contextlib.suppress(OSError, VmUnresponsiveError):
                     return await QmpMonitor.open(path, lambda *event: None)
@@ -193,7 +194,7 @@ class Copier:
                 await self._hypervisor.launcher.kill(self._launcher_id, number)
             except VmNotFoundError:
                 return
-            with trio.move_on_after(seconds):
+            with stalls.move_on_after(seconds):
                 while await self.is_running():  # noqa: ASYNC110 - no event for this
                     await trio.sleep(POLL_INTERVAL_SECONDS)
                 return

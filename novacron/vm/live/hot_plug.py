@@ -6,6 +6,7 @@ import contextlib
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.vm.devices.cdrom import without_iso
 from novacron.vm.devices.registry import cdrom_drives, drive_of
 from novacron.vm.errors import VmConflictError
@@ -82,7 +83,7 @@ async def _eject_isos(hypervisor: Hypervisor, guest: Guest, vm: Vm, drives: list
 
 async def detach(guest: Guest, device_id: str) -> bool:
     """Ask the guest to release a PCI device; return whether it is gone before the timeout."""
-    with trio.move_on_after(UNPLUG_TIMEOUT_SECONDS) as waiting:
+    with stalls.move_on_after(UNPLUG_TIMEOUT_SECONDS) as waiting:
         while await is_attached(guest, device_id):
             # Repeated because a booting guest misses the request; fails while one is pending.
             with contextlib.suppress(QmpError):
@@ -113,15 +114,15 @@ async def delete_blockdevs(guest: Guest, disk: Disk, but: str = "") -> None:
 
 async def delete_block_node(guest: Guest, node: str) -> None:
     """Delete a block node, if it exists, so that QEMU closes its file."""
-    deadline = trio.current_time() + UNPLUG_TIMEOUT_SECONDS
-    while True:
-        if node not in await block_nodes.query_block_node_names(guest):
-            await block_nodes.close_unused_files(guest)
-            return
-        try:
-            await guest.execute("blockdev-del", {"node-name": node}, within=IO_TIMEOUT_SECONDS)
-        except QmpError:
-            # An unplugged device may still hold the node briefly.
-            if trio.current_time() > deadline:
-                raise
-            await trio.sleep(POLL_SECONDS)
+    with stalls.stopwatch() as waiting:
+        while True:
+            if node not in await block_nodes.query_block_node_names(guest):
+                await block_nodes.close_unused_files(guest)
+                return
+            try:
+                await guest.execute("blockdev-del", {"node-name": node}, within=IO_TIMEOUT_SECONDS)
+            except QmpError:
+                # An unplugged device may still hold the node briefly.
+                if waiting.elapsed_seconds > UNPLUG_TIMEOUT_SECONDS:
+                    raise
+                await trio.sleep(POLL_SECONDS)

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Sequence
 import trio
 
 from novacron.component import JsonObject
+from novacron.pacing import stalls
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.driver import OverlaySwitch
@@ -37,7 +38,7 @@ async def mark_paused(guest: Guest, *, leaving: bool = False) -> bool:
 async def wait_resumed(guest: Guest) -> None:
     """Wait out a pause that the node itself has made, as each round's merge does, within a limit."""
     mark = trio.Path(guest.directory / PAUSE_MARKER)
-    with trio.move_on_after(RESUME_WAIT_SECONDS):
+    with stalls.move_on_after(RESUME_WAIT_SECONDS):
         while guest.state == "paused" and await mark.exists():  # noqa: ASYNC110 - a file has no event
             await trio.sleep(POLL_SECONDS)
 

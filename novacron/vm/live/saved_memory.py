@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmError, VmUnavailableError
 from novacron.vm.live import memory_file
@@ -166,7 +167,7 @@ async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[]
         await guest.execute("cont", within=IO_TIMEOUT_SECONDS)
         await announce_self(guest)
     except VmError as exc:
-        with trio.move_on_after(1):
+        with stalls.move_on_after(1):
             await guest.settled.wait()
         if copy is not None and copy.error is not None:
             raise VmUnavailableError(

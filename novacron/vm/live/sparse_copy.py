@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.system.unix_sockets import connect
 from novacron.units import MIB
 from novacron.vm.devices.registry import drive_of
@@ -125,7 +126,7 @@ class SparseCopy:
     async def _stop_server(self, qemu: Monitor) -> None:
         with contextlib.suppress(QmpError):  # It does not run.
             await qemu.execute("nbd-server-stop", within=DISK_TIMEOUT_SECONDS)
-        with trio.move_on_after(DISK_TIMEOUT_SECONDS):
+        with stalls.move_on_after(DISK_TIMEOUT_SECONDS):
             while await _exported_nodes(qemu):  # noqa: ASYNC110 - no event for this
                 await trio.sleep(POLL_INTERVAL_SECONDS)
             return

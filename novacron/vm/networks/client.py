@@ -12,6 +12,7 @@ from typing import Any
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.system.unix_sockets import connect_socket
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks import messages
@@ -63,8 +64,7 @@ class NetworkServiceClient:
     async def _send_with_retry(
         self, packet: bytes, attached: list[int]
     ) -> tuple[dict[str, Any], list[int]]:
-        deadline = trio.current_time() + RESTART_WAIT_SECONDS
-        with trio.move_on_after(RESPONSE_TIMEOUT_SECONDS):
+        with stalls.move_on_after(RESPONSE_TIMEOUT_SECONDS) as waiting:
             while True:
                 try:
                     return await self._send_once(packet, attached)
@@ -73,7 +73,7 @@ class NetworkServiceClient:
                     # other requests are idempotent.
                     if self._start is not None:
                         await self._start()
-                    elif trio.current_time() >= deadline:
+                    elif waiting.elapsed_seconds >= RESTART_WAIT_SECONDS:
                         raise self._unreachable_error(exc.strerror or str(exc)) from exc
                 except (OSError, ValueError) as exc:
                     raise self._unreachable_error(str(exc)) from exc

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
@@ -94,7 +95,7 @@ async def probe(configured: str, launcher: Launcher) -> Accelerator:
             "virtualization if the host is itself a VM"
         )
     try:
-        with trio.fail_after(PROBE_TIMEOUT_SECONDS):
+        with stalls.fail_after(PROBE_TIMEOUT_SECONDS):
             output = await launcher.run_and_capture(str(PROGRAM), "kvm")
     except trio.TooSlowError:
         return _fall_back_to_emulation(f"the KVM test timed out after {PROBE_TIMEOUT_SECONDS:g} s")

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.record import Record
 
 SAMPLE_INTERVAL_SECONDS = 0.5
@@ -59,17 +60,17 @@ async def wait_while_active(
 ) -> bool:
     """Wait for *event*; return False if QEMU *pid* makes no progress for *stall_seconds*."""
     before: Activity | None = None
-    active_at = trio.current_time()
-    with trio.move_on_after(max(max_seconds, stall_seconds)):
+    active_at = 0.0
+    with stalls.move_on_after(max(max_seconds, stall_seconds)) as waiting:
         while True:
             with trio.move_on_after(min(SAMPLE_INTERVAL_SECONDS, stall_seconds)):
                 await event.wait()
                 return True
             now = await trio.to_thread.run_sync(sample_threads, pid)
             if before is not None and now.counter != before.counter:
-                active_at = trio.current_time()
+                active_at = waiting.elapsed_seconds
             before = now
             allowed = max(stall_seconds, DISK_STALL_SECONDS) if now.waiting else stall_seconds
-            if trio.current_time() - active_at >= allowed:
+            if waiting.elapsed_seconds - active_at >= allowed:
                 break
     return event.is_set()

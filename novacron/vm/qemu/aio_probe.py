@@ -5,8 +5,7 @@ from __future__ import annotations
 import logging
 import os
 
-import trio
-
+from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmError
 from novacron.vm.qemu import disk_io
@@ -53,7 +52,7 @@ class AioProbe:
 
     async def _is_usable(self, qemu: Qemu) -> bool:
         why = f"the probe timed out after {TIMEOUT_SECONDS:g} s"
-        with trio.move_on_after(TIMEOUT_SECONDS):
+        with stalls.move_on_after(TIMEOUT_SECONDS):
             try:
                 # At every start: running VMs use up what the kernel grants.
                 answer = (await self._launcher.run_and_capture(str(PROGRAM), "aio", MODE)).strip()

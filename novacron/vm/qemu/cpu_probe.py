@@ -15,6 +15,7 @@ from typing import Any
 import trio
 
 from novacron.component import JsonObject
+from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.qemu.command_line import CPU_MODEL, SANDBOX
@@ -102,7 +103,7 @@ class CpuProbe:
         argv += ["-cpu", model]
         queries = cpu_queries(model, FIRST_VCPU)
         try:
-            with trio.fail_after(TIMEOUT_SECONDS):
+            with stalls.fail_after(TIMEOUT_SECONDS):
                 output, replies = await query_qemu(self._launcher, argv, queries)
         except trio.TooSlowError:
             raise CpuProbeError(f"QEMU did not respond within {TIMEOUT_SECONDS:g} s") from None

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.vm.errors import VmUnresponsiveError
 
 CONNECT_TIMEOUT_SECONDS = 10.0
@@ -78,7 +79,7 @@ async def open_port(
         return GuestConnection(guest, await _connect_via_hostfwd(guest, user_netdev, port))
     for address in addresses:
         try:
-            with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
+            with stalls.fail_after(CONNECT_TIMEOUT_SECONDS):
                 return GuestConnection(guest, await trio.open_tcp_stream(address, port))
         except (OSError, trio.TooSlowError):
             continue
@@ -93,7 +94,7 @@ async def _connect_via_hostfwd(guest: Guest, netdev: str, port: int) -> trio.Soc
         try:
             stream = await trio.open_tcp_stream("127.0.0.1", entry)
             # Until QEMU has accepted the connection, removing the forward would reset it.
-            with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
+            with stalls.fail_after(CONNECT_TIMEOUT_SECONDS):
                 await _wait_for_guest(guest, stream, entry, port)
         finally:
             with trio.CancelScope(shield=True):

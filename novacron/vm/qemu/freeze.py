@@ -13,6 +13,7 @@ from pathlib import Path
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu.guest_agent import GuestAgent
 
@@ -71,16 +72,16 @@ class FilesystemFreezer:
 
         Waits for a freeze that is in progress, such as the one that begins each replication round.
         """
-        give_up_at = trio.current_time() + THAW_WAIT_SECONDS
-        while await self._marker.exists():
-            if not self._is_stuck and trio.current_time() < give_up_at:
-                await trio.sleep(THAW_POLL_SECONDS)
-                continue
-            raise VmConflictError(
-                f"the file systems of {self._name} may still be frozen",
-                why="the guest agent has not confirmed the thaw after a copy of the VM's disks",
-                remedy="resume the VM if it is paused, and try again; otherwise restart it",
-            )
+        with stalls.stopwatch() as waiting:
+            while await self._marker.exists():
+                if not self._is_stuck and waiting.elapsed_seconds < THAW_WAIT_SECONDS:
+                    await trio.sleep(THAW_POLL_SECONDS)
+                    continue
+                raise VmConflictError(
+                    f"the file systems of {self._name} may still be frozen",
+                    why="the guest agent has not confirmed the thaw after a copy of the VM's disks",
+                    remedy="resume the VM if it is paused, and try again; otherwise restart it",
+                )
 
     async def _freeze_via_agent(self, agent: GuestAgent) -> bool:
         try:

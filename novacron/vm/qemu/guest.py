@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from novacron.component import JsonObject
+from novacron.pacing import stalls
 from novacron.system.system_calls import pidfd_open, pidfd_send_signal
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
@@ -369,7 +370,7 @@ class Guest:
 
     async def wait_connected(self, timeout_seconds: float) -> None:
         """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""
-        with trio.move_on_after(timeout_seconds):
+        with stalls.move_on_after(timeout_seconds):
             async with trio.open_nursery() as nursery:
                 for event in (self._connected, self.ended):
                     nursery.start_soon(_cancel_scope_on_event, event, nursery.cancel_scope)
@@ -514,7 +515,7 @@ class Guest:
             ):
                 return
         await self._signal_qemu_process(signal.SIGKILL)
-        with trio.move_on_after(scaled_seconds(KILL_GRACE_SECONDS, self.memory_bytes)):
+        with stalls.move_on_after(scaled_seconds(KILL_GRACE_SECONDS, self.memory_bytes)):
             await self.ended.wait()
             return
         raise VmUnresponsiveError(

@@ -21,6 +21,7 @@ import trio
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
 from novacron.component import JsonObject
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.system.unix_sockets import connect
 from novacron.units import MIB
@@ -166,10 +167,11 @@ class GuestAgent:
           VmConflictError: the program was not found.
           VmOutputError: the output is too large or was lost.
         """
-        # The API waits that long, however late the program starts.
-        deadline = trio.current_time() + timeout_seconds + STALL_SECONDS
-        pid = await self._start_guest_program(command, data, timeout_seconds, is_installed)
-        with trio.move_on_at(min(deadline, trio.current_time() + timeout_seconds)):
+        with stalls.stopwatch() as starting:
+            pid = await self._start_guest_program(command, data, timeout_seconds, is_installed)
+            # The API allows only that much for the start, however long it takes.
+            late_seconds = max(0.0, starting.elapsed_seconds - STALL_SECONDS)
+        with stalls.move_on_after(timeout_seconds - late_seconds):
             ended = self._validate_response(
                 _exec_result, await self._wait_for_program_exit(command[0], pid)
             )
@@ -201,8 +203,8 @@ class GuestAgent:
         }
         if data is not None:
             arguments["input-data"] = base64.b64encode(data).decode()
-        busy_until = trio.current_time() + max(BUSY_SECONDS, timeout_seconds - STALL_SECONDS)
-        with trio.move_on_after(max(timeout_seconds, STALL_SECONDS)):
+        busy_seconds = max(BUSY_SECONDS, timeout_seconds - STALL_SECONDS)
+        with stalls.move_on_after(max(timeout_seconds, STALL_SECONDS)) as waiting:
             while True:
                 try:
                     response = await self._transfer("guest-exec", arguments, MAX_RESPONSE_BYTES)
@@ -212,7 +214,7 @@ class GuestAgent:
                     is_unsent = isinstance(exc.__cause__, _HandshakeTimeoutError)
                     if not (is_unsent and is_installed and await is_installed()):
                         raise
-                    if trio.current_time() > busy_until:
+                    if waiting.elapsed_seconds > busy_seconds:
                         raise VmUnresponsiveError(
                             f"the guest agent of {self._name} is not responding",
                             why="the agent was started, but the guest is overloaded or hangs",
@@ -298,9 +300,10 @@ class GuestAgent:
         stream: trio.SocketStream | None = None
         is_synchronised = False
         try:
-            with trio.fail_after(math.inf if stall_only else timeout_seconds) as scope:
+            with stalls.fail_after(math.inf if stall_only else timeout_seconds) as scope:
                 async with self._lock:
-                    scope.deadline = min(scope.deadline, trio.current_time() + timeout_seconds)
+                    if stall_only:
+                        scope.restart(timeout_seconds)
                     stream = await connect(self._path)
                     session = _AgentSession(stream)
                     await session.synchronise()
@@ -326,16 +329,16 @@ class _AgentSession:
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self._rest = b""
-        self._scope: trio.CancelScope | None = None
+        self._scope: stalls.Timeout | None = None
 
-    def time_out_only_on_stall(self, scope: trio.CancelScope) -> None:
+    def time_out_only_on_stall(self, scope: stalls.Timeout) -> None:
         """Replace the guest agent session's deadline by one that each transfer extends."""
         self._scope = scope
         self._reset_stall_timeout()
 
     def _reset_stall_timeout(self) -> None:
         if self._scope is not None:
-            self._scope.deadline = trio.current_time() + STALL_SECONDS
+            self._scope.restart(STALL_SECONDS)
 
     async def synchronise(self) -> None:
         """Discard any unread responses from an earlier session."""

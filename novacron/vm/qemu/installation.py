@@ -8,6 +8,7 @@ import shutil
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
@@ -103,7 +104,7 @@ async def _read_qemu_version_and_types(path: str) -> Qemu:
 
 async def _capture_qemu_output(path: str, *arguments: str) -> str:
     try:
-        with trio.fail_after(TIMEOUT_SECONDS):
+        with stalls.fail_after(TIMEOUT_SECONDS):
             done = await trio.run_process(
                 [path, *arguments], capture_stdout=True, capture_stderr=True, check=False
             )

@@ -12,6 +12,7 @@ from typing import Any
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmError
 from novacron.vm.qemu import allowances
@@ -110,7 +111,7 @@ class MemoryLimit:
             needed_bytes = allowances.disks_bytes(self._open_disks(chains)) + added_bytes
             limit_bytes = needed_bytes + sum(map(allowances.file_bytes, self._disk_sizes.values()))
             if limit_bytes > self._limit_bytes:
-                with trio.fail_after(RAISE_TIMEOUT_SECONDS):
+                with stalls.fail_after(RAISE_TIMEOUT_SECONDS):
                     await self._raise_to(limit_bytes)
                 self._limit_bytes = limit_bytes
         except (VmError, trio.TooSlowError) as exc:

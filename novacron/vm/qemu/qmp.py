@@ -13,6 +13,7 @@ from typing import Any
 import trio
 
 from novacron.component import JsonObject
+from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.system.unix_sockets import connect
 from novacron.vm.errors import VmError, VmUnresponsiveError
@@ -71,7 +72,7 @@ class QmpMonitor:
         stream = await connect(path)
         monitor = cls(stream, on_event)
         try:
-            with trio.fail_after(timeout_seconds):
+            with stalls.fail_after(timeout_seconds):
                 greeting, rest = await _read_line(stream)
                 if "QMP" not in _parse_message(greeting):
                     raise ValueError("no QMP greeting")
@@ -122,7 +123,7 @@ class QmpMonitor:
         reply = self._waiting[number] = _Reply()
         began = trio.current_time()
         try:
-            with trio.fail_after(within):
+            with stalls.fail_after(within):
                 async with self._send_lock:
                     await self._send_with_descriptor(lines, descriptor)
                 if pid is None:

@@ -10,6 +10,7 @@ from typing import Any
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.vm.errors import VmCapacityError, VmError
 from novacron.vm.storage import job_exports
 from novacron.vm.storage.block_nodes import (
@@ -156,7 +157,10 @@ async def cancelled_on_error(guest: RunningVm) -> AsyncIterator[None]:
     try:
         yield
     except BaseException:
-        with trio.move_on_after(CANCEL_TIMEOUT_SECONDS, shield=True), contextlib.suppress(VmError):
+        with (
+            stalls.move_on_after(CANCEL_TIMEOUT_SECONDS, shield=True),
+            contextlib.suppress(VmError),
+        ):
             await cancel(guest)
         raise
 

@@ -10,6 +10,7 @@ from typing import NoReturn
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.pool import given_up_error
 from novacron.vm.storage.pool_identity import PoolMismatchError, read_identity
@@ -54,7 +55,7 @@ async def find_former_directory(pools: Pools, name: str) -> Path | None:
     if name not in pools.configured():
         paths.append(Path(known.path))
     for path in paths:
-        with trio.move_on_after(TIMEOUT_SECONDS), contextlib.suppress(OSError, PoolMismatchError):
+        with stalls.move_on_after(TIMEOUT_SECONDS), contextlib.suppress(OSError, PoolMismatchError):
             found = await trio.to_thread.run_sync(read_identity, path, abandon_on_cancel=True)
             if found == known.id:
                 return path

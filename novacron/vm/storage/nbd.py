@@ -14,6 +14,7 @@ from typing import Final
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.system.system_calls import memfd_create
 from novacron.units import GIB, MIB
@@ -75,7 +76,7 @@ class Export:
     async def open(cls, stream: trio.SocketStream, name: str, context: str = ALLOCATION) -> Export:
         """Negotiate the NBD export *name*; :meth:`extents` reports on the metadata *context*."""
         export = cls(stream)
-        with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
+        with stalls.fail_after(REQUEST_TIMEOUT_SECONDS):
             await receive_exactly(stream, _GREETING.size)
             await stream.send_all(_FIXED_NEWSTYLE.to_bytes(4))
             await export._negotiate_nbd_option(_STRUCTURED, b"")
@@ -114,11 +115,11 @@ class Export:
         ]
         for first in range(0, len(heads), at_once):
             batch = heads[first : first + at_once]
-            with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
+            with stalls.fail_after(REQUEST_TIMEOUT_SECONDS):
                 await self._stream.send_all(b"".join(batch))
             for _ in batch:
                 # QEMU creates them one after the other, each with several syncs.
-                with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
+                with stalls.fail_after(REQUEST_TIMEOUT_SECONDS):
                     await self._receive_reply()
 
     async def flush(self) -> None:
@@ -159,7 +160,7 @@ class Export:
         )
         found: dict[int, Extent | None] = dict.fromkeys(offsets)
         unanswered, replies = len(offsets), _Buffered(self._stream)
-        with trio.fail_after(REQUEST_TIMEOUT_SECONDS) as scope:
+        with stalls.fail_after(REQUEST_TIMEOUT_SECONDS) as scope:
             await self._stream.send_all(b"".join(requests))
             while unanswered:
                 offset, kind, payload, is_last = await _receive_chunk(replies)
@@ -167,7 +168,7 @@ class Export:
                     size, flags = struct.unpack_from(">II", payload, 4)
                     found[offset] = Extent(offset, length, flags) if size >= length else None
                 unanswered -= is_last
-                scope.deadline = trio.current_time() + REQUEST_TIMEOUT_SECONDS
+                scope.restart(REQUEST_TIMEOUT_SECONDS)
         self._ahead = found
 
     async def _negotiate_nbd_option(self, option: int, data: bytes) -> None:
@@ -187,7 +188,7 @@ class Export:
     ) -> bytes:
         if command in (_WRITE, _WRITE_ZEROES, _CACHE) and offset + length > self._next_window[0]:
             self._ahead.clear()
-        with trio.fail_after(
+        with stalls.fail_after(
             FLUSH_TIMEOUT_SECONDS if command == _FLUSH else REQUEST_TIMEOUT_SECONDS
         ):
             head = _REQUEST.pack(_REQUEST_MAGIC, flags, command, 0, offset, length)
@@ -300,7 +301,7 @@ async def serve_file(
             if nice:
                 with contextlib.suppress(PermissionError):  # A system call filter may forbid it.
                     os.setpriority(os.PRIO_PROCESS, process.pid, nice)
-            with trio.move_on_after(OPEN_TIMEOUT_SECONDS) as opening:
+            with stalls.move_on_after(OPEN_TIMEOUT_SECONDS) as opening:
                 if not await _is_greeted(server):
                     status = await process.wait()
                     said = os.pread(stderr.fileno(), MAX_COMPLAINT_BYTES, 0)
@@ -314,13 +315,13 @@ async def serve_file(
             try:
                 yield server
             except trio.BrokenResourceError as exc:
-                with trio.move_on_after(EXIT_SECONDS):
+                with stalls.move_on_after(EXIT_SECONDS):
                     why = f"{qemu_img.NBD_SERVER} exited with status {await process.wait()}"
                     raise VmUnavailableError(f"cannot {what}", why=why) from exc
                 raise
             if closes_file:
                 server.shutdown(socket.SHUT_RDWR)
-                with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
+                with stalls.move_on_after(OPEN_TIMEOUT_SECONDS):
                     await process.wait()
         finally:
             with contextlib.suppress(ProcessLookupError):

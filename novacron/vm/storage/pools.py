@@ -24,6 +24,7 @@ import trio
 
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.pacing import stalls
 from novacron.pacing.retry import seconds_to_tick
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
@@ -482,7 +483,7 @@ class Pools:
         if not pool.path.is_absolute():
             raise pool_unavailable_error(pool.name, f"{pool.path} is not an absolute path")
         try:
-            with trio.fail_after(TIMEOUT_SECONDS):
+            with stalls.fail_after(TIMEOUT_SECONDS):
                 return await trio.to_thread.run_sync(
                     function, pool, abandon_on_cancel=True, limiter=self._limiters[pool.name]
                 )
@@ -527,7 +528,7 @@ class Pools:
         before = self._status[pool.name]
         status = PoolStatus("absent", before.id, pool_timeout_error(pool))
         # The lock blocks changes until leftovers are removed, and orders the results.
-        with trio.move_on_after(TIMEOUT_SECONDS):
+        with stalls.move_on_after(TIMEOUT_SECONDS):
             async with self._locks[pool.name]:
                 status = await self._identify_locked(pool, on_peers, initialize)
         return self._set_status(pool, status)

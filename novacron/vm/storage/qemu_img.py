@@ -20,6 +20,7 @@ from typing import Literal
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.parsing.text import format_count, format_size
 from novacron.record import Record
 from novacron.system.system_calls import pidfd_open, pidfd_send_signal
@@ -137,7 +138,7 @@ async def run(
     if sandbox is not None:
         command = sandbox.wrap(command)
     try:
-        with trio.fail_after(stall_seconds) as scope:
+        with stalls.fail_after(stall_seconds) as scope:
             code, output, stderr = await _run_qemu_img_process(
                 command, variables, descriptors, limits, progress, scope, stall_seconds
             )
@@ -208,7 +209,7 @@ async def _run_qemu_img_process(
     descriptors: Sequence[int],
     limits: ResourceLimits | None,
     progress: Progress | None,
-    scope: trio.CancelScope,
+    scope: stalls.Timeout,
     stall_seconds: float,
 ) -> tuple[int, str, str]:
     process = await trio.lowlevel.open_process(
@@ -237,7 +238,7 @@ async def _run_qemu_img_process(
         if process.returncode is None:
             process.kill()
             # A process blocked on a dead file server cannot exit until the server is back.
-            with trio.move_on_after(5, shield=True):
+            with stalls.move_on_after(5, shield=True):
                 await process.wait()
         with trio.CancelScope(shield=True):
             await process.stdout.aclose()
@@ -245,7 +246,7 @@ async def _run_qemu_img_process(
     return code, output.decode(errors="replace"), stderr.decode(errors="replace")
 
 
-async def _extend_during_io(pid: int, scope: trio.CancelScope, stall_seconds: float) -> None:
+async def _extend_during_io(pid: int, scope: stalls.Timeout, stall_seconds: float) -> None:
     """Extend the deadline of *scope* while the process does I/O: a huge disk takes days."""
     before = b""
     while True:
@@ -253,7 +254,8 @@ async def _extend_during_io(pid: int, scope: trio.CancelScope, stall_seconds: fl
         with contextlib.suppress(OSError):
             counters = await trio.to_thread.run_sync(_read_proc_file, str(pid), "io")
             if counters != before:
-                before, scope.deadline = counters, trio.current_time() + stall_seconds
+                before = counters
+                scope.restart(stall_seconds)
 
 
 def environment(*, confined: bool) -> dict[str, str]:

@@ -16,6 +16,7 @@ from typing import Final
 import trio
 
 from novacron.durable import make_directory
+from novacron.pacing import stalls
 from novacron.vm.errors import VmUnresponsiveError
 from novacron.vm.spec import Disk
 from novacron.vm.storage import files, nbd, qcow2, qemu_img, whole_tables
@@ -75,7 +76,7 @@ async def _commit(pools: Pools, pool: Pool, file: str) -> None:
     path = pool.path_of(file)
     sandbox = qemu_img.Sandbox.around(pool, path)
     await qemu_img.commit(path, what=ACTION, stall_seconds=COMMIT_STALL_SECONDS, sandbox=sandbox)
-    with trio.move_on_after(COMMIT_STALL_SECONDS):
+    with stalls.move_on_after(COMMIT_STALL_SECONDS):
         await trio.to_thread.run_sync(sync, Path(below[0].path), abandon_on_cancel=True)
         return
     raise VmUnresponsiveError(
@@ -133,7 +134,7 @@ async def _sync_overlay(descriptor: int) -> None:
 
     QEMU would sync the file several times for each table that it adds, one for each 512 MiB.
     """
-    with trio.fail_after(nbd.FLUSH_TIMEOUT_SECONDS):
+    with stalls.fail_after(nbd.FLUSH_TIMEOUT_SECONDS):
         try:
             await trio.to_thread.run_sync(os.fdatasync, descriptor, abandon_on_cancel=True)
         except OSError as exc:

@@ -18,8 +18,10 @@ from novacron.vm.errors import (
     VmNotFoundError,
     VmUnavailableError,
 )
+from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS
 from novacron.vm.qemu.launcher import Launch
 from novacron.vm.qemu.processes import is_frozen
+from novacron.vm.qemu.qmp import QmpMonitor
 from tests.orchestration.qemu_host import MIB, create, ended, failure, state, until
 
 
@@ -79,6 +81,24 @@ async def test_one_stopped_process_holds_up_no_list_and_is_named(host):
         assert state(parts, "web")["state"] == "running"
         os.kill(state(parts, "db")["pid"], signal.SIGCONT)
         await until(lambda: state(parts, "db")["state"] == "running")
+
+
+@pytest.mark.slow
+async def test_a_stalled_node_takes_no_working_qemu_for_hung(host, steered_clock, monkeypatch):
+    send, states = QmpMonitor._send_with_descriptor, []
+
+    async def send_and_stall(monitor, data, descriptor):
+        await send(monitor, data, descriptor)
+        if b"query-status" in data:
+            states.append(state(parts, "web")["state"])
+            if len(states) == 1:
+                steered_clock.jump(2 * HEARTBEAT_TIMEOUT_SECONDS)
+
+    async with host.running() as parts:
+        await create(parts, "web")
+        monkeypatch.setattr(QmpMonitor, "_send_with_descriptor", send_and_stall)
+        await until(lambda: len(states) > 1)
+        assert set(states) == {"running"}
 
 
 @pytest.mark.parametrize(("has_lease", "end"), [(True, "powered off"), (False, "signal 9")])

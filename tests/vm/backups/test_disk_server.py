@@ -16,6 +16,7 @@ from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.restic import Restic
 from novacron.vm.errors import VmError
 from novacron.vm.spec import BackupChain
+from tests.clocks import advance
 from tests.lab.privilege import needs_lab
 from tests.orchestration.qemu_host import until
 from tests.vm.backups.repositories import (
@@ -127,28 +128,23 @@ async def test_a_backup_is_served_from_a_server(
 
 
 async def test_the_start_fails_only_when_the_server_makes_no_progress(
-    directory, server, disk, tmp_path, monkeypatch
+    directory, server, disk, tmp_path, monkeypatch, steered_clock
 ):
     chain = await store(directory, tmp_path, disk)
     await server.launch(directory, "vault")
     stdout = server._process.stdout
-    receive, pieces, scopes, move_on_after = type(stdout).receive_some, [], [], trio.move_on_after
+    receive, pieces = type(stdout).receive_some, []
 
     async def receive_slowly(stream, max_bytes=None):
         """Each sign of progress takes two thirds of the time that is allowed for one."""
         if stream is not stdout or (pieces and pieces[-1] != b" "):
             return await receive(stream, max_bytes)
-        scopes[0].deadline -= disk_server.START_STALL_SECONDS * 2 / 3
+        await advance(steered_clock, disk_server.START_STALL_SECONDS * 2 / 3)
         pieces.append(await receive(stream, 1))
         return pieces[-1]
 
-    def remembered(*arguments, **options):
-        scopes.append(move_on_after(*arguments, **options))
-        return scopes[-1]
-
     with monkeypatch.context() as patch:
         patch.setattr(type(stdout), "receive_some", receive_slowly)
-        patch.setattr(trio, "move_on_after", remembered)
         await server.start(directory, [chain])
     assert pieces.count(b" ") >= 4
     assert server.disk_bytes(chain) == 1024 * MIB

@@ -10,7 +10,7 @@ import trio
 
 from novacron.vm.qemu.activity import SAMPLE_INTERVAL_SECONDS, sample_threads, wait_while_active
 from tests.clocks import resume
-from tests.vm.lockstep import advance_after_work
+from tests.vm.lockstep import advance_after_work, hide_ticks
 
 WORKER = """
 import pathlib, sys, threading, time
@@ -33,7 +33,8 @@ def process_with_active_thread(name):
             process.kill()
 
 
-async def test_a_working_thread_extends_the_wait(mock_clock):
+async def test_a_working_thread_extends_the_wait(mock_clock, monkeypatch):
+    hide_ticks(monkeypatch)
     answered = trio.Event()
 
     async def answer_late():

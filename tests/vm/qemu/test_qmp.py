@@ -7,6 +7,7 @@ import time
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from novacron.vm.errors import VmUnresponsiveError
 from novacron.vm.qemu.qmp import UNSOLICITED_PER_SECOND, QmpMonitor
@@ -77,3 +78,21 @@ async def test_an_event_is_dated_by_its_timestamp_if_that_is_plausible(
     stream = trio.SocketStream(trio.socket.from_stdlib_socket(near))
     await QmpMonitor(stream, lambda name, data, at: ages.append(trio.current_time() - at)).listen()
     assert ages == [pytest.approx(age_seconds)]
+
+
+@pytest.mark.parametrize("pid", [None, 0], ids=["fixed timeout", "while active"])
+async def test_a_stall_of_the_node_is_no_timeout(pid, mock_clock):
+    monitor, qemu = connected()
+
+    async def respond_after_stall():
+        await wait_all_tasks_blocked()
+        mock_clock.jump(7200)
+        await wait_all_tasks_blocked()
+        qemu.sendall(b'{"id": 1, "return": "running"}\n')
+
+    with qemu:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(monitor.listen)
+            nursery.start_soon(respond_after_stall)
+            assert await monitor.execute("query-status", pid=pid) == "running"
+            nursery.cancel_scope.cancel()

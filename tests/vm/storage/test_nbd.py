@@ -6,6 +6,7 @@ import trio.testing
 
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage import nbd, qemu_img
+from tests.clocks import advance
 
 WITHOUT_SOCKET = f'shift 3; exec {qemu_img.LAUNCHER} sandbox landlock=optional "$@"'
 
@@ -38,13 +39,15 @@ async def test_a_broken_sandbox_is_explained(script, why, tmp_path, monkeypatch)
 
 def test_opening_a_disk_may_take_longer_than_a_request(tmp_path, monkeypatch):
     clock, is_greeted = trio.testing.MockClock(), nbd._is_greeted
+    outlasted = trio.Event()
 
     async def is_greeted_late(server):
-        clock.jump(nbd.REQUEST_TIMEOUT_SECONDS + 1)
-        assert trio.current_effective_deadline() > trio.current_time()
-        clock.jump(nbd.OPEN_TIMEOUT_SECONDS)
+        await advance(clock, nbd.REQUEST_TIMEOUT_SECONDS + 1)
+        outlasted.set()
+        await advance(clock, nbd.OPEN_TIMEOUT_SECONDS)
         return await is_greeted(server)
 
     monkeypatch.setattr(nbd, "_is_greeted", is_greeted_late)
     with pytest.raises(VmUnavailableError, match="did not open the disk in 150 s"):
         trio.run(serve_through, "exec sleep 600", tmp_path, monkeypatch, clock=clock)
+    assert outlasted.is_set()

@@ -27,7 +27,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.storage import qcow2, qemu_img
 from tests.vm.disk_files import qcow2_disk
-from tests.vm.lockstep import advance_after_work
+from tests.vm.lockstep import advance_after_work, hide_ticks
 
 
 @pytest.fixture
@@ -87,8 +87,9 @@ async def test_one_that_hangs_ends_at_its_deadline(program: Path, no_leaks: None
 
 
 async def test_one_that_keeps_writing_outlasts_its_deadline(
-    program: Path, mock_clock: MockClock
+    program: Path, mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    hide_ticks(monkeypatch)
     written, enough = program.with_name("written"), program.with_name("enough")
     _script(program, f"until [ -e {enough} ]; do echo >>{written}; sleep 0.01; done; echo done")
     written.touch()

@@ -18,6 +18,7 @@ from novacron.orchestration.sites.recovery.inspection import Inspector, TrialSte
 from novacron.orchestration.sites.recovery.installation import Unpacker
 from novacron.orchestration.sites.recovery.steps import NodeSteps
 from novacron.orchestration.vms.autostart import is_guest_ready
+from novacron.pacing import stalls
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.vm.errors import VmError
@@ -128,7 +129,7 @@ class TrialBoots:
             await disk_setup.finish_start(hypervisor, guest, vm)
         except VmError as exc:
             return str(exc)
-        with trio.move_on_after(timeout_seconds):
+        with stalls.move_on_after(timeout_seconds):
             while not guest.ended.is_set():
                 if await is_guest_ready(vm, guest, power):
                     return ""

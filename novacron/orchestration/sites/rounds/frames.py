@@ -18,6 +18,7 @@ from pydantic import Field, ValidationError
 
 from novacron.errors import NovaCronError
 from novacron.files.stored import Stored
+from novacron.pacing import stalls
 from novacron.pacing.rates import Bucket
 from novacron.record import Record
 from novacron.units import KIB, MIB
@@ -140,14 +141,14 @@ class Channel:
         self._stream = stream
         self._limit = limit
         self._sending = trio.StrictFIFOLock()
-        self._waits: set[trio.CancelScope] = set()
+        self._waits: set[stalls.Timeout] = set()
         self.wire_bytes = 0
         """In both directions."""
 
     @contextlib.contextmanager
     def awaiting_peer(self) -> Iterator[None]:
         """Raise RoundInterruptedError if nothing but pings passes for too long during the block."""
-        with trio.move_on_after(STALL_SECONDS) as scope:
+        with stalls.move_on_after(STALL_SECONDS) as scope:
             self._waits.add(scope)
             try:
                 yield
@@ -163,7 +164,7 @@ class Channel:
     def _note_progress(self, kind: int) -> None:
         if kind != Kind.PING:
             for scope in self._waits:
-                scope.deadline = trio.current_time() + STALL_SECONDS
+                scope.restart(STALL_SECONDS)
 
     async def send(self, kind: Kind, payload: bytes = b"") -> None:
         with self.awaiting_peer():
@@ -197,7 +198,7 @@ class Channel:
     async def _receive(self, count: int, kind: int) -> bytes:
         found = bytearray()
         while len(found) < count:
-            with _link_errors(), trio.fail_after(SILENCE_SECONDS):
+            with _link_errors(), stalls.fail_after(SILENCE_SECONDS):
                 found += await receive_exactly(self._stream, min(count - len(found), 16 * KIB))
             self._note_progress(kind)
         self.wire_bytes += count

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.system.unix_sockets import connect
 from novacron.units import GIB, MIB
@@ -89,7 +90,10 @@ async def drop_backing_file(guest: RunningVm, plan: Plan, progress: Progress | N
         with disk_ranges.translate_nbd_errors(f"merge overlays of {guest.name}"):
             await _copy_up(guest, plan, progress)
     except BaseException:
-        with trio.move_on_after(CANCEL_TIMEOUT_SECONDS, shield=True), contextlib.suppress(VmError):
+        with (
+            stalls.move_on_after(CANCEL_TIMEOUT_SECONDS, shield=True),
+            contextlib.suppress(VmError),
+        ):
             await _stop_exports(guest)
         raise
     await _stop_exports(guest)

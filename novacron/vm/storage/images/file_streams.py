@@ -16,6 +16,7 @@ from typing import BinaryIO, Protocol
 import trio
 
 from novacron.dwcp import disk_data
+from novacron.pacing import stalls
 from novacron.units import MIB
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.images import extents
@@ -160,7 +161,7 @@ class PeerFile(FileSource):
         self._progress = progress
 
     async def _receive_some(self, max_bytes: int) -> bytes | bytearray:
-        with self._reporting_interruption(), trio.fail_after(STALL_SECONDS):
+        with self._reporting_interruption(), stalls.fail_after(STALL_SECONDS):
             return await self._stream.receive_some(max_bytes)
 
     async def aclose(self) -> None:

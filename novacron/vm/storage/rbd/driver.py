@@ -14,6 +14,7 @@ from typing import Any, BinaryIO, Final, cast
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import block_nodes, qcow2, qemu_img
@@ -288,7 +289,7 @@ class RbdDriver(PoolDriver):
         total = 0
         for name in names:
             # `vm show` must work while Ceph does not.
-            with contextlib.suppress(VmError), trio.move_on_after(USAGE_TIMEOUT_SECONDS):
+            with contextlib.suppress(VmError), stalls.move_on_after(USAGE_TIMEOUT_SECONDS):
                 total += (await self.info(name)).used_bytes
         return total
 

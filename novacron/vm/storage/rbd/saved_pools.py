@@ -19,6 +19,7 @@ from novacron.durable import make_directory, write_durably
 from novacron.errors import NovaCronError
 from novacron.files.stored import Stored
 from novacron.log.redaction import register_secret
+from novacron.pacing import stalls
 from novacron.vm.storage.files import remove_directory_tree
 from novacron.vm.storage.pool import DIRECTORY_MODE
 from novacron.vm.storage.pools import Pools
@@ -52,7 +53,7 @@ async def initialize_pool(name: str, settings: CephSettings) -> CephSettings:
     with tempfile.TemporaryDirectory(prefix="novacron-") as directory:
         server = RbdServer(name, Path(directory), settings, "new")
         try:
-            with trio.move_on_after(FIRST_CONTACT_SECONDS):
+            with stalls.move_on_after(FIRST_CONTACT_SECONDS):
                 return settings.model_copy(update={"id": await server.initialize()})
         finally:
             await server.close()

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.vm.errors import VmError
 from novacron.vm.storage import qemu_img
 from novacron.vm.storage.pool import Capabilities, Pool
@@ -88,7 +89,7 @@ class RbdServer:
 
     async def probe(self) -> None:
         error = unreachable_error(self.pool.name)
-        with trio.move_on_after(PROBE_TIMEOUT_SECONDS) as waiting:
+        with stalls.move_on_after(PROBE_TIMEOUT_SECONDS) as waiting:
             try:
                 if await self._identity() == self.pool.id:
                     await self.call("keys", "format/")
@@ -111,7 +112,7 @@ class RbdServer:
 
     async def call_briefly(self, method: str, *arguments: Any) -> Any:
         """Make a call on behalf of a loop that serves other pools too."""
-        with trio.move_on_after(PROBE_TIMEOUT_SECONDS):
+        with stalls.move_on_after(PROBE_TIMEOUT_SECONDS):
             return await self.call(method, *arguments)
         raise unreachable_error(self.pool.name)
 
