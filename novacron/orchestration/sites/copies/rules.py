@@ -11,7 +11,6 @@ from novacron.orchestration.sites.copies.records import (
     Copy,
     Primary,
     StorageUse,
-    live_copies,
 )
 from novacron.orchestration.sites.pairing.records import Grants, Pairing
 from novacron.parsing.project_names import project_of
@@ -150,10 +149,7 @@ def check_uncontested(
     generation: int = 0,
 ) -> None:
     """Refuse a VM of which another partner has a copy here: knowing its id gives no rights."""
-    if primary is not None and primary.pairing in ("", pairing.id):
-        return
-    same = [copy for copy in live_copies(copies) if copy.vm_id == vm_id]
-    if not succession.may_send(pairing, generation, same):
+    if succession.contesting(pairing, vm_id, primary, copies, generation):
         raise VmConflictError(
             f"the receiving site does not accept VM {vm_id[:8]} from this site",
             why="it holds a copy with the same id from a third site, which has not reported giving the VM to this one",
@@ -184,17 +180,6 @@ def check_generation(generation: int, primary: Primary | None, now: float) -> No
             why="it lies more than ten years in the future",
             remedy="check the clocks of both sites",
         )
-
-
-def unlocked_for(copy: Copy, sender: Sender, primary: Primary | None) -> Copy:
-    """Unlock the copy that brought a VM here, if that has since gone home by way of a third site.
-
-    The sender's word is not enough: the third site must have reported giving the VM away.
-    """
-    if primary is None or primary.pairing in ("", copy.pairing) or not primary.is_passed_on:
-        return copy
-    is_home = copy.generation < primary.generation <= sender.generation
-    return copy.model_copy(update={"locked": ""}) if is_home else copy
 
 
 def check_sender(copy: Copy, sender: Sender, primary: Primary | None) -> None:
