@@ -4,7 +4,8 @@ A node that was stopped, swapped out or starved, or whose event loop was blocked
 deadlines passed and the responses unread. It would blame QEMU for its own silence. So a timeout that
 judges another process runs on a clock that stands still while the event loop is late.
 
-Leases and the fence must never use this clock: the other nodes' time goes on.
+Leases and the fence must never use this clock: the other nodes' time goes on. Note also that
+``trio.current_effective_deadline`` does not see these timeouts.
 """
 
 from __future__ import annotations

@@ -17,7 +17,10 @@ from novacron.cluster.state.errors import (
 )
 from novacron.cluster.state.etcd.connection import JsonObject
 from novacron.cluster.state.etcd.member import Member
+from novacron.pacing import stalls
 
+READ_SECONDS: Final = 10.0
+"""The read has a connection of its own, which may be dead while the watch's is alive."""
 _FUTURE: Final = "future revision"
 
 
@@ -103,7 +106,9 @@ class DeletionCheck:
 
     async def _read(self, request: JsonObject) -> JsonObject:
         try:
-            return await self._member.ask("kv/range", {**request, "serializable": True})
+            with stalls.move_on_after(READ_SECONDS):
+                return await self._member.ask("kv/range", {**request, "serializable": True})
         except StateUnknownError as exc:
             # A read changes nothing, so the watch can resume on any member.
             raise StateUnavailableError(self._member.name, why=exc.why) from exc
+        raise StateUnavailableError(self._member.name, why=f"no response in {READ_SECONDS:g} s")
