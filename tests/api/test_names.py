@@ -7,12 +7,9 @@ from __future__ import annotations
 
 from unittest.mock import PropertyMock, patch
 
-import pytest
-
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.vm_search import VmSearch
 from novacron.orchestration.replication.component import VmReplication
 from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
@@ -36,11 +33,7 @@ async def status(node: Node, method: str, path: str, body: object = None) -> int
         return (await client.request(method, path, json=body)).status_code
 
 
-@pytest.mark.parametrize("is_large", [False, True])
-async def test_a_name_on_another_node_wins_over_a_local_id(
-    pair: Pair, is_large: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Neighbours, "are_many", is_large)
+async def test_a_name_on_another_node_wins_over_a_local_id(pair: Pair) -> None:
     payroll, named, name = await rivals(pair)
     for node in (pair.a, pair.b):
         for reference in (name, name.upper(), f"default_{name}", f"{name}@b"):

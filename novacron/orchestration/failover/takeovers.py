@@ -19,7 +19,7 @@ from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.nodes.neighbours import SHORT_TIMEOUT_SECONDS, Neighbour
+from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
 from novacron.orchestration.nodes.wiring import NodeServices
@@ -184,9 +184,13 @@ class Takeovers:
         return image, [self._inventory.image_to_record(image)]
 
     def recorded_specs(self, ids: Collection[str]) -> Mapping[str, bytes]:
-        """Return the catalog's specs in a large cluster, where not every node may read every spec."""
+        """Return the catalog's specs, so that not every node reads every spec from the voters.
+
+        It omits the VMs with a replica here: if an outdated record named another holder, or said
+        that the VM is stopped, the only node that can run it would not try.
+        """
         found, records = {}, self._catalog.view()
-        for id in ids if self._neighbours.are_many else ():
+        for id in set(ids) - {one.machine.id for one in self.replica_store.rounds()}:
             if record := records.get(id):
                 with contextlib.suppress(VmUnavailableError):
                     found[id] = Description(machine=record.vm(), holder=record.holder).encode()
@@ -200,10 +204,8 @@ class Takeovers:
         All nodes place the VMs in the same order, and so agree as far as their reports do. A rank
         only says when to try: :meth:`check_vms` decides.
         """
-        if not self._neighbours.are_many:
-            await self._neighbours.query_all(SHORT_TIMEOUT_SECONDS)
+        neighbours = await self._neighbours.survivors(lost)
         own = await self._own.status()
-        neighbours = [one for one in self._neighbours.cached() if one.node.id not in lost]
         # They keep their place in the order, so that a node that is late makes the same plan.
         arriving = {vm.id: (vm, own.id) for vm in self._awaiting_start()}
         arriving |= self._arriving_elsewhere(neighbours, owners)

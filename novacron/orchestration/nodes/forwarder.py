@@ -120,7 +120,7 @@ class Forwarder:
             await self._names.check_unambiguous(as_name(vm))
             if self._vms.has(vm) or not self._peers.all_nodes():
                 return None
-            holder = self._names.recorded_holder(vm) if self._neighbours.are_many else ""
+            holder = self._names.recorded_holder(vm)
             if holder and (neighbour := await self._neighbours.confirm_owner(vm, holder)):
                 return neighbour.node
             neighbour = await self._neighbours.find_owner(vm, self._names.still_has_name)
@@ -151,10 +151,12 @@ class Forwarder:
         *,
         extra_seconds: float = 0.0,
         facts: JsonObject | None = None,
+        only_reads: bool = False,
     ) -> JsonObject:
         """Forward an API *operation* to *node*, adding *extra_seconds* to the timeout.
 
-        *facts* gets the full name and the id of what a change has meant there.
+        *facts* gets the full name and the id of what a change has meant there. Unless the call
+        *only_reads*, the next placement asks that node instead of trusting its last report.
 
         Raises the operation's error, or PeerUnansweredError (it may have been carried out).
         """
@@ -170,6 +172,8 @@ class Forwarder:
                 TIMEOUT_SECONDS + extra_seconds,
                 facts,
             )
+        if not only_reads:
+            self._neighbours.note_call(node.id)
         for task in (response.get("task"), *(response.get("tasks") or ())):
             if isinstance(task, dict) and "id" in task:
                 self._cache_task_owner(task, node)
@@ -212,7 +216,7 @@ class Forwarder:
             return MissingNode(node, "unreachable", why)
         with trio.move_on_after(timeout_seconds):
             try:
-                return await self.forward(node, operation, request, principal)
+                return await self.forward(node, operation, request, principal, only_reads=True)
             except NovaCronError as exc:
                 return missing_from_error(node, exc)
         return missing_from_timeout(node, timeout_seconds)

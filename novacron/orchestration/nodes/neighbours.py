@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final, Literal
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.network.members import MAX_SMALL_CLUSTER
 from novacron.observe import Gauge
 from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.nodes.calls import HOST_READ, ROOM, Hearsay, HostQuery, HostReport, Room
@@ -41,6 +40,8 @@ POLL_INTERVAL_SECONDS: Final = 15.0
 """Background polling keeps a last known state for a node that fails."""
 START_SECONDS: Final = 60.0
 """For this long after its start, the node may not know the VMs of all peers."""
+MAX_SAMPLE: Final = 6
+"""Nodes to ask where any few will do, or where a response only improves a guess."""
 NOT_QUERIED: Final = "not queried yet"
 LEGACY_RELEASE: Final = "0.1.0"
 """The version of every release without host reports; some later ones state it too."""
@@ -118,6 +119,8 @@ class Neighbours:
         self._reports: dict[str, _Report] = {}
         self._versions: dict[str, tuple[str, VmList]] = {}
         """Each node's last response to :meth:`query_all`, which gossip does not replace."""
+        self._called: set[str] = set()
+        """The nodes that have served a call of this one since they were last asked for changes."""
         self._started_at = time.monotonic()
         HOST_READ.serve(peers, self._serve_host_query)
 
@@ -206,27 +209,44 @@ class Neighbours:
         one = self._known.get(id)
         return one.number if one is not None and one.state == "answers" else None
 
-    @property
-    def are_many(self) -> bool:
-        """Whether a command should ask only the nodes that the reports point to."""
-        return len(self._peers.all_nodes()) >= MAX_SMALL_CLUSTER
+    def note_call(self, id: str) -> None:
+        """Have the next query for changes include a node: its report may lack a call's effect."""
+        self._called.add(id)
+
+    def _in_doubt(self) -> set[str]:
+        """Return the ids of the nodes for which no gossiped report can stand in."""
+        seen = self._peers.round_trips()
+        return {
+            one.node.id
+            for one in self.cached()
+            if _is_in_doubt(one, one.node.id in seen, one.node.id in self._reports)
+        }
 
     async def query_changes(self, only: Collection[str] | None = None) -> Sequence[Neighbour]:
         """Query the other nodes for changed VMs only; figures such as uptime may be stale.
 
-        With *only*, a large cluster asks just the nodes with those ids, and those that are
-        connected but have not reported. The others are returned as they last reported.
+        With *only*, ask just the nodes with those ids, and those whose reports are in doubt or
+        may lack the effect of a call. The others are returned as they last reported.
         """
-        asked = cached = self.cached()
-        if only is not None and self.are_many:
-            seen = self._peers.round_trips() if any(one.state == "silent" for one in cached) else ()
-            ids = {*only, *(one.node.id for one in cached if _is_in_doubt(one, seen))}
-            if not (asked := [one for one in cached if one.node.id in ids]):
-                return cached
+        called, self._called = self._called, set()
+        if only is None:
+            only = [node.id for node in self._peers.all_nodes()]
+        return await self._query_changes({*only, *called, *self._in_doubt()}, QUERY_TIMEOUT_SECONDS)
+
+    async def survivors(self, lost: Collection[str]) -> Sequence[Neighbour]:
+        """Return the nodes that are not *lost*, after briefly asking a few that are in doubt."""
+        asked = sample(self._in_doubt().difference(lost))
+        found = await self._query_changes(asked, SHORT_TIMEOUT_SECONDS)
+        return [one for one in found if one.node.id not in lost]
+
+    async def _query_changes(self, ids: Collection[str], seconds: float) -> Sequence[Neighbour]:
+        cached = self.cached()
+        if not (asked := [one for one in cached if one.node.id in ids]):
+            return cached
         questions = {
             one.node.id: HostQuery(number=one.number or None, changes_only=True) for one in asked
         }
-        await self._refresh_node_states(QUERY_TIMEOUT_SECONDS, questions)
+        await self._refresh_node_states(seconds, questions)
         return self.cached()
 
     async def query_projects(self, projects: Collection[str]) -> Sequence[Neighbour]:
@@ -312,8 +332,7 @@ class Neighbours:
 
     async def _query_indirectly(self, unheard: Sequence[str]) -> None:
         """Ask reachable peers about the nodes that have not responded since this one started."""
-        others = [id for id, one in self._known.items() if one.state == "answers"]
-        others = random.sample(others, min(len(others), MAX_SMALL_CLUSTER))
+        others = sample([id for id, one in self._known.items() if one.state == "answers"])
         question = HostQuery(about=tuple(unheard))
         responses = await self._query_nodes(dict.fromkeys(others, question), SHORT_TIMEOUT_SECONDS)
         reports = [answer for answer in responses.values() if isinstance(answer, HostReport)]
@@ -414,6 +433,8 @@ class Neighbours:
 
     async def confirm_owner(self, reference: str, holder: str) -> Neighbour | None:
         """Return the node with the id *holder* if it has one VM with exactly that name or id."""
+        if self.why_down(holder):
+            return None
         search = await self.search(reference, [holder])
         exact = [
             one
@@ -437,11 +458,6 @@ class Neighbours:
           VmInvalidError: The name is ambiguous.
           VmUnresponsiveError: The VM's node is unreachable, or this node has only just started.
         """
-        # A full id is unambiguous, so skip the search, unless reports come late, as among many.
-        for one in () if self.are_many else self.cached():
-            listed = one.vms.get(short_name(reference))
-            if one.state == "answers" and listed and is_within(reference, listed["name"]):
-                return one
         search = await self.search(reference)
         found, reference = search.found, as_name(reference)
         lowered = reference.lower()
@@ -529,9 +545,15 @@ def matches_vm(reference: str, id: str, name: str) -> bool:
     )
 
 
-def _is_in_doubt(one: Neighbour, connected: Collection[str]) -> bool:
+def sample(ids: Collection[str]) -> list[str]:
+    return random.sample([*ids], min(len(ids), MAX_SAMPLE))
+
+
+def _is_in_doubt(one: Neighbour, is_connected: bool, gossips: bool) -> bool:
     """Return whether a query may tell more of a node than its reports have."""
-    return one.state == "silent" and (one.node.id in connected or one.why == NOT_QUERIED)
+    if one.state == "silent" or (host := one.host) is None:
+        return is_connected or one.why == NOT_QUERIED
+    return not (is_connected and gossips and host.reserves_names and host.is_probed)
 
 
 def _parse_report(report: HostReport, vms: VmList, host: HostStatus | None = None) -> _Report:

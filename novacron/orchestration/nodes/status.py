@@ -53,7 +53,7 @@ class HostStatus(Record):
     cpu_features: Sequence[str] = ()
     """As the kernel names them."""
     accelerator: str = ""
-    """kvm or tcg; empty until a VM has been started there."""
+    """kvm or tcg; empty until the node has probed its QEMU."""
     network_bps: int = 0
     """Bits per second of the fastest link; 0 if unknown, as on most virtual hosts."""
     labels: Mapping[str, str] = {}
@@ -76,6 +76,11 @@ class HostStatus(Record):
     """The guest networks to which it can attach a NIC."""
     pci_free: Mapping[str, int] = {}
     """For each name in ``vm.pci_devices``, the usable devices that no VM has."""
+
+    @property
+    def is_probed(self) -> bool:
+        """Whether the host knows what its QEMU offers, which it finds out after its boot."""
+        return not self.has_qemu or self.accelerator == "tcg" or bool(self.kvm_features)
 
     def to_wire(self) -> JsonObject:
         return self._asdict() | {

@@ -15,7 +15,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
 from novacron.orchestration.host.relations import check_same_project
 from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
-from novacron.orchestration.nodes.neighbours import Neighbour
+from novacron.orchestration.nodes.neighbours import Neighbour, sample
 from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
@@ -63,7 +63,7 @@ log = logging.getLogger("novacron.orchestration")
 MAX_CANDIDATES: Final = 5
 """Hosts to try in turn, since their reported capacity may be slightly stale."""
 MAX_CONFIRMATIONS: Final = 4
-"""In a large cluster, hosts that are asked one by one before all are."""
+"""Hosts that are asked one by one before all are."""
 MAX_LOGGED_HOSTS: Final = 8
 ANY_ADDRESS: Final = "0.0.0.0"
 NICS_SPEC_VERSION: Final = 3
@@ -140,7 +140,7 @@ class Scheduler:
                 request.model_copy(update={"cpu_model": model}), caller
             )
         refusals: dict[str, NovaCronError] = {}
-        if self._neighbours.are_many and (chosen := await self._decide_by_reports(request)):
+        if chosen := await self._decide_by_reports(request):
             resolved, decision = chosen
             if started := await self._try_hosts(resolved, decision, 1, caller, principal, refusals):
                 return started
@@ -188,12 +188,16 @@ class Scheduler:
 
         Returns None if only a query of all nodes can decide, as before any refusal.
         """
+        await self._vms.check_name(request.name)
         related = [as_name(name) for name in (*request.near, *request.away_from, *request.after)]
         holders = {self._names.recorded_holder(name) for name in related}
         if "" in holders:
             return None
         # Its last report cannot show the VM that this node has just placed there.
         asked = {self._neighbours.own.id, self._last_choice, *holders}
+        attached = await self._vms.resolve_networks(request)
+        cached = self._neighbours.cached()
+        asked.update(sample([one.node.id for one in cached if _may_fit_by_now(one, attached)]))
         neighbours = await self._neighbours.query_changes(only=asked)
         lists = [self._own.vms(), *(one.vms for one in neighbours)] if related else ()
         if not all(any(vms.vms_named(name) for vms in lists) for name in related):
@@ -262,7 +266,7 @@ class Scheduler:
                     PROJECTS_SPEC_VERSION if SEPARATOR in request.name else 0,
                     CATALOG_SPEC_VERSION if is_catalog_name(request.image) else 0,
                 ),
-                networks=frozenset(one.network.lower() for one in request.nics) - {USER_NETWORK},
+                networks=_networks_of(request),
             ),
             near=frozenset(request.near),
             away=frozenset(request.away_from),
@@ -461,6 +465,20 @@ def _for_release(request: CreateVm, spec_version: int) -> CreateVm:
     request = request.model_copy(update={"vmgenid": None})
     request.model_fields_set.discard("vmgenid")
     return request
+
+
+def _networks_of(request: CreateVm) -> frozenset[str]:
+    return frozenset(one.network.lower() for one in request.nics) - {USER_NETWORK}
+
+
+def _may_fit_by_now(one: Neighbour, request: CreateVm) -> bool:
+    """Return whether a report excludes its host for a reason whose end is gossiped late."""
+    if one.state != "answers" or (host := one.host) is None:
+        return False
+    if host.cordoned:
+        return host.until is not None
+    has_room = any(pool.name == request.pool and pool.free_bytes > 0 for pool in host.pools)
+    return not (has_room and _networks_of(request).issubset(host.networks))
 
 
 def _standing_of(id: str, neighbours: Sequence[Neighbour]) -> object:
