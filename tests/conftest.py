@@ -18,7 +18,7 @@ from trio.testing import MockClock
 
 from novacron.data_directory import DataDirectory
 from novacron.log import redaction
-from novacron.pacing import timeouts
+from novacron.pacing import cluster_size, timeouts
 from novacron.security.access.policy import RULES, Rule
 from tests.ceph import Ceph, ceph_cluster
 from tests.leaks import leak_check
@@ -29,7 +29,7 @@ collect_ignore = ["host"]
 
 # A test reads only the environment it sets itself. Done at import, because a test's own
 # subprocesses and session fixtures inherit what is here.
-for _name in os.environ.keys() - {timeouts.VARIABLE}:
+for _name in os.environ.keys() - {cluster_size.VARIABLE, timeouts.VARIABLE}:
     if _name.startswith("NOVACRON_") or _name in {
         "NOTIFY_SOCKET",
         "WATCHDOG_USEC",

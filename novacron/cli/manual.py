@@ -75,6 +75,7 @@ GENERAL_SECTIONS: dict[str, Any] = {
         "NOVACRON_CONFIG": "the configuration file, unless --config is given",
         "NOVACRON_CONTEXT": "the context, unless --context is given",
         "NOVACRON_DATA_DIR": "the node's data directory (system.data_dir)",
+        "NOVACRON_LARGE_CLUSTER": "1 makes a node work as in a large cluster, for tests",
         "NOVACRON_PROJECT": "the project, unless --project is given",
         "NOVACRON_TIMEOUT_FACTOR": "from 1 to 100; stretches timeouts on a slow host",
     },

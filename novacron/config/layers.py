@@ -17,7 +17,7 @@ from novacron.config.documents import Node, to_python
 from novacron.config.errors import ConfigProblem, closest_match
 from novacron.config.profiles import PROFILES
 from novacron.config.provenance import OTHER_VARIABLES, Entry, Override, Path, Source
-from novacron.pacing import timeouts
+from novacron.pacing import cluster_size, timeouts
 
 Layer = dict[Path, Entry]
 
@@ -58,7 +58,10 @@ class Layers:
         """Add the ``NOVACRON_…`` variables as a layer; unknown ones (Kubernetes sets some) warn."""
         self.stack.append({})
         if warn and timeouts.parse_factor(environ.get(timeouts.VARIABLE, "")) is None:
-            self._ignored.append(_invalid_timeout_factor_warning())
+            expected = f"a number from 1 to {timeouts.MAX_FACTOR:g}"
+            self._ignored.append(_invalid_variable_warning(timeouts.VARIABLE, expected))
+        if warn and environ.get(cluster_size.VARIABLE, "").strip() not in cluster_size.VALUES:
+            self._ignored.append(_invalid_variable_warning(cluster_size.VARIABLE, "0 or 1"))
         names = {name for name in environ if name.startswith(keys.PREFIX)} - OTHER_VARIABLES
         # Short names first, so that long names can be checked against them.
         for name in sorted(names, key=lambda name: (name not in keys.SHORT_VARIABLES, name)):
@@ -218,13 +221,9 @@ def unknown_key(path: Path, source: Source) -> ConfigProblem:
     return ConfigProblem(name, source, "unknown key", nearest=guess)
 
 
-def _invalid_timeout_factor_warning() -> ConfigProblem:
-    return ConfigProblem(
-        "",
-        Source("environment", timeouts.VARIABLE),
-        "the value is invalid and is ignored",
-        f"a number from 1 to {timeouts.MAX_FACTOR:g}",
-    )
+def _invalid_variable_warning(name: str, expected: str) -> ConfigProblem:
+    source = Source("environment", name)
+    return ConfigProblem("", source, "the value is invalid and is ignored", expected)
 
 
 def _unknown_env_var_warning(name: str, source: Source) -> ConfigProblem:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from novacron.pacing import timeouts
+from novacron.pacing import cluster_size, timeouts
 from novacron.record import Record
 
 OTHER_VARIABLES = frozenset(
-    {"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT", "NOVACRON_PROJECT", timeouts.VARIABLE}
+    {"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT", "NOVACRON_PROJECT"}
+    | {cluster_size.VARIABLE, timeouts.VARIABLE}
 )
 """Valid variables that set no key. systemd passes NOVACRON_ARGS from its environment file."""
 

@@ -40,6 +40,7 @@ from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import SeedDialer
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsIncoming, open_tls_listener
+from novacron.pacing import cluster_size
 from novacron.parsing.address import is_wildcard, split_address
 from novacron.protocol.codes import (
     FEATURE_LZ4,
@@ -172,7 +173,8 @@ class Network(ObservableComponent, Component):
 
     def is_large(self) -> bool:
         """Return whether the cluster has so many nodes that not all should hear of everything."""
-        return self._members is not None and self._members.count() >= MAX_SMALL_CLUSTER
+        others = 0 if self._members is None else self._members.count()
+        return cluster_size.nodes(others + 1) > MAX_SMALL_CLUSTER
 
     async def wait_for_member(self) -> None:
         while not self.has_members:
@@ -413,6 +415,7 @@ class Network(ObservableComponent, Component):
             "address": self.address,
             "listener": loop.statistics() if loop is not None else None,
             "sessions": len(self._registry),
+            "large_cluster": self.is_large(),
             **self.describe_peers(),
         }
 
