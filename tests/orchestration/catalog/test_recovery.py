@@ -208,6 +208,8 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         await b.is_indexed(db, lambda record: record.holder and record.spec["snapshots"])
         described = {db.id: a.parts.hosted.encode_spec(db.id)}
         await a.stop()
+        assert db.id in b.parts.fencing.catalog.view()
+        assert not b.parts.takeovers.recorded_specs([db.id]), "a holder reads the published spec"
         assert await b.parts.takeovers.rank_vms(described, ["a"], {}) == {db.id: STOPPED_REPLICA}
 
         record = b.catalog.view()[db.id]
