@@ -17,7 +17,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from novacron.pacing import timeouts
+from novacron.pacing import cluster_size, timeouts
 from tests.waiting import DEADLINE, wait_until  # noqa: F401  (for tests/compat)
 
 FREE_PORTS = tuple(
@@ -68,8 +68,9 @@ class NodeProcess:
         inherited = dict(os.environ)
         if repository == REPOSITORY:  # Thousands of nodes share one disk.
             inherited["NOVACRON_RESOURCES__DISK_RESERVE_BYTES"] = "0"
-        else:  # An earlier release warns about the variable, which it does not know.
+        else:  # An earlier release warns about the variables, which it does not know.
             inherited.pop(timeouts.VARIABLE, None)
+            inherited.pop(cluster_size.VARIABLE, None)
         self.process = subprocess.Popen(
             [*command, *arguments],
             stdin=subprocess.DEVNULL,

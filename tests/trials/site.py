@@ -20,11 +20,11 @@ from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine
 from novacron.cluster.state.etcd.member import Member
 from novacron.data_directory import DataDirectory
-from novacron.pacing import timeouts
+from novacron.pacing import cluster_size, timeouts
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 from novacron.vm.storage.qcow2 import is_in_use
 from novacron.vm.storage.volumes import directory_of
-from tests.integration.commands import run_here
+from tests.integration.commands import Done, run_here
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import ANY_HOST, NodeProcess
 from tests.trials.counters import Counters, build_image
@@ -61,8 +61,16 @@ class Host(Machine):
 
     def run(self, *arguments: str, fails: int = 0) -> str:
         if self.release is not None:
-            # An earlier release warns about the variable, which it does not know.
-            there = ["env", "-u", timeouts.VARIABLE, "-C", str(self.release)]
+            # An earlier release warns about the variables, which it does not know.
+            there = [
+                "env",
+                "-u",
+                timeouts.VARIABLE,
+                "-u",
+                cluster_size.VARIABLE,
+                "-C",
+                str(self.release),
+            ]
             return self.namespace.run([*there, *self.command(*arguments)])
         with self.namespace.entered():
             return super().run(*arguments, fails=fails)
@@ -74,9 +82,12 @@ class Host(Machine):
     def vms(self) -> dict[str, Any]:
         return {vm["name"]: vm for vm in self.ask("vms")["vms"]}
 
-    def succeeds(self, *arguments: str) -> bool:
+    def attempt(self, *arguments: str) -> Done:
         with self.namespace.entered():
-            done = run_here(*self._words(*arguments))
+            return run_here(*self._words(*arguments))
+
+    def succeeds(self, *arguments: str) -> bool:
+        done = self.attempt(*arguments)
         print(done.err, end="", flush=True)
         return done.status == 0
 

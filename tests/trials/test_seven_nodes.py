@@ -1,4 +1,4 @@
-"""A guest survives its host in the smallest cluster that places by gossip and batches its records."""
+"""A guest survives its host in the smallest cluster that batches its records by itself."""
 
 from __future__ import annotations
 

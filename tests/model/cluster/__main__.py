@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import secrets
 import signal
 import statistics
@@ -12,7 +13,9 @@ import traceback
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
+from unittest.mock import patch
 
+from novacron.pacing import cluster_size
 from tests.model.cluster.bad_days import WEIGHTS, BadDays
 from tests.model.cluster.machine import FaultMachine
 from tests.model.cluster.plants import PLANTS
@@ -22,19 +25,29 @@ from tests.model.examples import run_example
 from tests.trials.site import Site, open_site
 
 SEEDS_PER_JOB = 1000
+SIZES = ("large", "small")
 
 
 def run(
-    first_seed: int, faults: int, only: Collection[str] = (), plant: str = "", *, whole: bool = True
+    first_seed: int,
+    faults: int,
+    only: Collection[str] = (),
+    plant: str = "",
+    *,
+    size: str,
+    whole: bool = True,
 ) -> None:
     """Without *whole*, the cluster has only the VMs in the shared pool, and the steps of steps.py."""
-    print(f"seed {first_seed}", flush=True)
-    kind = WholeSite if whole else Site
-    with open_site(HOSTS, kind, **{"orchestration.fill_to": "0"}) as site:
+    print(f"seed {first_seed}, on the path of a {size} cluster", flush=True)
+    kind, is_large = WholeSite if whole else Site, size == "large"
+    with (
+        patch.dict(os.environ, {cluster_size.VARIABLE: str(int(is_large))}),
+        open_site(HOSTS, kind, **{"orchestration.fill_to": "0"}) as site,
+    ):
         for host in site.hosts if plant else ():
             host.plant = plant
         steps = (BadDays if whole else Steps)(site, only)
-        steps.populate()
+        steps.populate(is_large=is_large)
         for seed in count(first_seed):
             run_example(FaultMachine, steps, seed, faults)
             if steps.done >= faults:
@@ -46,30 +59,39 @@ def run(
         print(f"fail-over: median {median:.1f} s, longest {max(seconds):.1f} s, n={len(seconds)}")
 
 
+def share_faults(faults: int, jobs: int, size: str | None) -> list[tuple[str, int]]:
+    """Return each cluster's size and number of faults. Without *size*, each size gets half."""
+    sizes = [size] * jobs if size else SIZES * (jobs if jobs % 2 else jobs // 2)
+    return [(one, len(range(at, faults, len(sizes)))) for at, one in enumerate(sizes[:faults])]
+
+
 def run_jobs(args: argparse.Namespace) -> int:
     """Share the faults among independent clusters, each in a process and with a seed of its own."""
+    shares = share_faults(args.faults, args.jobs, args.size)
 
     def run_job(job: int) -> int:
-        seed, faults = args.seed + job * SEEDS_PER_JOB, len(range(job, args.faults, args.jobs))
+        seed, (size, faults) = args.seed + job * SEEDS_PER_JOB, shares[job]
         options = [f"--seed={seed}", f"--faults={faults}", *(f"--only={one}" for one in args.only)]
         options += [f"--plant={args.plant}"] if args.plant else []
-        command = [sys.executable, "-m", "tests.model.cluster", *options]
+        command = [sys.executable, "-m", "tests.model.cluster", f"--size={size}", *options]
         with subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
         ) as process:
             processes.append(process)
             for line in process.stdout:
-                print(f"[{seed}] {line}", end="", flush=True)
+                print(f"[{seed} {size}] {line}", end="", flush=True)
         return process.returncode
 
     processes: list[subprocess.Popen[str]] = []
     with ThreadPoolExecutor(args.jobs) as pool:
         try:
-            failed = sum(map(bool, pool.map(run_job, range(args.jobs))))
+            failed = sum(map(bool, pool.map(run_job, range(len(shares)))))
         finally:
             for process in processes:
                 process.terminate()
-    print(f"FAILED in {failed} of {args.jobs} jobs" if failed else f"{args.faults} faults passed")
+    large = sum(faults for size, faults in shares if size == "large")
+    passed = f"{args.faults} faults passed, {large} of them on the path of a large cluster"
+    print(f"FAILED in {failed} of {len(shares)} clusters" if failed else passed)
     return int(failed > 0)
 
 
@@ -77,17 +99,19 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.model.cluster", description=__doc__)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="default: new")
     parser.add_argument("--faults", type=int, default=200)
-    parser.add_argument("--jobs", type=int, default=1, help="clusters that share the faults")
+    parser.add_argument("--jobs", type=int, default=1, help="clusters that run at once")
+    parser.add_argument("--size", choices=SIZES, help="how nodes work; default: half of each")
     parser.add_argument("--only", choices=WEIGHTS, action="append", default=[], help="these steps")
     parser.add_argument("--plant", choices=PLANTS, help="put this fault into the nodes")
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    if args.jobs > 1:
+    if args.jobs > 1 or not args.size:
         return run_jobs(args)
     try:
-        run(args.seed, args.faults, args.only, args.plant or "")
+        run(args.seed, args.faults, args.only, args.plant or "", size=args.size)
     except Exception:
-        print(traceback.format_exc(limit=-6), f"FAILED; repeat with --seed {args.seed}")
+        options = f"--seed {args.seed} --size {args.size}"
+        print(traceback.format_exc(limit=-6), f"FAILED; repeat with {options}")
         return 1
     return 0
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import time
 from collections import Counter
@@ -12,6 +11,7 @@ from random import Random
 
 import trio
 
+from novacron.api.rest.router import ATTENTION_SECONDS
 from tests.trials import faults
 from tests.trials.site import Host, Site, boot
 
@@ -35,6 +35,12 @@ WEIGHTS = {
 }
 
 
+def _leader(host: Host) -> str | None:
+    """The leader that ``cluster status`` shows on *host*, if that has a quorum."""
+    status = host.ask("cluster")
+    return None if status["mode"] == "gossip" else status["leader"]
+
+
 class Steps:
     weights = WEIGHTS
     protected: tuple[str, ...] = PROTECTED
@@ -42,14 +48,20 @@ class Steps:
     def __init__(self, site: Site, only: Collection[str] = ()) -> None:
         self.site = site
         self.done = 0
+        self._is_large = False
         self.tally: Counter[str] = Counter()
         self.failover_seconds: list[float] = []
         """From the victim's last heartbeat to the guest's first write on another host."""
         self._weights = {step: n for step, n in self.weights.items() if step in only or not only}
 
-    def populate(self) -> None:
-        site = self.site
+    def populate(self, *, is_large: bool) -> None:
+        site, self._is_large = self.site, is_large
+        for host in site.hosts:
+            # Other trials spare a starved node the restart of its components. No operator does.
+            del host.settings["boot.health.failures"], host.settings["api.request_timeout"]
         site.form()
+        for host in site.hosts:
+            assert host.json("components", "network")["figures"]["large_cluster"] is is_large
         first = site.hosts[0]
         first.run("image", "import", str(site.image), "--kind", "disk", "--pool", "team")
         site.until_voting(VOTERS)
@@ -122,8 +134,13 @@ class Steps:
         delay, seconds = random.uniform(0, 0.8), random.uniform(0, TAKEOVER_SECONDS[1])
         how = f"for {seconds:.1f} s, {delay:.2f} s into vm {' '.join(command)}"
         self._announce(fault.__name__, victims, how, kind="interrupted task")
-        # It is refused while the VM is being backed up.
-        self.site.until(lambda: owner.succeeds("vm", *command, "--no-wait"), "its task", every=1.0)
+
+        def is_queued() -> bool:
+            done = owner.attempt("vm", *command, "--no-wait")
+            assert done.status == 0 or "wait for the backup" in done.err, done.err
+            return done.status == 0
+
+        self.site.until(is_queued, "the end of the backup", every=1.0)
         time.sleep(delay)
         with fault(self.site, victims):
             self._watch_guests(seconds)
@@ -159,26 +176,46 @@ class Steps:
             victim.power_off()
             victim.wipe()
             site.until_counting(site.without([victim]), self.protected)
+            if removed or stranded:
+                self._wait_until_missed(victim)
             if removed:
-                site.until(lambda: voter.succeeds("node", "remove", victim.name), "its removal", 2)
+                voter.run("node", "remove", victim.name)
             if stranded:
                 target = random.choice(site.without([victim]))
                 recover = ["vm", "recover", UNPROTECTED, "--on", target.name]
                 recover += [] if removed else ["--node-is-off"]
-                site.until(lambda: voter.succeeds(*recover), "vm recover", 2)
+                voter.run(*recover)
         token = victim.data.with_suffix(".token")
         token.write_text(voter.run("cluster", "add", victim.name))
+        victim.settings.pop("network.seeds", None)  # It was lost with the host's configuration.
         victim.run("cluster", "join", "--token-file", str(token))
-        victim.settings["network.seeds"] = json.dumps([voter.peer])
         victim.back_up()
         boot([victim])
+
+    def _wait_until_missed(self, dead: Host) -> None:
+        """The first step of docs/runbook/dead-node.md, after which its commands must succeed."""
+
+        def misses(host: Host) -> bool:
+            rows = host.ask("cluster/nodes")["nodes"]
+            is_seen = any(row["seen_by"] for row in rows if row["name"] == dead.name)
+            return not is_seen and _leader(host) not in (None, dead.name)
+
+        others = self.site.without([dead])
+        self.site.until(lambda: all(map(misses, others)), f"a quorum without {dead.name}", 1.0)
 
     def _recover_if_forgotten(self, fault: Fault, victims: list[Host]) -> None:
         """A VM without fail-over that came to its host after the backup waits for ``vm recover``."""
         host = self.site.places()[UNPROTECTED]
+
+        def is_listed_as_missing() -> bool:
+            listed = [
+                vm for vm in host.ask("cluster/vms")["elsewhere"] if vm["name"] == UNPROTECTED
+            ]
+            return any("has no record" in (vm.get("why") or "") for vm in listed)
+
         if fault is faults.restored and host in victims and UNPROTECTED not in host.vms():
-            recover = ("vm", "recover", UNPROTECTED, "--on", host.name)
-            self.site.until(lambda: host.succeeds(*recover), "vm recover", 2)
+            self.site.until(lambda: _leader(host) and is_listed_as_missing(), "its listing", 1.0)
+            host.run("vm", "recover", UNPROTECTED, "--on", host.name)
 
     # --- Choices and checks ------------------------------------------------------------------------
 
@@ -204,6 +241,9 @@ class Steps:
         names = ", ".join(sorted(host.name for host in victims))
         load = os.getloadavg()[0]
         print(f"{self.done + 1}: {fault} of {names} {how} ({places}; load {load:.1f})", flush=True)
+        if self._is_large and self.done % 2:
+            # The checks' API calls keep each node's records current, unlike an unwatched cluster's.
+            self._watch_guests(ATTENTION_SECONDS)
 
     def _watch_guests(self, seconds: float) -> None:
         end = time.monotonic() + seconds

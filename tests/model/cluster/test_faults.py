@@ -7,21 +7,28 @@ import secrets
 import pytest
 
 from tests.lab.privilege import needs_lab
-from tests.model.cluster.__main__ import run
+from tests.model.cluster.__main__ import SIZES, run, share_faults
 from tests.sampling import soak_only
 
 pytestmark = [needs_lab, pytest.mark.slow]
 
 
 def test_a_short_seeded_run_has_one_writer_and_loses_no_vm() -> None:
-    run(first_seed=1, faults=3, whole=False)
+    """The trials cover the path of a small cluster."""
+    run(first_seed=1, faults=3, size="large", whole=False)
+
+
+@pytest.mark.parametrize("jobs", range(1, 7))
+def test_half_of_the_faults_befall_a_large_cluster(jobs: int) -> None:
+    shares = share_faults(200, jobs, None)
+    assert [sum(faults for one, faults in shares if one == size) for size in SIZES] == [100, 100]
 
 
 @soak_only
 @pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize("part", range(4))
 def test_a_long_run_on_a_fresh_seed_has_one_writer_and_loses_no_vm(part: int) -> None:
-    run(first_seed=secrets.randbelow(10**9), faults=50)
+    run(first_seed=secrets.randbelow(10**9), faults=50, size=SIZES[part % 2])
 
 
 @soak_only
@@ -36,4 +43,4 @@ def test_a_long_run_on_a_fresh_seed_has_one_writer_and_loses_no_vm(part: int) ->
 )
 def test_a_planted_fault_is_found(plant: str, symptom: str) -> None:
     with pytest.raises(AssertionError, match=symptom):
-        run(secrets.randbelow(10**9), faults=40, only=["lose_host"], plant=plant)
+        run(secrets.randbelow(10**9), faults=40, only=["lose_host"], plant=plant, size="large")

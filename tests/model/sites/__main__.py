@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import secrets
 import shutil
 import signal
@@ -45,7 +46,11 @@ def main() -> int:
     parser.add_argument("--steps", type=int, default=100)
     parser.add_argument("--only", choices=WEIGHTS, action="append", default=[], help="these steps")
     parser.add_argument("--full", action="store_true", help="with backups, Ceph and TPMs")
+    parser.add_argument(
+        "--size", choices=("large", "small"), default="small", help="how nodes work"
+    )
     args = parser.parse_args()
+    os.environ["NOVACRON_LARGE_CLUSTER"] = str(int(args.size == "large"))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         run(args.seed, args.steps, args.only, is_full=args.full)
