@@ -60,7 +60,7 @@ class Run:
         self._prepare("Debian packages", "tests/install-packages", *PACKAGES)
         if HOSTS in self._chosen:
             # It copies the sources before `make develop` writes among them.
-            build = sys.executable, "-m", "tests.host.builds", "package", "root"
+            build = sys.executable, "-m", "tests.host.builds", "package", "root", "previous"
             builds = stages.begin("Package and root of the hosts", *build)
         self._prepare("Environment, locked tools, C extension", *MAKE, "develop")
         if self._in_lab or self._slow:

@@ -41,6 +41,7 @@ PACKAGED = (
     "requirements.lock",
     "setup.py",
 )
+PREVIOUS_RELEASE = "b6d326f0"
 CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
 
 
@@ -292,6 +293,7 @@ def build_ahead(names: list[str]) -> None:
     builds = {
         "root": lambda: debian_root(suite),
         "package": lambda: package(suite),
+        "previous": lambda: released_package(PREVIOUS_RELEASE, suite),
         "wheel": lambda: (wheel(), locked_wheels(suite, CHECKOUT)),
     }
     for name in names:

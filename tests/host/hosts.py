@@ -236,12 +236,12 @@ class Host(Shell):
         """Run the commands of a section of the installation guide."""
         return "\n".join(map(self.run, manual.host_commands(heading)))
 
-    def put_package(self) -> None:
-        package = builds.package(self._site.suite)
+    def put_package(self, package: Path | None = None) -> None:
+        package = package or builds.package(self._site.suite)
         self.put(package, f"dist/{package.name}")
 
-    def install(self) -> None:
-        self.put_package()
+    def install(self, package: Path | None = None) -> None:
+        self.put_package(package)
         self.follow("Install")
 
     def install_wheel(self, checkout: Path, wheel: Path, heading: str) -> None:
