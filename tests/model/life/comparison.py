@@ -18,6 +18,8 @@ from tests.model.nodes import ApiError
 from tests.model.vault import TARGET
 
 TAKEOVER_ALERT_SECONDS = 900
+NOTABLE_SECONDS = 4
+"""A difference that goes only after this time is printed."""
 ALERTS = "NovaCronVm", "NovaCronBackup", "NovaCronSite", "NovaCronReplica"
 """The others are about the host, which the model shares with other programs."""
 Differences = Iterator[str]
@@ -50,7 +52,7 @@ class Comparison:
         return [
             *(self.copies, self.tasks, self.vms, self.names, self.counts, self.projects),
             *(self.members, self.trash, self.schedules, self.backups, self.backups_by_name),
-            *(self.firewalls, self.alerts, self.disks),
+            *(self.former_names, self.firewalls, self.alerts, self.disks),
         ]
 
     def tasks(self, host: LifeHost) -> Differences:
@@ -75,6 +77,14 @@ class Comparison:
                 disks = (disk for disk in view["disks"] if disk["kind"] == "disk")
                 found = view["id"], sorted(columns(disks, "name pool"))
                 yield from differ(f"vm show {vm.name}", [found], [(vm.id, _sorted(vm.pools))])
+
+    def former_names(self, host: LifeHost) -> Differences:
+        known = (*self._vms, *(vm for vm, _ in self._site.away.values()))
+        return differ(
+            "former names",
+            columns(host.get("cluster/former-vm-names")["names"], "name vm vm_id"),
+            [(name, vm.name, vm.id) for vm in known for name in vm.former_names],
+        )
 
     def counts(self, host: LifeHost, taken: tuple[str, Vm] | None = None) -> Differences:
         """*taken* is a node that is off, and the VM that has failed over from it."""
@@ -164,7 +174,8 @@ class Comparison:
 
     def schedules(self, host: LifeHost) -> Differences:
         site, rows = self._site, host.get("backup-schedules")["schedules"]
-        named = sorted(vm.name for vm in self._vms if vm.id in site.scheduled)
+        known = (*self._vms, *site.listed_away)
+        named = sorted({vm.name for vm in known if vm.id in site.scheduled})
         expected = [("tagged", [], False), ("shop_all", [], False)]
         expected += [("named", named, False)] if site.scheduled else []
         return differ("backup schedule", columns(rows, "name vms paused"), expected)
@@ -284,7 +295,7 @@ class Comparison:
 
 def lasting(compare: Callable[[], Differences], seconds: float, known: set[str]) -> list[str]:
     """Return the differences, other than *known* ones, that have not gone after *seconds*."""
-    give_up, pause = time.monotonic() + seconds, 0.02
+    began, pause, last = time.monotonic(), 0.03, ""
     while True:
         try:
             found = [*compare()]
@@ -295,6 +306,10 @@ def lasting(compare: Callable[[], Differences], seconds: float, known: set[str])
         ) as exc:  # A file may be replaced while it is read.
             found = [repr(exc)]
         found = [line for line in found if line not in known]
-        if not found or time.monotonic() > give_up:
+        waited = time.monotonic() - began
+        if last and not found and waited > NOTABLE_SECONDS:
+            print(f"    for {waited:.0f} s: {last}", flush=True)
+        if not found or waited > seconds:
             return found
-        time.sleep(pause := min(1.5 * pause, 0.3))
+        last = found[0]
+        time.sleep(pause := min(2 * pause, 0.4))
