@@ -116,7 +116,7 @@ class Orchestration(Announcer, ObservableComponent):
             ClusterRecords(self._state),
             self.hooks,
         )
-        self.host = build_host(self.context, self._request_missing_handlers)
+        self.host = build_host(self.context, self.request_missing_handlers)
         self._has_host, self._load_deadline = True, None
         for feature in self.features.values():
             feature.attach(self.host, self.context)
@@ -144,9 +144,10 @@ class Orchestration(Announcer, ObservableComponent):
         assert isinstance(found, kind)
         return found
 
-    def _request_missing_handlers(self) -> str:
-        """Have every feature load, and return why some task handlers may be missing until then."""
-        missing = [one for one in self.features.values() if one.loaded is None]
+    def request_missing_handlers(self, prefix: str = "") -> str:
+        """Load the features whose names have *prefix*; return why handlers are missing until then."""
+        features = (one for one in self.features.values() if one.name.startswith(prefix))
+        missing = [one for one in features if one.loaded is None]
         for feature in missing:
             feature.request_load()
         names = ", ".join(one.name for one in missing)

@@ -1,16 +1,16 @@
 """The base of the components of the VM layer; docs/internals/architecture.md shows how to add one.
 
 A feature is a package with a light ``component`` module, which every boot imports, and a ``wiring``
-module, which imports and constructs the rest. It loads before READY if ``has_records`` is true, if
-such a feature requires it, or if a task is unfinished. Otherwise it loads on first use, and at the
-latest shortly after READY, even if it has records in the cluster state.
+module, which imports and constructs the rest. Callers have two verbs, as with a hook:
+``await feature.use()`` waits for its objects, and ``feature.loaded`` takes them if they are there.
 """
 
 from __future__ import annotations
 
+import enum
 import math
 from abc import abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 
@@ -27,6 +27,7 @@ from novacron.component import (
     ObservableComponent,
     Phase,
 )
+from novacron.orchestration.host.hooks import Provider
 from novacron.orchestration.peer_routes import serve_on_demand
 from novacron.orchestration.peers import PeerStartingError
 from novacron.pacing.timeouts import hang_timeout
@@ -38,10 +39,20 @@ if TYPE_CHECKING:
     from novacron.orchestration.controller import BackgroundWork
     from novacron.orchestration.host import Host
     from novacron.orchestration.host.context import NodeContext
+    from novacron.orchestration.host.hooks import Hook
 
 LOAD_DELAY_SECONDS: Final = 1.0
 """After READY. Imports hold the GIL, so they would delay the first requests."""
 START_POLL_SECONDS: Final = 0.05
+
+
+class Loads(enum.Enum):
+    """When a feature's code and records load."""
+
+    BEFORE_READY = enum.auto()
+    AFTER_READY = enum.auto()
+    """On first use, or else after LOAD_DELAY_SECONDS. It is brought forward if running VMs need
+    the feature, if one that loads before READY requires it, or if a task is unfinished."""
 
 
 class FeatureServices:
@@ -67,11 +78,14 @@ class FeatureServices:
 
 
 Services = TypeVar("Services", bound=FeatureServices)
+Required = TypeVar("Required", bound=FeatureServices)
+T = TypeVar("T")
 
 
 class Feature(ObservableComponent, Generic[Services]):
-    """*required* are the features whose :attr:`services` it builds on."""
+    """*required* are the features that it builds on; they load first."""
 
+    loads: ClassVar[Loads]
     phase: ClassVar[Phase] = Phase.SERVICES
     criticality: ClassVar[Criticality] = Criticality.DEGRADED
     start_timeout: ClassVar[float] = 20.0
@@ -89,7 +103,7 @@ class Feature(ObservableComponent, Generic[Services]):
         self._built: Services | None = None
         self._work: Sequence[BackgroundWork] = ()
         self._is_started = False
-        self._has_work = False
+        self._loads_at_start = False
         self._wanted = trio.Event()
         self._changed = trio.Event()
         # Not at its start: a component that never starts must still be known to be missing.
@@ -99,9 +113,31 @@ class Feature(ObservableComponent, Generic[Services]):
     def build(self) -> Services:
         """Construct the feature's objects, with the package's ``wiring`` module."""
 
-    async def has_records(self) -> bool:
-        """Return whether the feature has work on this node, and so must load before READY."""
-        return not self.context.is_standalone
+    def _services_of(self, kind: type[Feature[Required]]) -> Required:
+        """Return the objects of a required feature, for :meth:`build`."""
+        [services] = [one.loaded for one in self._required if isinstance(one, kind)]
+        assert services is not None
+        return services
+
+    def _provide(self, hook: Hook[T], select: Callable[[Services], T]) -> None:
+        """Fill *hook* with one of the feature's objects."""
+
+        def take() -> T | None:
+            return None if self.loaded is None else select(self.loaded)
+
+        async def wait() -> T:
+            # Unlike a new request, a task that is under way goes on while the component restarts.
+            await self.orchestration.wait_open()
+            return select(await self._load())
+
+        def is_down() -> bool:
+            return not self.available or (self._loads_at_start and self.loaded is None)
+
+        hook.provider = Provider(take, wait, is_down, self.unavailable_error)
+
+    async def is_needed_by_running_vms(self) -> bool:
+        """Return whether it cannot wait until after READY. The cluster state is not readable yet."""
+        return False
 
     def attach(self, host: Host, context: NodeContext) -> None:
         """Forget the objects of an earlier host, and register the peer calls."""
@@ -117,18 +153,21 @@ class Feature(ObservableComponent, Generic[Services]):
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         self._is_started = True
-        # Any feature may have the handler of an interrupted task, or of one of its undo steps.
-        self._has_work = (
-            self._wanted.is_set() or bool(self.host.tasks.unfinished()) or await self.has_records()
+        self._loads_at_start = (
+            self.loads is Loads.BEFORE_READY
+            or self._wanted.is_set()
+            # Any feature may have the handler of an interrupted task, or of one of its undo steps.
+            or bool(self.host.tasks.unfinished())
+            or await self.is_needed_by_running_vms()
         )
         nursery.start_soon(self._run, nursery)
-        if not self._has_work:
+        if not self._loads_at_start:
             nursery.start_soon(self._request_load_after_ready)
             return
         # A start after READY delays nothing, and must not count as done before it has loaded.
         may_delay = self.criticality is Criticality.CRITICAL or self.orchestration.is_open
         with trio.move_on_at(math.inf if may_delay else self.orchestration.load_deadline()):
-            await self.load()
+            await self._load()
 
     async def _request_load_after_ready(self) -> None:
         await self.orchestration.wait_open()
@@ -150,7 +189,7 @@ class Feature(ObservableComponent, Generic[Services]):
         if self.loaded is not None:
             return
         for feature in self._required:
-            await feature.load()
+            await feature._load()
         if self._built is None:
             await self._import_wiring()
             self._built = self.build()
@@ -182,7 +221,7 @@ class Feature(ObservableComponent, Generic[Services]):
     def request_load(self) -> None:
         self._wanted.set()
 
-    async def load(self) -> Services:
+    async def _load(self) -> Services:
         """Return the feature's objects, loading them if necessary. Raises VmUnavailableError."""
         while self.loaded is None:
             if not self._is_started and not self._is_about_to_start():
@@ -198,34 +237,12 @@ class Feature(ObservableComponent, Generic[Services]):
         is_running = view.state in (NodeState.READY, NodeState.DEGRADED)
         return is_running and view.component(self.name).state is ComponentState.STOPPED
 
-    @property
-    def has_no_records(self) -> bool:
-        """Whether it has started, and found nothing to do on this node."""
-        return self.available and not self._has_work
-
-    async def load_after_ready(self) -> Services:
-        await self.orchestration.wait_open()
-        return await self.load()
-
     async def use(self) -> Services:
-        """Like :meth:`load`, for a request: wait for READY, and refuse while the component is down."""
+        """Wait for READY and the feature's objects. Raises VmUnavailableError while it is down."""
         await self.orchestration.wait_open()
         if not self.available:
             raise self.unavailable_error()
-        return await self.load()
-
-    async def use_if_up(self) -> Services | None:
-        """Like :meth:`use`, for a request that can do without the feature."""
-        try:
-            return await self.use()
-        except VmUnavailableError:
-            return None
-
-    @property
-    def services(self) -> Services:
-        """The objects of a required feature, in :meth:`build`."""
-        assert self.loaded is not None
-        return self.loaded
+        return await self._load()
 
     def unavailable_error(self) -> VmUnavailableError:
         failure = None if self.available else self.context.view.component(self.name).failure
@@ -262,7 +279,7 @@ class Feature(ObservableComponent, Generic[Services]):
         return next(filter(None, problems), "")
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        if self.loaded is None and self._has_work:
+        if self.loaded is None and self._loads_at_start:
             return Health(HealthState.UNKNOWN, "still loading its records")
         problem = self.health_problem
         return Health(HealthState.DEGRADED, problem) if problem else HEALTHY

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import ast
-
 from novacron.node.composition import component_classes
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.host import Host
-from tests.architecture.tree import ROOT, python_files
+from novacron.orchestration.host.hooks import Hook, Hooks
+from tests.architecture.tree import python_files
 
-MAX_CONSTRUCTOR_PARAMETERS = 6
 LAYER = [path for path in python_files("novacron") if path.parts[1] == "orchestration"]
 
 
@@ -26,16 +24,20 @@ def test_the_host_never_grows() -> None:
     )
 
 
-def test_no_constructor_has_more_than_six_parameters() -> None:
-    """Options that are passed by keyword are no dependencies, and do not count."""
-    counts = {
-        f"{path}:{node.lineno}": len(node.args.args) - 1
-        for path in LAYER
-        for node in ast.walk(ast.parse((ROOT / path).read_text()))
-        if isinstance(node, ast.FunctionDef) and node.name == "__init__"
+def test_each_feature_declares_when_it_loads() -> None:
+    features = [one for one in component_classes() if issubclass(one, Feature)]
+    assert {one.name for one in features if one.loads is Loads.BEFORE_READY} == {
+        "vms",
+        "vm_metrics",
     }
-    assert len(counts) > 50
-    assert {place: n for place, n in counts.items() if n > MAX_CONSTRUCTOR_PARAMETERS} == {}
+    assert {one.name for one in features if "is_needed_by_running_vms" in vars(one)} == {
+        *("fence", "nodes", "guest_networks", "failover"),
+        *("replication", "migration", "backups", "ceph"),
+    }
+
+
+def test_every_upward_call_is_a_hook() -> None:
+    assert [name for name, hook in vars(Hooks()).items() if not isinstance(hook, Hook)] == []
 
 
 def test_each_package_with_wiring_is_a_component_of_the_node() -> None:

@@ -23,7 +23,7 @@ from novacron.files.disk_reserve import DiskReserve
 from novacron.network import Network
 from novacron.node.composition import component_classes
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature, FeatureServices
+from novacron.orchestration.feature import Feature, FeatureServices, Loads
 from novacron.orchestration.peer_access import PeerAccess
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import CreateVm, Execute
@@ -80,7 +80,7 @@ class Host:
             self.root, components=[Orchestration, *features], values=values
         ) as node:
             services = {
-                kind.name: None if kind.name in self.broken else await node[kind].load()
+                kind.name: None if kind.name in self.broken else await node[kind].use()
                 for kind in FEATURES
             }
             parts = parts_of(node, services)
@@ -97,8 +97,7 @@ class Host:
                 await run()
 
         class Observed(kind):
-            async def has_records(self):
-                return True
+            loads = Loads.BEFORE_READY
 
             def build(self):
                 if kind is not SitePairing:

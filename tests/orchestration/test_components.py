@@ -332,12 +332,9 @@ async def test_a_feature_that_hangs_while_it_loads_does_not_hold_up_ready(root, 
     async def hang(self):
         await go_on.wait()
 
-    async def has_records(self):
-        return True
-
     go_on = trio.Event()
     monkeypatch.setattr(component, "LOAD_WAIT_SECONDS", 0.01)
-    monkeypatch.setattr(BY_NAME["backups"], "has_records", has_records)
+    monkeypatch.setattr(BY_NAME["backups"], "loads", feature.Loads.BEFORE_READY)
     monkeypatch.setattr("novacron.orchestration.backups.wiring.BackupServices.open", hang)
     async with running_node(root, SETTINGS) as node:
         health = await node["backups"].health_check(HealthDepth.SHALLOW)
@@ -362,7 +359,7 @@ async def test_a_task_that_fails_while_the_node_stops_does_not_hang_the_stop(roo
         assert await node.stop() == 0
 
 
-async def test_only_features_with_records_load_before_ready(root, only_on_first_use):
+async def test_only_features_that_running_vms_need_load_before_ready(root, only_on_first_use):
     def loaded():
         return {one.name for one in FEATURES if node[one.name].loaded is not None}
 
@@ -374,7 +371,30 @@ async def test_only_features_with_records_load_before_ready(root, only_on_first_
         snapshots = (await node["storage"].use()).snapshots
         await finish(node, await snapshots.create(TakeSnapshot(vm="web", name="first"), "test"))
     async with running_node(root, SETTINGS) as node:
-        assert loaded() == {"vms", "vm_metrics", "storage"}
+        assert loaded() == {"vms", "vm_metrics"}
+    node.directory.state.mkdir(exist_ok=True)  # as on a member of a cluster
+    async with running_node(root, SETTINGS) as node:
+        needed, required = (
+            {"fence", "nodes", "guest_networks", "failover"},
+            {"storage", "images", "replication"},
+        )
+        assert loaded() == {"vms", "vm_metrics"} | needed | required
+
+
+async def test_a_hook_tells_a_feature_that_is_not_needed_yet_from_one_that_is_down(
+    root, only_on_first_use
+):
+    async with running_node(root, SETTINGS, components=Fault("backups").components) as node:
+        hooks = node[Orchestration].hooks
+        assert (hooks.route_to_site.loaded, hooks.route_to_site.is_down) == (None, False)
+        assert await hooks.route_to_site.use() == hooks.route_to_site.loaded
+        assert (hooks.live_restores.loaded, hooks.live_restores.is_down) == (None, True)
+        with pytest.raises(VmUnavailableError, match="backups"):
+            await hooks.live_restores.use()
+        assert hooks.schedule_names() == []
+        for name, hook in vars(hooks).items():
+            assert hook.is_down == (name == "live_restores")
+            assert hook.is_down or await hook.use() is not None
 
 
 async def test_the_others_load_after_ready_without_a_request(root):

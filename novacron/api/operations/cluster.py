@@ -13,6 +13,7 @@ from novacron.orchestration.failover.component import VmFailover
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.vms.component import Vms
+from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -50,7 +51,10 @@ class Cluster(Group):
             neighbours = await others.query_all(vms_only=True)
         else:
             neighbours = await others.query_projects(projects)
-        failover = await self._orchestration.feature(VmFailover).use_if_up()
+        try:
+            failover = await self._use(VmFailover)
+        except VmUnavailableError:
+            failover = None
         stranded = await failover.stranded.list(neighbours, projects) if failover else []
         # Imported lazily to keep boot fast.
         from novacron.api.operations import remote_vms

@@ -127,7 +127,7 @@ class References(Group):
     async def _has_older_peer(self) -> bool:
         if self._orchestration.context.is_standalone:
             return False
-        return not know_projects((await self._orchestration.hooks.peer_releases.get())())
+        return not know_projects((await self._orchestration.hooks.peer_releases.use())())
 
     def _target_project(self, given: str) -> str | None:
         if not given and not self._is_chosen:

@@ -28,6 +28,7 @@ from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond_in_parts
 from novacron.orchestration.failover.component import VmFailover
 from novacron.security.access.policy import RULES
+from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -185,7 +186,10 @@ class Router:
         if forwarder is None:
             return operation.handler
         vm = getattr(request, "vm", "")
-        failover = await orchestration.feature(VmFailover).use_if_up() if vm else None
+        try:
+            failover = await orchestration.feature(VmFailover).use() if vm else None
+        except VmUnavailableError:
+            failover = None
         stranded = failover.stranded if failover else None
 
         def stranded_vm_handler(stranded: StrandedVms, id: str) -> Handler:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 import trio
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.nodes.component import Nodes
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 class Backups(Feature["BackupServices"]):
     name: ClassVar[str] = "backups"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = (
         "backup.lock_holders",
         "backup.probe",
@@ -41,17 +42,12 @@ class Backups(Feature["BackupServices"]):
         security: Security | None,
     ) -> None:
         super().__init__(orchestration, nodes, storage, images, networks)
-        self._nodes = nodes
-        self._storage = storage
-        self._images = images
-        self._networks = networks
         self._security = security
-        orchestration.hooks.live_restores.provide(self, lambda services: services.live_copies)
-        orchestration.hooks.schedule_names = self._schedule_names
+        self._provide(orchestration.hooks.live_restores, lambda services: services.live_copies)
+        orchestration.hooks.schedule_names.provide(self._schedule_names)
 
-    async def has_records(self) -> bool:
-        # Targets and schedules are in the cluster state, which starts after READY. But a QEMU
-        # that reads from a backup is waiting for its server.
+    async def is_needed_by_running_vms(self) -> bool:
+        """A QEMU that reads from a backup is waiting for its server."""
         if any(map(restoring_disks, self.host.inventory.vms.values())):
             return True
         attachments = self.context.data.root / ATTACHMENTS_DIRECTORY
@@ -63,10 +59,10 @@ class Backups(Feature["BackupServices"]):
         return BackupServices(
             self.host,
             self.context,
-            self._nodes.services,
-            self._storage.services,
-            self._images.services,
-            self._networks.services,
+            self._services_of(Nodes),
+            self._services_of(Storage),
+            self._services_of(VmImages),
+            self._services_of(GuestNetworks),
             cluster_id=self._cluster_id,
         )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.storage.component import Storage
 from novacron.security import Security
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 class Ceph(Feature["CephServices"]):
     name: ClassVar[str] = "ceph"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
 
     def __init__(
         self,
@@ -25,8 +26,6 @@ class Ceph(Feature["CephServices"]):
         security: Security | None,
     ) -> None:
         super().__init__(orchestration, nodes, storage)
-        self._nodes = nodes
-        self._storage = storage
         self._keyring = security.keyring if security else None
 
     async def add_pools(self) -> None:
@@ -39,12 +38,17 @@ class Ceph(Feature["CephServices"]):
         if hasattr(self, "saved"):  # The host's start may have failed before.
             await self.saved.close()
 
-    async def has_records(self) -> bool:
-        return await super().has_records() or bool(self.saved.servers)
+    async def is_needed_by_running_vms(self) -> bool:
+        """A blocklist entry that expires would let a VM's former QEMU write."""
+        return bool(self.saved.servers)
 
     def build(self) -> CephServices:
         from novacron.orchestration.ceph.wiring import CephServices
 
         return CephServices(
-            self.host, self.context, self.saved, self._nodes.services, self._storage.services
+            self.host,
+            self.context,
+            self.saved,
+            self._services_of(Nodes),
+            self._services_of(Storage),
         )

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 from novacron.environment import Resources
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.projects.component import Projects
 from novacron.orchestration.sites.pairing.component import SitePairing
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 class HostDoctor(Feature["DoctorServices"]):
     name: ClassVar[str] = "doctor"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = ("host.versions",)
 
     def __init__(
@@ -36,9 +37,6 @@ class HostDoctor(Feature["DoctorServices"]):
         self._sites = sites
         self._reserve = resources.reserve
 
-    async def has_records(self) -> bool:
-        return False
-
     def build(self) -> DoctorServices:
         from novacron.orchestration.doctor.wiring import DoctorServices
 
@@ -49,5 +47,5 @@ class HostDoctor(Feature["DoctorServices"]):
             self._backups,
             self._reserve,
             self._projects,
-            sites=self._sites,
+            self._sites,
         )

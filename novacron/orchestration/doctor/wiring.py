@@ -20,13 +20,14 @@ from novacron.orchestration.doctor.secrets import check_secrets
 from novacron.orchestration.doctor.secure_boot import check_secure_boot
 from novacron.orchestration.doctor.service import Doctor
 from novacron.orchestration.doctor.sites import site_checks
-from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.feature import Feature, FeatureServices, Services
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.projects.component import Projects
 from novacron.orchestration.sites.pairing.component import SitePairing
 from novacron.orchestration.storage.pool_losses import find_losses, lost_copies
+from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -41,7 +42,6 @@ class DoctorServices(FeatureServices):
         backups: Backups | None,
         reserve: DiskReserve,
         projects: Projects | None,
-        *,
         sites: SitePairing | None,
     ) -> None:
         self._sites = sites
@@ -59,14 +59,12 @@ class DoctorServices(FeatureServices):
             await self._doctor.remove_leftovers()
 
     async def run_host_checks(self, timeout_seconds: float) -> responses.DoctorReport:
-        # The check "node" reports a component that is down.
-        if self._networks is not None:
-            await self._networks.use_if_up()
-        backups = None if self._backups is None else await self._backups.use_if_up()
+        await _to_check(self._networks)
+        backups = await _to_check(self._backups)
         targets = {} if backups is None else await target_checks(backups.probes)
-        if self._projects is not None and (projects := await self._projects.use_if_up()):
+        if projects := await _to_check(self._projects):
             targets = {**targets, **project_checks(projects, self._cluster)}
-        if self._sites is not None and (sites := await self._sites.use_if_up()):
+        if sites := await _to_check(self._sites):
             targets = {**targets, **site_checks(sites.administration)}
         return await self._doctor.run_host_checks(timeout_seconds, targets)
 
@@ -99,3 +97,10 @@ class DoctorServices(FeatureServices):
             networks.tunnel_probe,
             networks.host_watch,
         ).applicable()
+
+
+async def _to_check(feature: Feature[Services] | None) -> Services | None:
+    try:
+        return None if feature is None else await feature.use()
+    except VmUnavailableError:
+        return None  # The check "node" reports a component that is down.

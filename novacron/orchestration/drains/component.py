@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.migration.component import Migration
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.nodes.component import Nodes
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 class Drains(Feature["DrainServices"]):
     name: ClassVar[str] = "drains"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = ("vm.room", "vm.return")
 
     def __init__(
@@ -28,13 +29,6 @@ class Drains(Feature["DrainServices"]):
         networks: GuestNetworks,
     ) -> None:
         super().__init__(orchestration, nodes, scheduling, migration, networks)
-        self._nodes = nodes
-        self._scheduling = scheduling
-        self._migration = migration
-        self._networks = networks
-
-    async def has_records(self) -> bool:
-        return bool(self.host.admission.view([])["cordoned"])
 
     def build(self) -> DrainServices:
         from novacron.orchestration.drains.wiring import DrainServices
@@ -42,8 +36,8 @@ class Drains(Feature["DrainServices"]):
         return DrainServices(
             self.host,
             self.context,
-            self._nodes.services,
-            self._scheduling.services,
-            self._migration.services,
-            self._networks.services,
+            self._services_of(Nodes),
+            self._services_of(Scheduling),
+            self._services_of(Migration),
+            self._services_of(GuestNetworks),
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.replication.component import VmReplication
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 class VmFailover(Feature["FailoverServices"]):
     name: ClassVar[str] = "failover"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = ("vm.obstacles",)
 
     def __init__(
@@ -28,11 +29,11 @@ class VmFailover(Feature["FailoverServices"]):
         replication: VmReplication,
     ) -> None:
         super().__init__(orchestration, fencing, nodes, storage, replication)
-        self._fencing = fencing
-        self._nodes = nodes
-        self._storage = storage
-        self._replication = replication
-        orchestration.hooks.takeovers.provide(self, lambda services: services.takeovers)
+        self._provide(orchestration.hooks.takeovers, lambda services: services.takeovers)
+
+    async def is_needed_by_running_vms(self) -> bool:
+        """Another member's VMs may have to be taken over at any time."""
+        return not self.context.is_standalone
 
     def build(self) -> FailoverServices:
         from novacron.orchestration.failover.wiring import FailoverServices
@@ -40,8 +41,8 @@ class VmFailover(Feature["FailoverServices"]):
         return FailoverServices(
             self.host,
             self.context,
-            self._fencing.services,
-            self._nodes.services,
-            self._storage.services,
-            self._replication.services,
+            self._services_of(Fencing),
+            self._services_of(Nodes),
+            self._services_of(Storage),
+            self._services_of(VmReplication),
         )

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from novacron.component import Criticality
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.fence import MARK_KIND
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.vms.component import Vms
@@ -19,20 +19,21 @@ if TYPE_CHECKING:
 
 class Fencing(Feature["FenceServices"]):
     name: ClassVar[str] = "fence"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
 
     def __init__(self, orchestration: Orchestration, vms: Vms, nodes: Nodes | None) -> None:
         super().__init__(orchestration, vms)
-        self._vms = vms
         self._nodes = nodes
-        orchestration.hooks.leases.provide(self, lambda services: services.fence)
-        orchestration.hooks.ownership.provide(self, lambda services: services.ownership)
-        orchestration.hooks.before_task.provide(self, lambda services: services.before_task)
+        self._provide(orchestration.hooks.leases, lambda services: services.fence)
+        self._provide(orchestration.hooks.ownership, lambda services: services.ownership)
+        self._provide(orchestration.hooks.before_task, lambda services: services.before_task)
 
-    async def has_records(self) -> bool:
+    async def is_needed_by_running_vms(self) -> bool:
+        """A VM that another node could run needs its lease, or a check of its owner."""
         host = self.host
         return (
-            await super().has_records()
+            not self.context.is_standalone
             or any(pool.shared for pool in host.pools.all())
             or any(
                 vm.on_node_loss != "wait" or vm.replicate_seconds
@@ -44,7 +45,7 @@ class Fencing(Feature["FenceServices"]):
     async def _query_neighbours(self) -> Sequence[Neighbour]:
         """Raises VmUnavailableError while ``nodes`` is down: the caller then refuses a start."""
         assert self._nodes is not None
-        return await (await self._nodes.load()).neighbours.query_all()
+        return await (await self._nodes.use()).neighbours.query_all()
 
     def build(self) -> FenceServices:
         from novacron.orchestration.fence.wiring import FenceServices
@@ -52,7 +53,7 @@ class Fencing(Feature["FenceServices"]):
         return FenceServices(
             self.host,
             self.context,
-            self._vms.services,
+            self._services_of(Vms),
             self._query_neighbours,
             self.orchestration.peer_access.wait_for_peer,
         )

@@ -26,6 +26,7 @@ from novacron.orchestration.host.claim_rules import (
 )
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import failover_blocker
+from novacron.orchestration.host.hooks import Takeover
 from novacron.orchestration.vms.replica_status import Replicated
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.errors import VmUnavailableError
@@ -229,7 +230,7 @@ class HostedVms:
 
     async def recorded_specs(self, ids: Collection[str]) -> Mapping[str, bytes]:
         try:
-            return (await self._hooks.takeovers.get()).recorded_specs(ids)
+            return (await self._hooks.takeovers.use()).recorded_specs(ids)
         except VmUnavailableError:
             return {}
 
@@ -237,20 +238,25 @@ class HostedVms:
         self, described: Mapping[str, bytes], lost: Collection[str], owners: Mapping[str, Owner]
     ) -> Mapping[str, int | str]:
         try:
-            takeovers = await self._hooks.takeovers.get()
+            takeovers = await self._hooks.takeovers.use()
         except VmUnavailableError as exc:
             # The other nodes take the VMs when their turn comes.
             return dict.fromkeys(described, exc.what)
         return await takeovers.rank_vms(described, lost, owners)
 
     async def check_vms(self, described: Mapping[str, bytes]) -> Mapping[str, str]:
-        return await self._hooks.takeovers.require().check_vms(described)
+        return await self._loaded_takeovers().check_vms(described)
 
     async def adopt(
         self, id: str, description: bytes, lost: str, confirm: Callable[[], None]
     ) -> None:
         # Without waiting: the engine holds a lock that the renewal of the lease may need.
-        await self._hooks.takeovers.require().adopt(id, description, lost, confirm)
+        await self._loaded_takeovers().adopt(id, description, lost, confirm)
+
+    def _loaded_takeovers(self) -> Takeover:
+        if (takeovers := self._hooks.takeovers.loaded) is None:
+            raise self._hooks.takeovers.unavailable_error()
+        return takeovers
 
     async def start_if_desired(self, id: str) -> None:
         self.awaiting_start.add(id)

@@ -7,7 +7,7 @@ none outlives its use after a crash. The task queue makes one task wait for anot
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
 import trio
@@ -35,9 +35,6 @@ REPLICA_WAIT_SECONDS: Final = 600.0
 """How long a replica's round gets to finish. Each time that is not enough, it gets twice as long."""
 CANCEL_SECONDS: Final = 5.0
 
-SnapshotRemover = Callable[[TaskContext, str, str], Awaitable[None]]
-"""Takes the task that holds a VM, the VM's id, and the name of a temporary snapshot."""
-
 
 class DiskClaims:
     """A use calls :meth:`check` and :meth:`wait_turn`, as its dry run does, and :meth:`displace`."""
@@ -45,14 +42,9 @@ class DiskClaims:
     def __init__(self, inventory: Inventory, tasks: Tasks, hooks: Hooks) -> None:
         self._inventory = inventory
         self._tasks = tasks
-        self._replication = hooks.replication
+        self._hooks = hooks
         self._replica_waits: dict[str, float] = {}
         self._revocable: dict[str, tuple[trio.CancelScope, trio.Event]] = {}
-        self._remove_snapshot: SnapshotRemover
-
-    def register_remover(self, remove: SnapshotRemover) -> None:
-        """Say how a displaced reader's snapshot is deleted, before any task can move disks."""
-        self._remove_snapshot = remove
 
     def check(self, use: Use, vm: Vm, what: str) -> None:
         """Raise VmConflictError, with *what* as its summary, if a reader of *vm* refuses *use*."""
@@ -99,7 +91,7 @@ class DiskClaims:
                     await self._tasks.cancel(task.id)
         if holder is not None:
             for name in snapshots_met(use, self._inventory.find_vm(id), Verdict.DISPLACES):
-                await self._remove_snapshot(holder, id, name)
+                await (await self._hooks.remove_snapshot.use())(holder, id, name)
 
     @contextlib.asynccontextmanager
     async def seized(self, use: Use, id: str) -> AsyncIterator[None]:
@@ -128,10 +120,14 @@ class DiskClaims:
             await ended.wait()
 
     def _displaced_replication(self, use: Use) -> ReplicationRounds | None:
-        return self._replication.loaded if verdict(use, Use.REPLICA) is Verdict.DISPLACES else None
+        return (
+            self._hooks.replication.loaded
+            if verdict(use, Use.REPLICA) is Verdict.DISPLACES
+            else None
+        )
 
     async def _wait_for_replica(self, id: str) -> None:
-        if (replication := self._replication.loaded) is None:
+        if (replication := self._hooks.replication.loaded) is None:
             return
         seconds = self._replica_waits.get(id, REPLICA_WAIT_SECONDS)
         with trio.move_on_after(seconds):

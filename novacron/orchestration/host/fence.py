@@ -38,9 +38,11 @@ class Fence:
 
         Raises VmUnavailableError: another node may run it.
         """
-        if not self._hook.is_needed:
-            return None  # No VM has a lease.
-        return self._hook.require().deadline(id, name)
+        if (leases := self._hook.loaded) is not None:
+            return leases.deadline(id, name)
+        if self._hook.is_down:
+            raise self._hook.unavailable_error()
+        return None  # No VM has a lease, or the fence would have loaded before READY.
 
     async def confirm_lease(self, id: str, name: str) -> None:
         """Like :meth:`deadline`, but wait for the claim that follows each task on the VM."""
@@ -114,19 +116,19 @@ class Fence:
 
         Raises VmError: another node owns the VM, or with *starting* that cannot be ruled out.
         """
-        await (await self._hooks.ownership.get()).confirm(id, starting=starting)
+        await (await self._hooks.ownership.use()).confirm(id, starting=starting)
 
     async def before_task(self, task: Task) -> None:
         """Pause a VM's replication and fail-over, so no node starts it half-changed by *task*."""
-        await (await self._hooks.before_task.get())(task)
+        await (await self._hooks.before_task.use())(task)
 
     async def wait_settled(self, id: str) -> None:
         """Wait until it is known whether this node owns the VM."""
-        await (await self._hook.get()).wait_settled(id)
+        await (await self._hook.use()).wait_settled(id)
 
     async def share(self, vm: Vm) -> None:
         """Wait until the saved *vm* is in the cluster state. Raises VmUnavailableError."""
-        await (await self._hook.get()).share(vm)
+        await (await self._hook.use()).share(vm)
 
     def exposed(self, vm: Vm) -> str:
         """Return why *vm* could not fail over right now despite its policy, or an empty string."""

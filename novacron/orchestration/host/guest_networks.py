@@ -15,7 +15,7 @@ from novacron.vm.errors import VmUnavailableError
 if TYPE_CHECKING:
     import trio
 
-    from novacron.orchestration.host.hooks import Hooks
+    from novacron.orchestration.host.hooks import Hooks, NetworkChecks
     from novacron.orchestration.requests import CreateVm
     from novacron.vm.networks.messages import PortDescriptors
     from novacron.vm.qemu.guest import Guest
@@ -34,32 +34,34 @@ class Reservations:
         self._projects = hooks.projects
 
     async def with_default_network(self, request: CreateVm) -> CreateVm:
-        request = await (await self._hook.get()).with_default_network(request)
+        request = await (await self._hook.use()).with_default_network(request)
         if request.nics or request.bridge or project_of(request.name) == DEFAULT_PROJECT:
             return request
-        return await (await self._projects.get()).with_default_network(request)
+        return await (await self._projects.use()).with_default_network(request)
 
     async def shared_with(self, project: str) -> Collection[str]:
         """Return the names of the other projects' networks that *project* may use."""
-        return await (await self._hook.get()).shared_with(project)
+        return await (await self._hook.use()).shared_with(project)
 
     async def peer_names(self) -> Mapping[str, str]:
         """Return the names, by id, of the VMs that a firewall rule can mean now."""
-        return await (await self._hook.get()).peer_names()
+        return await (await self._hook.use()).peer_names()
 
     async def check_request(self, request: CreateVm) -> None:
-        await (await self._hook.get()).check_request(request)
+        await (await self._hook.use()).check_request(request)
 
     def has_private_network(self, request: CreateVm) -> bool:
         """Call after :meth:`with_default_network`."""
-        return self._hook.require().has_private_network(request)
+        if (claims := self._hook.loaded) is None:
+            raise self._hook.unavailable_error()
+        return claims.has_private_network(request)
 
     async def plan(self, vm: Vm, request: CreateVm) -> Vm:
-        return await (await self._hook.get()).plan(vm, request)
+        return await (await self._hook.use()).plan(vm, request)
 
     @contextlib.asynccontextmanager
     async def creating(self, vm: Vm, request: CreateVm) -> AsyncIterator[Vm]:
-        async with (await self._hook.get()).creating(vm, request) as reserved:
+        async with (await self._hook.use()).creating(vm, request) as reserved:
             yield reserved
 
     @contextlib.asynccontextmanager
@@ -67,22 +69,22 @@ class Reservations:
         if not networks_of(after):
             yield after
             return
-        async with (await self._hook.get()).editing(before, after) as reserved:
+        async with (await self._hook.use()).editing(before, after) as reserved:
             yield reserved
 
     async def adopt(self, vm: Vm, *, exactly: bool = False) -> Vm:
         if all(nic.kind == "user" for nic in vm.nics):
             return vm
-        return await (await self._hook.get()).adopt(vm, exactly=exactly)
+        return await (await self._hook.use()).adopt(vm, exactly=exactly)
 
     async def release_deleted(self, vm: Vm) -> None:
         if networks_of(vm):
             # The VM is gone already. A restored component releases what no VM holds.
             with contextlib.suppress(VmUnavailableError):
-                await (await self._hook.get()).release_deleted(vm)
+                await (await self._hook.use()).release_deleted(vm)
 
     async def release_forgotten(self, vm_id: str) -> None:
-        await (await self._hook.get()).release_forgotten(vm_id)
+        await (await self._hook.use()).release_forgotten(vm_id)
 
 
 class Availability:
@@ -93,27 +95,32 @@ class Availability:
 
     def ready_networks(self) -> list[str]:
         checks = self._hook.loaded
-        return checks.ready_networks() if checks and self._hook.is_up else []
+        return checks.ready_networks() if checks and not self._hook.is_down else []
 
     def is_down_for(self, vm: Vm) -> bool:
-        """Return whether *vm* needs the component, and that has failed."""
-        return bool(networks_of(vm)) and not self._hook.is_up and self._hook.loaded is None
+        """Return whether *vm* needs the component, and that has failed or is overdue."""
+        return bool(networks_of(vm)) and self._hook.is_down and self._hook.loaded is None
 
     async def check(self, vm: Vm, what: str, *, arriving: bool) -> None:
         if networks_of(vm):
-            await (await self._hook.get()).check(vm, what, arriving=arriving)
+            await (await self._hook.use()).check(vm, what, arriving=arriving)
 
     def check_now(self, vm: Vm, what: str, *, arriving: bool) -> None:
         if networks_of(vm):
-            self._hook.require().check_now(vm, what, arriving=arriving)
+            self._checks().check_now(vm, what, arriving=arriving)
 
     def check_addresses(self, vm: Vm, what: str) -> None:
         if networks_of(vm):
-            self._hook.require().check_addresses(vm, what)
+            self._checks().check_addresses(vm, what)
 
     def check_host_ports(self, vm: Vm, ports: list[Publish]) -> None:
-        if ports and self._hook.is_needed:
-            self._hook.require().check_host_ports(vm, ports)
+        if ports and (self._hook.loaded is not None or self._hook.is_down):
+            self._checks().check_host_ports(vm, ports)
+
+    def _checks(self) -> NetworkChecks:
+        if (checks := self._hook.loaded) is None:
+            raise self._hook.unavailable_error()
+        return checks
 
 
 class Ports:
@@ -123,7 +130,7 @@ class Ports:
         self._hooks = hooks
 
     async def open_port(self, vm: Vm, nic: Nic) -> PortDescriptors:
-        return await (await self._hooks.taps.get()).open_port(vm, nic)
+        return await (await self._hooks.taps.use()).open_port(vm, nic)
 
     async def announce_trunks(self, vm: Vm) -> None:
         if (taps := self._hooks.taps.loaded) is not None:
@@ -133,6 +140,6 @@ class Ports:
         """Connect to a TCP port of the guest, on whichever network it has."""
         # Without a bridge, the hook decides which of the guest's addresses the node may dial.
         is_bridged = not networks_of(vm) and any(nic.kind == "bridge" for nic in vm.nics)
-        if guest.user_netdev is not None or (is_bridged and not self._hooks.connect_port.is_up):
+        if guest.user_netdev is not None or (is_bridged and self._hooks.connect_port.is_down):
             return await guest.connect_port(port)
-        return await (await self._hooks.connect_port.get())(vm, guest, port)
+        return await (await self._hooks.connect_port.use())(vm, guest, port)

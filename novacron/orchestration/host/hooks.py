@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar
 
 from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.cluster.fence.owners import Owner
     from novacron.orchestration.requests import CreateVm
-    from novacron.tasks.queue import Task
+    from novacron.tasks.queue import Task, TaskContext
     from novacron.vm.networks.driver import PortOpener
     from novacron.vm.qemu.guest import Guest
     from novacron.vm.spec import Image, Publish, Vm
@@ -33,67 +33,73 @@ UploadProgress = Callable[[int, int], None]
 """Takes the bytes that have arrived, and those that were announced."""
 
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
+P = ParamSpec("P")
 
 
-class Provider(Protocol[T_co]):
-    """A feature's component, as a hook sees it."""
+class Provider(Record):
+    """A feature's end of a hook."""
 
-    available: bool
-
-    @property
-    def loaded(self) -> T_co | None: ...
-
-    @property
-    def has_no_records(self) -> bool: ...
-
-    async def load_after_ready(self) -> T_co: ...
-
-    def unavailable_error(self) -> VmUnavailableError: ...
+    take: Callable[[], Any]
+    wait: Callable[[], Awaitable[Any]]
+    is_down: Callable[[], bool]
+    error: Callable[[], VmUnavailableError]
 
 
 class Hook(Generic[T]):
-    """One object of a feature."""
+    """One object of a feature. Wait for it with :meth:`use`, or take it if it is :attr:`loaded`."""
 
     def __init__(self) -> None:
-        self._feature: Provider[Any] | None = None
-        self._select: Callable[[Any], T]
-
-    def provide(self, feature: Provider[T_co], select: Callable[[T_co], T]) -> None:
-        self._feature, self._select = feature, select
-
-    @property
-    def is_up(self) -> bool:
-        """Whether the component has started; without records it may not be loaded yet."""
-        return self._feature is not None and self._feature.available
-
-    @property
-    def is_needed(self) -> bool:
-        """False only if the component is not loaded, and has found no records on this node."""
-        return self._feature is None or self.loaded is not None or not self._feature.has_no_records
+        self.provider: Provider | None = None
 
     @property
     def loaded(self) -> T | None:
-        """The object, unless its component has not loaded since the records were opened."""
-        services = self._feature.loaded if self._feature is not None else None
-        return None if services is None else self._select(services)
+        """The object, unless its feature has not loaded since the records were opened."""
+        return None if self.provider is None else self.provider.take()
 
-    async def get(self) -> T:
+    async def use(self) -> T:
         """Return the object, after READY and loading it if necessary. Raises VmUnavailableError."""
-        if self._feature is None:
+        if (provider := self.provider) is None:
             raise self.unavailable_error()
-        return self._select(await self._feature.load_after_ready())
-
-    def require(self) -> T:
-        """Return the object without waiting. Raises VmUnavailableError if it is not loaded."""
-        if (found := self.loaded) is None:
-            raise self.unavailable_error()
+        found: T = await provider.wait()
         return found
 
+    @property
+    def is_down(self) -> bool:
+        """Whether the feature has failed or is overdue, rather than not needed yet."""
+        return self.provider is None or self.provider.is_down()
+
     def unavailable_error(self) -> VmUnavailableError:
-        if self._feature is None:
+        if self.provider is None:
             return VmUnavailableError("this node was composed without a component that VMs need")
-        return self._feature.unavailable_error()
+        return self.provider.error()
+
+
+class FunctionHook(Hook[Callable[P, T]]):
+    """A function that also answers while its feature is unloaded or down, so it is simply called.
+
+    *default* answers on a node that was composed without the feature.
+    """
+
+    def __init__(self, default: Callable[P, T]) -> None:
+        super().__init__()
+        self._function = default
+
+    def provide(self, function: Callable[P, T]) -> None:
+        self._function = function
+
+    @property
+    def loaded(self) -> Callable[P, T]:
+        return self._function
+
+    async def use(self) -> Callable[P, T]:
+        return self._function
+
+    @property
+    def is_down(self) -> bool:
+        return False
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._function(*args, **kwargs)
 
 
 class Leases(Protocol):
@@ -271,11 +277,11 @@ class LiveRestores(Protocol):
 
 
 class Hooks:
-    """By the component that provides them."""
+    """All hooks, grouped by the component that provides them."""
 
     def __init__(self) -> None:
         # orchestration: from admission to power, which asks admission before each start
-        self.running_vms: Callable[[], Sequence[Vm]] = tuple
+        self.running_vms: FunctionHook[[], Sequence[Vm]] = FunctionHook(tuple)
         # vms
         self.count_trash_entries: Hook[Callable[[str], int]] = Hook()
         self.admit_write: Hook[Callable[[Path, int, str], Awaitable[None]]] = Hook()
@@ -291,20 +297,32 @@ class Hooks:
         self.network_checks: Hook[NetworkChecks] = Hook()
         self.taps: Hook[PortOpener] = Hook()
         self.connect_port: Hook[ConnectPort] = Hook()
+        # storage: takes the task that holds a VM, the VM's id, and a temporary snapshot's name
+        self.remove_snapshot: Hook[Callable[[TaskContext, str, str], Awaitable[None]]] = Hook()
         # projects
         self.projects: Hook[ProjectRules] = Hook()
-        self.has_project_record: Callable[[str], Awaitable[bool]] = _has_no_record
+        self.has_project_record: FunctionHook[[str], Awaitable[bool]] = FunctionHook(_has_no_record)
         # replication
         self.replication: Hook[ReplicationRounds] = Hook()
         # backups
         self.live_restores: Hook[LiveRestores] = Hook()
-        self.schedule_names: Callable[[], Sequence[str]] = tuple
+        self.schedule_names: FunctionHook[[], Sequence[str]] = FunctionHook(tuple)
         # failover
         self.takeovers: Hook[Takeover] = Hook()
         # site_protection: by a node's id, and by a project's name
-        self.site_copies_on: Callable[[str], Sequence[HeldSiteCopy]] = lambda node: ()
-        self.site_uses_of: Callable[[str], Mapping[str, set[str]]] = lambda project: {}
+        self.site_copies_on: FunctionHook[[str], Sequence[HeldSiteCopy]] = FunctionHook(
+            lambda node: ()
+        )
+        self.site_uses_of: FunctionHook[[str], Mapping[str, set[str]]] = FunctionHook(
+            lambda project: {}
+        )
         # site_pairing: whether all paired sites support a spec version; None if unknown
-        self.sites_support: Callable[[int], Awaitable[bool | None]] = _has_no_older_site
+        self.sites_support: FunctionHook[[int], Awaitable[bool | None]] = FunctionHook(
+            _has_no_older_site
+        )
         # site_recovery: raises VmError if another site runs the VM, or may
-        self.check_primary_site: Callable[[Vm], Awaitable[None]] = _has_no_other_site
+        self.check_primary_site: FunctionHook[[Vm], Awaitable[None]] = FunctionHook(
+            _has_no_other_site
+        )
+        # site_migration: from a SiteTarget to its SiteRoute, two types that the host cannot import
+        self.route_to_site: Hook[Callable[[Any], Any]] = Hook()

@@ -27,7 +27,7 @@ class VmNameGuard:
         if self._vm_already_has_name(name, vm_id):
             return
         self._check_name_free_locally(name)
-        await (await self._cluster.get()).check(name, vm_id)
+        await (await self._cluster.use()).check(name, vm_id)
 
     @contextlib.asynccontextmanager
     async def reserving(self, name: str, vm_id: str) -> AsyncIterator[None]:
@@ -35,7 +35,7 @@ class VmNameGuard:
         if self._vm_already_has_name(name, vm_id):
             yield
             return
-        cluster = await self._cluster.get()
+        cluster = await self._cluster.use()
         self._check_name_free_locally(name)
         self._reserved[name.lower()] = vm_id
         try:

@@ -183,7 +183,7 @@ class VmPower:
             await self._admission.admit(vm, Purpose.START, saved_memory=incoming)
             reserved.enter_context(self._admission.reserving(vm))
             if restoring_disks(vm):
-                vm = await (await self._live_restores.get()).prepare_start(vm.id)
+                vm = await (await self._live_restores.use()).prepare_start(vm.id)
             if not incoming:
                 vm = await self.make_bootable(vm)
             guest = await self._start_qemu(vm, incoming=incoming, paused=paused)

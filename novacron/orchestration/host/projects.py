@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from novacron.orchestration.host.hooks import Hooks, ProjectRules, UploadKind, UploadProgress
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Image, Vm
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ class ProjectGuard:
         self._hooks = hooks
 
     async def rules(self) -> ProjectRules:
-        return await self._hooks.projects.get()
+        return await self._hooks.projects.use()
 
     async def applies_to(self, name: str) -> bool:
         return await self._rules_for(name) is not None
@@ -48,8 +49,10 @@ class ProjectGuard:
     @contextlib.asynccontextmanager
     async def trashing(self, vm: Vm) -> AsyncIterator[None]:
         """Keep the disks of *vm* charged while the block moves them to the trash."""
-        # A VM can be deleted while the component is down.
-        rules = await self._rules_for(vm.name) if self._hooks.projects.is_up else None
+        try:
+            rules = await self._rules_for(vm.name)
+        except VmUnavailableError:
+            rules = None  # A VM can be deleted while the component is down.
         async with rules.trashing(vm) if rules else contextlib.nullcontext():
             yield
 

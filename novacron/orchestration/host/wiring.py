@@ -59,7 +59,7 @@ def build_host(context: NodeContext, missing_handlers: Callable[[], str]) -> Hos
     )
     admission = VmAdmission(vm_settings, records, inventory, pools, hypervisor, hooks)
     power: VmPower = VmPower(context, inventory, tasks, pools, hypervisor, admission)
-    hooks.running_vms = power.running
+    hooks.running_vms.provide(power.running)
     return Host(records, events, inventory, tasks, pools, hypervisor, admission, power)
 
 

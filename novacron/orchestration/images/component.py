@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.vms.component import Vms
 
@@ -15,21 +15,15 @@ if TYPE_CHECKING:
 
 class VmImages(Feature["ImageServices"]):
     name: ClassVar[str] = "images"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = ("image.hold", "image.release", "image.send")
 
     def __init__(self, orchestration: Orchestration, vms: Vms, nodes: Nodes) -> None:
         super().__init__(orchestration, vms, nodes)
-        self._vms = vms
-        self._nodes = nodes
-
-    async def has_records(self) -> bool:
-        return (
-            await super().has_records()
-            or bool(self.host.inventory.images)
-            or any(task["kind"].startswith("image.") for task in self.host.tasks.list())
-        )
 
     def build(self) -> ImageServices:
         from novacron.orchestration.images.wiring import ImageServices
 
-        return ImageServices(self.host, self.context, self._vms.services, self._nodes.services)
+        return ImageServices(
+            self.host, self.context, self._services_of(Vms), self._services_of(Nodes)
+        )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 
 if TYPE_CHECKING:
     from novacron.orchestration.metrics.wiring import MetricServices
@@ -13,12 +13,10 @@ if TYPE_CHECKING:
 
 class VmMetrics(Feature["MetricServices"]):
     name: ClassVar[str] = "vm_metrics"
+    loads: ClassVar[Loads] = Loads.BEFORE_READY
 
     def __init__(self, orchestration: Orchestration) -> None:
         super().__init__(orchestration)
-
-    async def has_records(self) -> bool:
-        return True
 
     def build(self) -> MetricServices:
         from novacron.orchestration.metrics.wiring import MetricServices

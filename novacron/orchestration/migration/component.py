@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.metrics.component import VmMetrics
 from novacron.orchestration.storage.component import Storage
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 class Migration(Feature["MigrationServices"]):
     name: ClassVar[str] = "migration"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = (
         "vm.offer",
         "vm.prepare",
@@ -39,12 +40,9 @@ class Migration(Feature["MigrationServices"]):
         metrics: VmMetrics,
     ) -> None:
         super().__init__(orchestration, vms, storage, images, metrics)
-        self._vms = vms
-        self._storage = storage
-        self._images = images
-        self._metrics = metrics
 
-    async def has_records(self) -> bool:
+    async def is_needed_by_running_vms(self) -> bool:
+        """A VM that has migrated here gets its history back before it is shown."""
         return any(vm.move for vm in self.host.inventory.vms.values())
 
     def build(self) -> MigrationServices:
@@ -53,8 +51,8 @@ class Migration(Feature["MigrationServices"]):
         return MigrationServices(
             self.host,
             self.context,
-            self._vms.services,
-            self._storage.services,
-            self._images.services,
-            self._metrics.services,
+            self._services_of(Vms),
+            self._services_of(Storage),
+            self._services_of(VmImages),
+            self._services_of(VmMetrics),
         )

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.host.hooks import Hook
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.messages import (
@@ -18,7 +19,7 @@ from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.records import SiteTarget
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.peers import Node, Peers
-from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.errors import VmConflictError
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
@@ -103,25 +104,32 @@ class ClusterRoute:
 
 
 class Routes:
-    def __init__(self, cluster: ClusterRoute) -> None:
+    def __init__(
+        self, cluster: ClusterRoute, to_site: Hook[Callable[[SiteTarget], SiteRoute]]
+    ) -> None:
         self._cluster = cluster
-        self.to_site: Callable[[SiteTarget], SiteRoute] = _no_site_route
-        """Set by the component ``site_migration``."""
+        self._hook = to_site
+
+    def _to_site(self, site: SiteTarget) -> SiteRoute:
+        if (route_to := self._hook.loaded) is None:
+            raise self._hook.unavailable_error()
+        return route_to(site)
 
     def to(self, site: SiteTarget | None) -> Route:
-        return self._cluster if site is None else self.to_site(site)
+        return self._cluster if site is None else self._to_site(site)
 
     def of(self, move: Move) -> Route:
         return self.of_site(move) if move.site else self._cluster
 
     def of_site(self, move: Move) -> SiteRoute:
-        return self.to_site(SiteTarget(pairing=move.site))
+        return self._to_site(SiteTarget(pairing=move.site))
 
     async def reclaim(self, vm: Vm) -> bool:
         """Keep a VM without the destination's answer, and return whether this site may run it."""
         if vm.move is None or not vm.move.site:
             return True
         try:
+            await self._hook.use()  # Right after READY, it may not have loaded yet.
             return await self.of_site(vm.move).reclaim(vm.id, vm.move)
         except NovaCronError:
             return False
@@ -135,11 +143,3 @@ def check_arrival_recorded(vm: Vm) -> None:
             why=f"its arrival from {vm.move.node_name} is not in the cluster state yet",
             remedy="try again in a moment; it needs a quorum, see `novacron cluster status`",
         )
-
-
-def _no_site_route(site: SiteTarget) -> SiteRoute:
-    raise VmUnavailableError(
-        "cannot migrate to another site",
-        why="the component site_migration is not running",
-        remedy="run `novacron components site_migration`",
-    )

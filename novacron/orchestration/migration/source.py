@@ -118,7 +118,8 @@ class MigrationSource:
         self._history = history
         self._node_name = context.own.name
         self._storage = SharedStorage(host.pools, context.peers, storage.sharing)
-        self.routes = Routes(ClusterRoute(context.peers, self._storage, history, self.bitmaps))
+        in_cluster = ClusterRoute(context.peers, self._storage, history, self.bitmaps)
+        self.routes = Routes(in_cluster, context.hooks.route_to_site)
         host.tasks.register(Migrate, self._run_migration_task)
         host.tasks.register(Settle, self._resolve_handover, despite_rollback=True)
         host.tasks.register_undo(Stay, self._roll_back_migration)

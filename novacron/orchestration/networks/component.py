@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.vms.component import Vms
 
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 class GuestNetworks(Feature["NetworkServices"]):
     name: ClassVar[str] = "guest_networks"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = (
         "gateway.prepare",
         "gateway.import",
@@ -27,20 +28,20 @@ class GuestNetworks(Feature["NetworkServices"]):
 
     def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
         super().__init__(orchestration, vms)
-        self._vms = vms
-        orchestration.hooks.nic_claims.provide(self, lambda services: services.reservations)
-        orchestration.hooks.network_checks.provide(self, lambda services: services.availability)
-        orchestration.hooks.taps.provide(self, lambda services: services.host_networks)
-        orchestration.hooks.connect_port.provide(
-            self, lambda services: services.guest_ports.connect
+        self._provide(orchestration.hooks.nic_claims, lambda services: services.reservations)
+        self._provide(orchestration.hooks.network_checks, lambda services: services.availability)
+        self._provide(orchestration.hooks.taps, lambda services: services.host_networks)
+        self._provide(
+            orchestration.hooks.connect_port, lambda services: services.guest_ports.connect
         )
 
-    async def has_records(self) -> bool:
-        return await super().has_records() or any(
+    async def is_needed_by_running_vms(self) -> bool:
+        """Guests need their networks, and any member may hold a gateway."""
+        return not self.context.is_standalone or any(
             map(networks_of, self.host.inventory.vms.values())
         )
 
     def build(self) -> NetworkServices:
         from novacron.orchestration.networks.wiring import NetworkServices
 
-        return NetworkServices(self.host, self.context, self._vms.services)
+        return NetworkServices(self.host, self.context, self._services_of(Vms))

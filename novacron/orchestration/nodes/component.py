@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from novacron.environment import Environment
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 class Nodes(Feature["NodeServices"]):
     name: ClassVar[str] = "nodes"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = (
         "host.read",
         "host.departure",
@@ -26,10 +27,13 @@ class Nodes(Feature["NodeServices"]):
         self, orchestration: Orchestration, vms: Vms, environment: Environment | None
     ) -> None:
         super().__init__(orchestration, vms)
-        self._vms = vms
         self._environment = environment
-        orchestration.hooks.vm_names.provide(self, lambda services: services.names)
-        orchestration.hooks.peer_releases.provide(self, lambda services: services.peer_releases)
+        self._provide(orchestration.hooks.vm_names, lambda services: services.names)
+        self._provide(orchestration.hooks.peer_releases, lambda services: services.peer_releases)
+
+    async def is_needed_by_running_vms(self) -> bool:
+        """The other members are asked before a VM starts or changes."""
+        return not self.context.is_standalone
 
     def build(self) -> NodeServices:
         from novacron.orchestration.nodes.wiring import NodeServices
@@ -37,7 +41,7 @@ class Nodes(Feature["NodeServices"]):
         return NodeServices(
             self.host,
             self.context,
-            self._vms.services,
+            self._services_of(Vms),
             self._network_mode,
             self.orchestration.peer_access.wait_for_peer,
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.vms.component import Vms
 
@@ -17,22 +17,20 @@ LOAD_SECONDS: Final = 3.0
 
 class Projects(Feature["ProjectServices"]):
     name: ClassVar[str] = "projects"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = ("project.contents",)
 
     def __init__(self, orchestration: Orchestration, vms: Vms, nodes: Nodes) -> None:
         super().__init__(orchestration, vms, nodes)
-        self._vms = vms
-        self._nodes = nodes
-        orchestration.hooks.projects.provide(self, lambda services: services.project_rules)
-        orchestration.hooks.has_project_record = self._has_record
-
-    async def has_records(self) -> bool:
-        return False  # They are all in the cluster state, which starts after READY.
+        self._provide(orchestration.hooks.projects, lambda services: services.project_rules)
+        orchestration.hooks.has_project_record.provide(self._has_record)
 
     def build(self) -> ProjectServices:
         from novacron.orchestration.projects.wiring import ProjectServices
 
-        return ProjectServices(self.host, self.context, self._vms.services, self._nodes.services)
+        return ProjectServices(
+            self.host, self.context, self._services_of(Vms), self._services_of(Nodes)
+        )
 
     async def _has_record(self, name: str) -> bool:
         """Works while the component is down, which must neither stop nor unleash ``default``."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.vms.component import Vms
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 class VmReplication(Feature["ReplicationServices"]):
     name: ClassVar[str] = "replication"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = (
         "replica.begin",
         "replica.amend",
@@ -27,13 +28,11 @@ class VmReplication(Feature["ReplicationServices"]):
         self, orchestration: Orchestration, vms: Vms, nodes: Nodes, images: VmImages
     ) -> None:
         super().__init__(orchestration, vms, nodes, images)
-        self._vms = vms
-        self._nodes = nodes
-        self._images = images
-        orchestration.hooks.replication.provide(self, lambda services: services.replication)
+        self._provide(orchestration.hooks.replication, lambda services: services.replication)
 
-    async def has_records(self) -> bool:
-        vms = self._vms.services
+    async def is_needed_by_running_vms(self) -> bool:
+        """A task must be able to end the round that a replicated VM was left in."""
+        vms = self._services_of(Vms)
         return bool(vms.replica_index.by_vm or vms.replica_status.by_vm) or any(
             vm.replicate_seconds for vm in self.host.inventory.vms.values()
         )
@@ -42,5 +41,9 @@ class VmReplication(Feature["ReplicationServices"]):
         from novacron.orchestration.replication.wiring import ReplicationServices
 
         return ReplicationServices(
-            self.host, self.context, self._vms.services, self._nodes.services, self._images.services
+            self.host,
+            self.context,
+            self._services_of(Vms),
+            self._services_of(Nodes),
+            self._services_of(VmImages),
         )

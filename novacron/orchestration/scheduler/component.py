@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from novacron.ml.component import Ml
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.nodes.component import Nodes
 
@@ -16,21 +16,17 @@ if TYPE_CHECKING:
 
 class Scheduling(Feature["SchedulerServices"]):
     name: ClassVar[str] = "scheduler"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
 
     def __init__(
         self, orchestration: Orchestration, nodes: Nodes, images: VmImages, ml: Ml | None
     ) -> None:
         super().__init__(orchestration, nodes, images)
-        self._nodes = nodes
-        self._images = images
         self._ml = ml
-
-    async def has_records(self) -> bool:
-        return False
 
     def build(self) -> SchedulerServices:
         from novacron.orchestration.scheduler.wiring import SchedulerServices
 
         return SchedulerServices(
-            self.host, self.context, self._nodes.services, self._images.services, self._ml
+            self.host, self.context, self._services_of(Nodes), self._services_of(VmImages), self._ml
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.vms.component import Vms
 
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 class ClusterShutdown(Feature["ShutdownServices"]):
     name: ClassVar[str] = "cluster_shutdown"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = (
         "shutdown.read",
         "shutdown.guests",
@@ -24,11 +25,6 @@ class ClusterShutdown(Feature["ShutdownServices"]):
 
     def __init__(self, orchestration: Orchestration, vms: Vms, nodes: Nodes) -> None:
         super().__init__(orchestration, vms, nodes)
-        self._vms = vms
-        self._nodes = nodes
-
-    async def has_records(self) -> bool:
-        return False
 
     def build(self) -> ShutdownServices:
         from novacron.orchestration.shutdown.wiring import ShutdownServices
@@ -36,7 +32,7 @@ class ClusterShutdown(Feature["ShutdownServices"]):
         return ShutdownServices(
             self.host,
             self.context,
-            self._vms.services,
-            self._nodes.services,
+            self._services_of(Vms),
+            self._services_of(Nodes),
             self.orchestration.nursery,
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
@@ -14,20 +14,17 @@ if TYPE_CHECKING:
 
 class Storage(Feature["StorageServices"]):
     name: ClassVar[str] = "storage"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = ("pool.identity", "pool.probe", "pool.check_shared")
 
     def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
         super().__init__(orchestration, vms)
-        self._vms = vms
-
-    async def has_records(self) -> bool:
-        return (
-            len(self.host.pools.all()) > 1
-            or any(vm.snapshots for vm in self.host.inventory.vms.values())
-            or bool(self._vms.services.trash_store.entries())
+        self._provide(
+            orchestration.hooks.remove_snapshot,
+            lambda services: services.temporary_snapshots.remove,
         )
 
     def build(self) -> StorageServices:
         from novacron.orchestration.storage.wiring import StorageServices
 
-        return StorageServices(self.host, self.context, self._vms.services)
+        return StorageServices(self.host, self.context, self._services_of(Vms))

@@ -96,7 +96,6 @@ class TemporarySnapshots:
         self.controller = Controller(
             "delete leftover temporary snapshots", self._sweep, resync=SWEEP_INTERVAL_SECONDS
         )
-        self._claims.register_remover(self._remove)
         for create, delete in _TASK_KINDS.values():
             host.tasks.register(create, self._leased(self._create_snapshot))
             host.tasks.register(delete, self._leased(self._delete_snapshot), despite_rollback=True)
@@ -202,10 +201,10 @@ class TemporarySnapshots:
             await self._tasks.enqueue(arguments, vm.name, holds=[id], resumes=True)
 
     async def _delete_snapshot(self, task: TaskContext, arguments: DeleteExportSnapshot) -> None:
-        await self._remove(task, arguments.id, arguments.snapshot)
+        await self.remove(task, arguments.id, arguments.snapshot)
         await task.commit()
 
-    async def _remove(self, task: TaskContext, id: str, name: str) -> None:
+    async def remove(self, task: TaskContext, id: str, name: str) -> None:
         vm = self._inventory.vms.get(id)
         if vm is not None:
             discarded = [

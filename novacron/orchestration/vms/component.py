@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 from novacron.component import Criticality
 from novacron.environment import Resources
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 
 if TYPE_CHECKING:
     from novacron.orchestration.vms.wiring import VmServices
@@ -15,20 +15,18 @@ if TYPE_CHECKING:
 
 class Vms(Feature["VmServices"]):
     name: ClassVar[str] = "vms"
+    loads: ClassVar[Loads] = Loads.BEFORE_READY
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
 
     def __init__(self, orchestration: Orchestration, resources: Resources) -> None:
         super().__init__(orchestration)
         self._reserve = resources.reserve
-        orchestration.hooks.admit_write.provide(
-            self, lambda services: services.disk_guard.admit_write
+        self._provide(
+            orchestration.hooks.admit_write, lambda services: services.disk_guard.admit_write
         )
-        orchestration.hooks.count_trash_entries.provide(
-            self, lambda services: services.trash_store.count_in
+        self._provide(
+            orchestration.hooks.count_trash_entries, lambda services: services.trash_store.count_in
         )
-
-    async def has_records(self) -> bool:
-        return True
 
     def build(self) -> VmServices:
         from novacron.orchestration.vms.wiring import VmServices

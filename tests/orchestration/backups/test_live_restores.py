@@ -234,7 +234,7 @@ async def test_a_restore_whose_start_is_cancelled_says_that_the_vm_did_not_start
 
 async def loads_before_ready(parts):
     """Not the instance's own method: the fixture loads every feature."""
-    return await Backups.has_records(parts.node[Backups])
+    return await parts.node[Backups].is_needed_by_running_vms()
 
 
 async def wait_for_copier(copier):

@@ -7,7 +7,6 @@ import trio
 
 from novacron.orchestration.fence.keys import OWNER_PREFIX
 from novacron.orchestration.host.fence import Fence
-from novacron.orchestration.host.hooks import Hooks
 from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.fence.simulation import Line, World
 from tests.waiting import until
@@ -25,9 +24,7 @@ def fence_of(engine):
     async def load():
         return leases
 
-    hooks = Hooks()
-    hooks.leases.provide(SimpleNamespace(loaded=leases, load_after_ready=load), lambda _: leases)
-    return Fence(hooks)
+    return Fence(SimpleNamespace(leases=SimpleNamespace(loaded=leases, use=load)))
 
 
 @pytest.mark.parametrize("is_cut_off", [False, True])

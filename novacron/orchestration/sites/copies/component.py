@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.sites.pairing.component import SitePairing
 
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 class SiteCopies(Feature["CopyServices"]):
     name: ClassVar[str] = "site_copies"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = (
         "copies.room",
         "copies.settle",
@@ -24,13 +25,10 @@ class SiteCopies(Feature["CopyServices"]):
 
     def __init__(self, orchestration: Orchestration, pairing: SitePairing, nodes: Nodes) -> None:
         super().__init__(orchestration, pairing, nodes)
-        self._pairing, self.nodes = pairing, nodes
-
-    async def has_records(self) -> bool:
-        return False  # Nothing is decided without the cluster state, which starts after READY.
 
     def build(self) -> CopyServices:
         from novacron.orchestration.sites.copies.wiring import CopyServices
 
-        sites, neighbours = self._pairing.services.sites, self.nodes.services.neighbours
+        sites = self._services_of(SitePairing).sites
+        neighbours = self._services_of(Nodes).neighbours
         return CopyServices(self.host, self.context, sites, neighbours)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.migration.component import Migration
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.sites.copies.component import SiteCopies
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 class SiteMigration(Feature["SiteMigrationServices"]):
     name: ClassVar[str] = "site_migration"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = ("site.migration.fit",)
 
     def __init__(
@@ -28,11 +29,9 @@ class SiteMigration(Feature["SiteMigrationServices"]):
         recovery: SiteRecovery,
     ) -> None:
         super().__init__(orchestration, migration, networks, copies, recovery)
-        self._migration, self._networks = migration, networks
-        self._copies, self._recovery = copies, recovery
-
-    async def has_records(self) -> bool:
-        return False  # What it has to finish needs the cluster state, which starts after READY.
+        self._provide(
+            orchestration.hooks.route_to_site, lambda services: services.departures.route_to
+        )
 
     def build(self) -> SiteMigrationServices:
         from novacron.orchestration.sites.migration.wiring import SiteMigrationServices
@@ -40,8 +39,8 @@ class SiteMigration(Feature["SiteMigrationServices"]):
         return SiteMigrationServices(
             self.host,
             self.context,
-            self._migration.services,
-            self._networks.services,
-            self._copies.services,
-            self._recovery.services,
+            self._services_of(Migration),
+            self._services_of(GuestNetworks),
+            self._services_of(SiteCopies),
+            self._services_of(SiteRecovery),
         )

@@ -15,6 +15,7 @@ from novacron.orchestration.migration.messages import LEAVING, WITHDRAW, Migrati
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.records import SiteTarget
 from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.migration.routes import SiteRoute
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.peers import Node
@@ -49,8 +50,10 @@ class Departures:
     ) -> None:
         self.host, self.own, self.sites, self.source = host, own, sites, source
         self.hearing = hearing
-        source.routes.to_site = lambda target: RouteToSite(self, target)
         sites.serve(LEAVING, lambda caller, request: source.report_status(caller.node.id, request))
+
+    def route_to(self, target: SiteTarget) -> SiteRoute:
+        return RouteToSite(self, target)
 
     async def migrate(self, request: MigrateVmToSite, caller: str) -> Task:
         params, target = await self._resolve(request)

@@ -8,8 +8,9 @@ from novacron.config.schema import Settings
 from novacron.dwcp import Dwcp
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.security import Security
+from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron.orchestration.sites.pairing.wiring import PairingServices
@@ -19,6 +20,7 @@ LOAD_SECONDS: Final = 5.0
 
 class SitePairing(Feature["PairingServices"]):
     name: ClassVar[str] = "site_pairing"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = ("site.forward", "site.break", "site.reach")
 
     def __init__(
@@ -34,10 +36,7 @@ class SitePairing(Feature["PairingServices"]):
         self._network = network
         self._dwcp = dwcp
         self._settings = settings
-        orchestration.hooks.sites_support = self._all_support
-
-    async def has_records(self) -> bool:
-        return False  # They are all in the cluster state, which starts after READY.
+        orchestration.hooks.sites_support.provide(self._all_support)
 
     def build(self) -> PairingServices:
         from novacron.orchestration.sites.pairing.wiring import PairingServices
@@ -48,7 +47,7 @@ class SitePairing(Feature["PairingServices"]):
             self._network,
             self._dwcp,
             self._settings,
-            self._request_missing_handlers,
+            lambda: self.orchestration.request_missing_handlers("site_"),
         )
 
     async def _all_support(self, version: int) -> bool | None:
@@ -60,17 +59,8 @@ class SitePairing(Feature["PairingServices"]):
 
         if all(one.state != "paired" for one in cluster.view(PAIRINGS).values()):
             return True
-        services = await self.use_if_up()
-        return None if services is None else await services.partner_releases.all_support(version)
-
-    def _request_missing_handlers(self) -> str:
-        """Have the features load that may serve other sites, and name those that have not."""
-        missing = [
-            one
-            for one in self.orchestration.features.values()
-            if one.loaded is None and type(one).__module__.startswith(__name__.rsplit(".", 2)[0])
-        ]
-        for feature in missing:
-            feature.request_load()
-        names = ", ".join(one.name for one in missing)
-        return names and f"these components are not running: {names}"
+        try:
+            services = await self.use()
+        except VmUnavailableError:
+            return None
+        return await services.partner_releases.all_support(version)

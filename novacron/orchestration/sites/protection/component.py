@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.replication.component import VmReplication
 from novacron.orchestration.sites.copies.component import SiteCopies
 from novacron.orchestration.storage.component import Storage
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 class SiteProtection(Feature["ProtectionServices"]):
     name: ClassVar[str] = "site_protection"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = ("copies.send",)
 
     def __init__(
@@ -28,19 +29,14 @@ class SiteProtection(Feature["ProtectionServices"]):
     ) -> None:
         # Replication loads first, so that a round can wait for that of a replica.
         super().__init__(orchestration, copies, storage, replication)
-        self.copies = copies
-        self._storage = storage
-        orchestration.hooks.site_copies_on = self._copies_on
-        orchestration.hooks.site_uses_of = self._uses_of
-
-    async def has_records(self) -> bool:
-        return False  # Protections are in the cluster state, which starts after READY.
+        orchestration.hooks.site_copies_on.provide(self._copies_on)
+        orchestration.hooks.site_uses_of.provide(self._uses_of)
 
     def build(self) -> ProtectionServices:
         from novacron.orchestration.sites.protection.wiring import ProtectionServices
 
         return ProtectionServices(
-            self.host, self.context, self.copies.services, self._storage.services
+            self.host, self.context, self._services_of(SiteCopies), self._services_of(Storage)
         )
 
     def _copies_on(self, node: str) -> list[HeldSiteCopy]:

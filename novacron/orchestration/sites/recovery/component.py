@@ -5,12 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.feature import Feature
+from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.migration.component import Migration
 from novacron.orchestration.networks.component import GuestNetworks
+from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.sites.copies.component import SiteCopies
 from novacron.orchestration.sites.protection.component import SiteProtection
 from novacron.orchestration.vms.component import Vms
+from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron.orchestration.sites.recovery.wiring import RecoveryServices
@@ -21,6 +24,7 @@ LOAD_SECONDS: Final = 5.0
 
 class SiteRecovery(Feature["RecoveryServices"]):
     name: ClassVar[str] = "site_recovery"
+    loads: ClassVar[Loads] = Loads.AFTER_READY
     peer_calls: ClassVar[tuple[str, ...]] = (
         "site.inspect",
         "site.labels",
@@ -33,31 +37,28 @@ class SiteRecovery(Feature["RecoveryServices"]):
         vms: Vms,
         images: VmImages,
         networks: GuestNetworks,
+        copies: SiteCopies,
         protection: SiteProtection,
+        nodes: Nodes,
         migration: Migration,
     ) -> None:
-        super().__init__(orchestration, vms, images, networks, protection, migration)
-        self._vms, self._images, self._networks = vms, images, networks
-        self._copies, self._protection = protection.copies, protection
-        self._nodes, self._migration = protection.copies.nodes, migration
-        orchestration.hooks.check_primary_site = self._check_start
-
-    async def has_records(self) -> bool:
-        return False  # They are all in the cluster state, which starts after READY.
+        super().__init__(orchestration, vms, images, networks, copies, protection, nodes, migration)
+        orchestration.hooks.check_primary_site.provide(self._check_start)
 
     def build(self) -> RecoveryServices:
-        from novacron.orchestration.sites.recovery.wiring import RecoveryServices, Required
+        from novacron.orchestration.sites.recovery.wiring import RecoveryServices
 
-        required = Required(
-            self._vms.services,
-            self._images.services,
-            self._networks.services,
-            self._copies.services,
-            self._protection.services,
-            self._nodes.services,
-            self._migration.services,
+        return RecoveryServices(
+            self.host,
+            self.context,
+            self._services_of(Vms),
+            self._services_of(VmImages),
+            self._services_of(GuestNetworks),
+            self._services_of(SiteCopies),
+            self._services_of(SiteProtection),
+            self._services_of(Nodes),
+            self._services_of(Migration),
         )
-        return RecoveryServices(self.host, self.context, required)
 
     async def _check_start(self, vm: Vm) -> None:
         """Works while the component is down, which must neither stop VMs nor start old copies."""
@@ -68,11 +69,13 @@ class SiteRecovery(Feature["RecoveryServices"]):
 
         if not cluster.view(PAIRINGS):
             return
-        if (services := await self.use_if_up()) is not None:
-            await services.hearing.check_start(vm)
-            return
-        from novacron.orchestration.sites.recovery.primaries import Primaries, check_may_start
+        try:
+            services = await self.use()
+        except VmUnavailableError:
+            from novacron.orchestration.sites.recovery.primaries import Primaries, check_may_start
 
-        primaries = Primaries(cluster)
-        await primaries.refresh(vm.id)
-        check_may_start(cluster, primaries.of(vm.id), vm)
+            primaries = Primaries(cluster)
+            await primaries.refresh(vm.id)
+            check_may_start(cluster, primaries.of(vm.id), vm)
+        else:
+            await services.hearing.check_start(vm)

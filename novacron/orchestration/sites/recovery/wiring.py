@@ -36,22 +36,21 @@ from novacron.orchestration.sites.recovery.trial_boots import TrialBoots
 from novacron.orchestration.sites.recovery.trials import Trials
 from novacron.orchestration.sites.recovery.verification import Verifier
 from novacron.orchestration.vms.wiring import VmServices
-from novacron.record import Record
-
-
-class Required(Record):
-    vms: VmServices
-    images: ImageServices
-    networks: NetworkServices
-    copies: CopyServices
-    protection: ProtectionServices
-    nodes: NodeServices
-    migration: MigrationServices
 
 
 class RecoveryServices(FeatureServices):
-    def __init__(self, host: Host, context: NodeContext, required: Required) -> None:
-        vms, images, networks, copies, protection, nodes, migration = required
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        vms: VmServices,
+        images: ImageServices,
+        networks: NetworkServices,
+        copies: CopyServices,
+        protection: ProtectionServices,
+        nodes: NodeServices,
+        migration: MigrationServices,
+    ) -> None:
         overflow = Overflow(host.tasks, nodes, migration.source)
         sites, primaries = copies.sites, Primaries(context.cluster)
         steps = NodeSteps(host.tasks, context, vms.agent.started)

@@ -58,7 +58,7 @@ class Sites:
             await self.load(node)
 
     async def load(self, node):
-        node.services = {kind.name: await node.real[kind].load() for kind in FEATURES}
+        node.services = {kind.name: await node.real[kind].use() for kind in FEATURES}
         node.parts = parts_of(node.real, node.services)
         node.protection, node.copies = (
             node.services[f"site_{x}"] for x in ("protection", "copies")
