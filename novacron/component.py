@@ -187,6 +187,16 @@ class PatientComponent(Component):
         """
 
 
+class LoadingComponent(Component):
+    """A component that may count as started before it has loaded its code and records.
+
+    Until then, its :meth:`health_check` returns the state ``unknown``.
+    """
+
+    on_loaded: Callable[[], None]
+    """Set by the engine, which records the time and checks the health. Call it after each load."""
+
+
 class Announcer(Component):
     """A component that announces externally that the node is READY."""
 

@@ -8,10 +8,12 @@ strict bound, because a node overlaps imports with I/O.
 - `ratio_to_trio_pydantic`: boot / all of `python -c "import trio, pydantic"`, medians
 - `serving`: from just before the fork to the last byte of the first response that lists the VM
 - `serving_to_trio_pydantic`, `serving_to_ready`: `serving` / that import, and / `boot`, medians
+- `all_loaded`: from process start, like `boot`, until the last feature has loaded; this includes
+  the second for which the node leaves the CPU to the first requests
 - `cpu_ms.vm_list`: CPU time of that command, without the node's
 - `floor_modules`: differences between the imports; the lists should be empty
 - `boot_seen_from_outside`: cross-check, from fork to ready file
-- `rss_mib`, `stop_ms`: memory two seconds after READY; SIGTERM to exit
+- `rss_mib`, `stop_ms`: memory two seconds after READY, or once all has loaded; SIGTERM to exit
 - `peers.etcd`: etcd from start to healthy, including an election timeout unless `fresh`
 
 The client is the benchmark's own process. It sleeps until the node announces READY, so it takes no
@@ -96,6 +98,7 @@ class Series:
         self.boot_cpu: list[float] = []
         self.serving: list[float] = []
         self.serving_cpu: list[float] = []
+        self.all_loaded: list[float] = []
         self.outside: list[float] = []
         self.floor: list[float] = []
         self.floor_cpu: list[float] = []
@@ -171,6 +174,7 @@ class _Measurement:
             "serving": serving,
             "serving_to_trio_pydantic": round(serving["p50"] / percentile(reference, 0.5), 4),
             "serving_to_ready": round(serving["p50"] / percentile(boot, 0.5), 4),
+            "all_loaded": percentiles(series.all_loaded[_WARM_UP_RUNS:]),
             "boot_seen_from_outside": percentiles(series.outside[_WARM_UP_RUNS:]),
             "cpu_ms": {
                 "boot": _percentiles_ms(series.boot_cpu[_WARM_UP_RUNS:]),
@@ -220,6 +224,7 @@ class _Measurement:
         with BootedNode(self.data_dir) as node:
             self.series.serving.append(self.lister.time_first_list(node))
             self.series.serving_cpu.append(cpu_seconds(node.process.pid))
+            self.series.all_loaded.append(node.wait_all_loaded())
             report = node.report()
             node.stop()
         self.series.boot.append(node.seconds)
@@ -268,6 +273,7 @@ class _Measurement:
     def _measure_idle_node(self) -> tuple[float, float]:
         with BootedNode(self.data_dir) as node:
             time.sleep(_IDLE_SECONDS)
+            node.wait_all_loaded()
             resident = node.resident_mib()
             print_progress(".")
             return resident, node.stop()
@@ -292,6 +298,7 @@ def as_text(result: dict[str, Any]) -> str:
         "",
         format_row("boot to READY", result["boot"]),
         format_row("boot to the first VM list", result["serving"]),
+        format_row("boot to all features loaded", result["all_loaded"]),
         format_row("import floor", result["import_floor"]),
         format_row("import trio, pydantic", result["trio_pydantic"]),
         format_row("first boot", result["first_boot"]),
@@ -330,6 +337,7 @@ def plot(result: dict[str, Any], path: Path) -> None:
 
     bars = [("import floor", result["import_floor"]), ("boot to READY", result["boot"])]
     bars.append(("first VM list", result["serving"]))
+    bars.append(("all features loaded", result["all_loaded"]))
     bars.append(("first boot", result["first_boot"]))
     for name, peer in result["peers"].items():
         bars.append((f"{name} to healthy", peer))
@@ -338,7 +346,9 @@ def plot(result: dict[str, Any], path: Path) -> None:
     positions = range(len(bars))
     middle = [figures["p50"] * 1000 for _, figures in bars]
     worst = [max(0.0, figures["p99"] - figures["p50"]) * 1000 for _, figures in bars]
-    colours = ["#7c8796", "#2f6fab", "#1d4670", "#8fb4d8", "#d9822b", "#eebd8a"][: len(bars)]
+    colours = ["#7c8796", "#2f6fab", "#1d4670", "#1b7f4b", "#8fb4d8", "#d9822b", "#eebd8a"][
+        : len(bars)
+    ]
     left.barh(positions, middle, xerr=[[0] * len(bars), worst], color=colours, capsize=4)
     left.set_yticks(positions, [name for name, _ in bars])
     left.invert_yaxis()

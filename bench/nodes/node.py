@@ -118,6 +118,15 @@ class BootedNode:
             time.sleep(0.005)
         raise BenchError("timed out waiting for the node's boot report")
 
+    def wait_all_loaded(self) -> float:
+        """Return the seconds from process start until every feature had loaded, by the report."""
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
+        while (seconds := self.report().all_loaded) is None:
+            if time.monotonic() > deadline or self.process.poll() is not None:
+                raise BenchError(f"the node did not load all its features:\n{self._log_tail()}")
+            time.sleep(0.2)  # The node takes the time, so rare polls cost no precision.
+        return seconds
+
     def resident_mib(self) -> float:
         for line in Path(f"/proc/{self.process.pid}/status").read_text().splitlines():
             if line.startswith("VmRSS:"):

@@ -21,6 +21,7 @@ from novacron.boot.checkpoint import (
 )
 from novacron.boot.events import Event, describe_error
 from novacron.boot.health import HealthMonitor
+from novacron.boot.loading import LoadTimes
 from novacron.boot.node_view import EngineView
 from novacron.boot.options import EngineOptions, HealthOptions
 from novacron.boot.phase import PhaseRun
@@ -92,7 +93,8 @@ class BootEngine:
         )
         self.monitor = HealthMonitor(self.runtime, options.health or HealthOptions())
         self.runtime.on_lost = self._on_lost_during_boot
-        view.bind(self.runtime, self.monitor, self.request_stop)
+        self._loads = LoadTimes(self.runtime, self.monitor)
+        view.bind(self.runtime, self.monitor, self._loads, self.request_stop)
         self._boot_scope = trio.CancelScope()
         self._supervision_scope = trio.CancelScope()
         self._drain_scope = trio.CancelScope()
@@ -110,6 +112,7 @@ class BootEngine:
         if self._stop_reason is None:
             self._stop_reason = reason
             self._stop_requested.set()
+            self._loads.end()
             self._abort_boot()
 
     def request_force(self) -> None:
@@ -359,10 +362,17 @@ class BootEngine:
         """Save the boot report and known good configuration; only shutdown waits for this."""
         try:
             await self._try_save_boot_report(report)
-            if self._state is not None:
-                await trio.to_thread.run_sync(self._state.save_known_good)
-        except StateWriteError as exc:
-            self.view.warn(str(exc))
+            try:
+                if self._state is not None:
+                    await trio.to_thread.run_sync(self._state.save_known_good)
+            except StateWriteError as exc:
+                self.view.warn(str(exc))
+            while self._save_report and (later := await self._loads.next_report(report)):
+                report = later
+                try:
+                    await trio.to_thread.run_sync(self._save_report, report)
+                except OSError as exc:
+                    _log.warning("cannot add the load times to the saved boot report: %s", exc)
         finally:
             self._boot_saved.set()
 

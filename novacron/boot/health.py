@@ -97,6 +97,11 @@ class HealthMonitor:
                 )
             )
 
+    def forget(self, unit: Unit) -> None:
+        """Discard the cached results of a unit whose health has just changed."""
+        for depth in HealthDepth:
+            self._cached.pop((unit, depth), None)
+
     async def check(self, unit: Unit, depth: HealthDepth, *, fresh: bool = False) -> Health:
         """Return a unit's health, from a cache up to ``cache`` seconds old unless *fresh*."""
         if not unit.serving:

@@ -22,6 +22,7 @@ from novacron.errors import BootError, NotFoundError
 
 if TYPE_CHECKING:
     from novacron.boot.health import HealthMonitor
+    from novacron.boot.loading import LoadTimes
     from novacron.boot.runtime import Runtime
     from novacron.boot.unit import Unit
 
@@ -53,12 +54,20 @@ class EngineView:
         self.configuration_digest = ""
         self._runtime: Runtime | None = None
         self._monitor: HealthMonitor | None = None
+        self._loads: LoadTimes | None = None
         self._stop: Callable[[str], None] | None = None
         self._units: Mapping[str, Unit] = {}
 
-    def bind(self, runtime: Runtime, monitor: HealthMonitor, stop: Callable[[str], None]) -> None:
-        """Connect the view to the engine's component runtime, health monitor and stop."""
+    def bind(
+        self,
+        runtime: Runtime,
+        monitor: HealthMonitor,
+        loads: LoadTimes,
+        stop: Callable[[str], None],
+    ) -> None:
+        """Connect the view to the engine's component runtime, health monitor, load times and stop."""
         self._stop = stop
+        self._loads = loads
         self._runtime = runtime
         self._monitor = monitor
         self._units = runtime.units
@@ -168,7 +177,7 @@ class EngineView:
         phases = {phase["name"]: phase for phase in self.phases}
         options = self._runtime.options if self._runtime is not None else None
         path, efficiency = self._critical_path()
-        return {
+        report: JsonObject = {
             "version": REPORT_VERSION,
             "boot_id": self.boot_id,
             "pid": self.pid,
@@ -177,6 +186,7 @@ class EngineView:
             "schedule": options.schedule if options else None,
             "max_concurrency": options.max_concurrency if options else None,
             "seconds": self.seconds,
+            "all_loaded": None,
             "prelude": self.prelude,
             "phases": self.phases,
             "components": [
@@ -194,6 +204,7 @@ class EngineView:
             "addresses": self.addresses,
             "configuration_digest": self.configuration_digest,
         }
+        return report if self._loads is None else self._loads.added_to(report)
 
     def _critical_path(self) -> tuple[list[str], float | None]:
         """Return the components on the critical path, and the boot's parallel efficiency."""

@@ -69,6 +69,9 @@ class ComponentRecord(TypedDict):
     started: float | None
     ready: float | None
     """When it began to serve, in full or on its fallback."""
+    loaded: NotRequired[float | None]
+    """When a feature had first loaded its code and records, which may be after READY. Other
+    components lack this field."""
     attempts: list[Attempt]
     fallback: bool
     retry_sleep: float
@@ -126,6 +129,9 @@ class ReportFields(TypedDict):
     max_concurrency: int | None
     seconds: float | None
     """The time to READY, or to the end of the rollback."""
+    all_loaded: NotRequired[float | None]
+    """When the last feature had loaded; null while one has not. The report that was saved at READY
+    gains this and ``loaded`` afterwards, and changes in nothing else."""
     prelude: list[PreludeRecord]
     phases: list[PhaseRecord]
     components: list[ComponentRecord]
@@ -162,6 +168,7 @@ class BootReport:
         self.started: float = data["started"]  # the process start, in seconds since the epoch
         self.state: str = data["state"]
         self.seconds: float | None = data["seconds"]  # to READY or failure; None while booting
+        self.all_loaded: float | None = data.get("all_loaded")
         self.prelude: list[PreludeRecord] = data["prelude"]
         self.phases: list[PhaseRecord] = data["phases"]
         self.components: list[ComponentRecord] = data["components"]
@@ -211,9 +218,14 @@ class BootReport:
             "failure": (self.failure or {}).get("component"),
         }
 
+    def load_times(self) -> dict[str, float | None]:
+        """Return when each feature loaded, earliest first; those that did not come last."""
+        times = [(one["name"], one["loaded"]) for one in self.components if "loaded" in one]
+        return dict(sorted(times, key=lambda item: (item[1] is None, item[1] or 0.0)))
+
     @property
     def end_time(self) -> float:
-        """The latest time in the report, where its time axis ends."""
+        """Where the report's time axis ends; features may load later."""
         moments = [0.0, self.seconds or 0.0]
         moments += [record["end"] for record in self.prelude]
         moments += [phase["end"] or phase["start"] for phase in self.phases]

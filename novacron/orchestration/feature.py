@@ -23,6 +23,7 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
+    LoadingComponent,
     NodeState,
     ObservableComponent,
     Phase,
@@ -82,7 +83,7 @@ Required = TypeVar("Required", bound=FeatureServices)
 T = TypeVar("T")
 
 
-class Feature(ObservableComponent, Generic[Services]):
+class Feature(LoadingComponent, ObservableComponent, Generic[Services]):
     """*required* are the features that it builds on; they load first."""
 
     loads: ClassVar[Loads]
@@ -202,6 +203,7 @@ class Feature(ObservableComponent, Generic[Services]):
                 why=f"timed out after {timeout_seconds:g} s",
             )
         self.loaded, self._work = self._built, self._built.background_work()
+        self.on_loaded()
         self._notify_waiters()
         self.host.tasks.note_new_handlers()
 
@@ -279,8 +281,9 @@ class Feature(ObservableComponent, Generic[Services]):
         return next(filter(None, problems), "")
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        if self.loaded is None and self._loads_at_start:
-            return Health(HealthState.UNKNOWN, "still loading its records")
+        if self.loaded is None:
+            why = "still loading its records" if self._wanted.is_set() else "not loaded yet"
+            return Health(HealthState.UNKNOWN, why, {"loaded": False})
         problem = self.health_problem
         return Health(HealthState.DEGRADED, problem) if problem else HEALTHY
 

@@ -123,6 +123,7 @@ class BootReport(TypedDict):
     seconds: Annotated[float | None, "Node startup time to READY or failure; else null."]
     phases: list[Object]
     components: list[Object]
+    all_loaded: NotRequired[Annotated[float | None, "When the last feature had loaded; else null."]]
 
 
 class BootSummary(TypedDict):

@@ -19,6 +19,7 @@ BOOT: dict[str, Any] = {
     "import_floor": FIGURES,
     "boot": FIGURES,
     "serving": FIGURES,
+    "all_loaded": FIGURES,
     "serving_to_trio_pydantic": 2.5,
     "serving_to_ready": 1.05,
     "ratio_p50": 1.0,

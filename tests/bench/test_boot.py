@@ -21,7 +21,7 @@ def test_a_boot_is_measured_against_a_floor_of_exactly_its_modules(
     assert entry.main(["boot", "--runs", "1", "--json"]) == 0
     result = json.loads(capsys.readouterr().out)
     timed = ("import_floor", "boot", "serving", "first_boot", "boot_seen_from_outside", "stop_ms")
-    for name in timed:
+    for name in (*timed, "all_loaded"):
         assert set(result[name]) == {"p50", "p95", "p99"}
         assert result[name]["p50"] > 0
     assert result["ratio_p50"] == pytest.approx(
@@ -42,6 +42,7 @@ def test_a_boot_is_measured_against_a_floor_of_exactly_its_modules(
     ):
         expected = result["serving"]["p50"] / result[base]["p50"]
         assert result[ratio] == pytest.approx(expected, abs=1e-3)
+    assert result["all_loaded"]["p50"] > result["boot"]["p50"]
     assert result["rss_mib"] > 10
     assert result["peers"] == {}
 

@@ -383,6 +383,7 @@ def test_an_operator_looks_around_a_degraded_node(
     look(browser, "components")
     visit(browser, "Boot")
     browser.wait_for_text("security", ".waterfall")
+    browser.wait_for_text("site_migration", "table")
     look(browser, "boot")
 
     visit(browser, "Links")

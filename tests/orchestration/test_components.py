@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 import trio
 
+from novacron.boot.report import BootReport
 from novacron.component import ComponentState, Criticality, HealthDepth, HealthState, NodeState
 from novacron.node.composition import component_classes
 from novacron.orchestration import component, feature
@@ -146,6 +147,7 @@ async def test_a_failure_on_first_use_degrades_the_component(root, monkeypatch, 
                 await node["backups"].use()
             await until(lambda: node.view.state is NodeState.DEGRADED)
             assert (await node.view.health())["backups"].state is HealthState.UNHEALTHY
+            assert BootReport(node.view.report()).load_times()["backups"] is None
         await until_whole(node)
         assert (await (await node["backups"].use()).targets.list())["targets"] == []
 
@@ -365,8 +367,6 @@ async def test_only_features_that_running_vms_need_load_before_ready(root, only_
 
     async with running_node(root, SETTINGS) as node:
         assert loaded() == {"vms", "vm_metrics"}
-        health = await node.view.health(HealthDepth.DEEP)
-        assert {health[one.name].state for one in LAYER} == {HealthState.HEALTHY}
         await create(node, "web")
         snapshots = (await node["storage"].use()).snapshots
         await finish(node, await snapshots.create(TakeSnapshot(vm="web", name="first"), "test"))
@@ -400,6 +400,23 @@ async def test_a_hook_tells_a_feature_that_is_not_needed_yet_from_one_that_is_do
 async def test_the_others_load_after_ready_without_a_request(root):
     async with running_node(root, SETTINGS) as node:
         await until(lambda: all(node[one.name].loaded for one in FEATURES), "loading")
+        report = BootReport.from_json(node.view.report())
+        times = report.load_times()
+        assert times.keys() == {one.name for one in FEATURES}
+        assert times["vms"] < report.seconds < times["backups"] <= report.all_loaded
+
+
+async def test_a_feature_is_healthy_only_once_it_has_loaded(root, only_on_first_use):
+    async def states():
+        return {(await node.view.health(depth))["backups"].state for depth in HealthDepth}
+
+    rarely = {f"boot.health.{key}": 3600 for key in ("interval", "deep_interval", "cache")}
+    async with running_node(root, SETTINGS | rarely) as node:
+        assert await states() == {HealthState.UNKNOWN}
+        assert node.view.state is NodeState.READY
+        await node["backups"].use()
+        await until(lambda: node.view.component("backups").health.state is HealthState.HEALTHY)
+        assert await states() == {HealthState.HEALTHY}
 
 
 async def test_every_peer_call_is_answered_at_ready(root, peer_handlers, only_on_first_use):

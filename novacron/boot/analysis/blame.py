@@ -75,6 +75,8 @@ def as_json(report: BootReport) -> dict[str, Any]:
         "boot_id": report.boot_id,
         "seconds": report.seconds,
         "components": [entry.as_json() for entry in blame(report)],
+        "loaded": report.load_times(),
+        "all_loaded": report.all_loaded,
     }
 
 
@@ -107,6 +109,9 @@ def as_text(report: BootReport) -> str:
         "own = work + retry sleep + fallback startup; waited = time from the start of the phase.",
         "Components start in parallel, so their times do not add up; see critical-path.",
     ]
+    if times := report.load_times():
+        loads = [("not loaded" if at is None else duration(at), name) for name, at in times.items()]
+        lines += ["", table(("loaded after", "feature"), loads, (">", "<"))]
     return "\n".join(lines)
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from novacron.boot.analysis.critical_path import efficiency, names, steps
 from novacron.boot.analysis.svg import SvgCanvas
-from novacron.boot.analysis.text import describe_boot_outcome, duration
+from novacron.boot.analysis.text import describe_boot_outcome, describe_loading, duration
 from novacron.boot.report import BootReport, ComponentRecord, PhaseRecord, finish_time
 
 _ROW_PX: Final = 20.0
@@ -103,6 +103,8 @@ class BootChart:
             details += f", parallel efficiency {found:.3f}"
         canvas.draw_text(16, 50, details, fill=_MUTED)
         canvas.height = 62.0
+        if loading := describe_loading(report):
+            self._draw_note_under_title(loading, _MUTED)
         failure = report.failure
         if failure is not None:
             why = f": {failure['why']}" if failure["why"] else ""
@@ -337,6 +339,9 @@ def _bar_label(record: ComponentRecord, now: float) -> str:
         words += ", using its fallback"
     elif record["ready"] is None:
         words += f", {attempts[-1]['outcome']}"
+    elif "loaded" in record:
+        at = record["loaded"]
+        words += ", not loaded" if at is None else f", loaded after {duration(at)}"
     return words
 
 

@@ -23,7 +23,18 @@ def duration(seconds: float | None) -> str:
 def heading(report: BootReport) -> str:
     """Return a one-line heading with the boot's id, start time and outcome."""
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(report.started))
-    return f"boot {report.boot_id[:8]} at {when}: {describe_boot_outcome(report)}"
+    outcome = "; ".join(filter(None, (describe_boot_outcome(report), describe_loading(report))))
+    return f"boot {report.boot_id[:8]} at {when}: {outcome}"
+
+
+def describe_loading(report: BootReport) -> str:
+    """Say when all features had loaded; nothing for a failed boot or an earlier release's."""
+    times = list(report.load_times().values())
+    if not times or report.failure is not None:
+        return ""
+    if None in times:
+        return f"{times.count(None)} of {len(times)} features not loaded"
+    return f"all features loaded after {duration(report.all_loaded)}"
 
 
 def describe_boot_outcome(report: BootReport) -> str:

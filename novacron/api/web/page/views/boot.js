@@ -4,6 +4,7 @@ import { get, path } from "../parts/api.js";
 import { perNodeView } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
 import { dateTime, duration } from "../parts/format.js";
+import { table } from "../parts/table.js";
 import { badge, card, dropdown, errorBanner, note, row, warning } from "../parts/widgets.js";
 
 const LEGEND = { "line-0": "working", "line-1": "on the critical path", idle: "waiting", bad: "failed" };
@@ -47,6 +48,18 @@ function waterfall(report) {
   );
 }
 
+const FEATURE_COLUMNS = [
+  { title: "Feature", value: (feature) => feature.name },
+  { title: "Loaded after", cell: ({ loaded }) => (loaded === null ? "not loaded" : duration(loaded)) },
+];
+
+function loadTimes({ components, all_loaded }) {
+  const features = components.filter((one) => "loaded" in one).sort((a, b) => a.loaded - b.loaded);
+  if (!features.length) return null;
+  const title = all_loaded ? `All features loaded after ${duration(all_loaded)}` : "Not all features have loaded";
+  return card(title, table(FEATURE_COLUMNS, features));
+}
+
 function render([report, { reports }]) {
   const boots = reports.map((one) => [one.boot_id, `${dateTime(one.started)} (${duration(one.seconds)})`]);
   return {
@@ -60,6 +73,7 @@ function render([report, { reports }]) {
         waterfall(report),
         row(Object.entries(LEGEND).map(([look, text]) => h("span", { class: `badge ${look}` }, text))),
       ),
+      loadTimes(report),
     ],
   };
 }

@@ -6,7 +6,12 @@ import { duration } from "../parts/format.js";
 import { listColumn, table } from "../parts/table.js";
 import { badge, failure, warning } from "../parts/widgets.js";
 
-const componentState = ({ state, health }) => (state === "ready" && health.state !== "unknown" ? health.state : state);
+function componentState({ state, health }) {
+  if (state !== "ready") return state;
+  if (health.details?.loaded === false) return "loading";
+  return health.state === "unknown" ? state : health.state;
+}
+
 const isHealthy = (part) => ["ready", "healthy"].includes(componentState(part));
 
 const COLUMNS = [
