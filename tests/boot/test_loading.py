@@ -13,8 +13,6 @@ from novacron.boot.report import BootReport
 from novacron.component import LoadingComponent
 from tests.boot.fakes import QUICK, Fake, Stage, define
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 
 class Late(Fake, LoadingComponent):
     async def initialize(self, nursery):
@@ -54,7 +52,9 @@ async def run_node(save, second_loads_at, stop_at):
         pytest.param(5, 1, [], id="stopped before"),
     ],
 )
-async def test_the_report_is_saved_again_with_new_load_times(second_loads_at, stop_at, later):
+async def test_the_report_is_saved_again_with_new_load_times(
+    second_loads_at, stop_at, later, autojump_clock
+):
     saved = []
     await run_node(saved.append, second_loads_at, stop_at)
     reports = list(map(BootReport.from_json, saved))
@@ -63,7 +63,7 @@ async def test_the_report_is_saved_again_with_new_load_times(second_loads_at, st
     assert {one.state for one in reports} == {"ready"}
 
 
-async def test_a_full_disk_at_the_second_save_does_not_fail_the_node():
+async def test_a_full_disk_at_the_second_save_does_not_fail_the_node(autojump_clock):
     def save(report):
         if report["all_loaded"]:
             raise OSError(errno.ENOSPC, "full")
@@ -73,7 +73,7 @@ async def test_a_full_disk_at_the_second_save_does_not_fail_the_node():
     assert stage.view.report()["all_loaded"] == 5
 
 
-async def test_the_analyses_show_what_has_loaded():
+async def test_the_analyses_show_what_has_loaded(autojump_clock):
     saved = []
     await run_node(saved.append, 50, 99)
     _, partly, wholly = map(BootReport.from_json, saved)
