@@ -6,7 +6,7 @@ import { withCommands, withManualLinks } from "./manual.js";
 const TONES = {
   good: ["running", "up", "ready", "healthy", "done", "success", "sending", "connected",
     "active", "available", "enabled", "serves", "has quorum", "quorum retained", "ok", "intact", "reachable"],
-  busy: ["creating", "starting", "stopping", "deleting", "waiting", "started", "full", "working"],
+  busy: ["creating", "starting", "stopping", "deleting", "waiting", "started", "full", "working", "loading"],
   warn: ["paused", "degraded", "cordoned", "older", "unknown", "denied", "pending", "warning",
     "waits for the others", "unscheduled", "overdue", "no backup", "exceeded"],
   bad: ["failed", "failure", "unhealthy", "unresponsive", "firing", "critical",
