@@ -28,14 +28,16 @@ NOT_AT_BOOT = (
     *("novacron.api.operations.requests", "novacron.orchestration.requests"),
     *("novacron.vm.backups", "novacron.vm.foreign", "novacron.vm.storage.rbd.client"),
     *("novacron.vm.storage.directory.driver", "novacron.vm.storage.transfer"),
-    "novacron.vm.networks.description",
+    *("novacron.vm.networks.description", "novacron.vm.qemu.forward"),
+    *("novacron.vm.storage.qcow2", "novacron.vm.storage.images.sums"),
+    *("novacron.orchestration.hardware_requests", "novacron.orchestration.vms.lifetimes"),
     *("novacron.dwcp.amst.transfers.attempt", "novacron.dwcp.amst.transfers.reception"),
     *("novacron.api.logins", "novacron.api.operations.login_requests"),
     *("novacron.api.grpc", "novacron.api.websocket", "novacron.cluster.state.etcd"),
     *("novacron._native.pages", "novacron.dwcp.guest_memory", "novacron.dwcp.amst.links.v1"),
 )
 FEATURES_AT_BOOT = {"host", "metrics", "vms"}
-"""Of all other packages of orchestration, a node without their records imports only the component."""
+"""Of all other packages of orchestration, a single node imports only the component."""
 NOT_AT_A_MEMBERS_BOOT = (
     *("novacron.orchestration.migration.source", "novacron.orchestration.scheduler.service"),
     *("novacron.orchestration.doctor.service", "novacron.vm.foreign"),

@@ -13,7 +13,6 @@ from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.vms.lifetimes import lifetime_record
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
@@ -181,6 +180,8 @@ class VmProvisioner:
             await self._delete(context, vm, to_trash=arguments.trash)
 
     async def _delete(self, context: TaskContext, vm: Vm, *, to_trash: bool) -> None:
+        from novacron.orchestration.vms.lifetimes import lifetime_record  # Here, to keep boot fast.
+
         await self._power.stop(vm, force=True, timeout_seconds=0)
         # Too late to cancel: the VM would stay on record without its disks.
         with trio.CancelScope(shield=True):

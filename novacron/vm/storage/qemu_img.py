@@ -32,7 +32,6 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
-from novacron.vm.storage import whole_tables
 from novacron.vm.storage.pool import Pool
 
 PROGRAM = "qemu-img"
@@ -406,6 +405,8 @@ async def convert(
     sandbox: Sandbox | None,
 ) -> None:
     """Flatten *source* and its backing chain into one qcow2 file, *compressed* with zstd."""
+    from novacron.vm.storage import whole_tables  # Here, to keep boot fast.
+
     if format == "qcow2" and isinstance(source, Path):
         source = await whole_tables.name_of(source)
 
@@ -480,6 +481,8 @@ async def commit(
     sandbox: Sandbox,
 ) -> None:
     """Commit a qcow2 overlay into its backing file, leaving the overlay unchanged."""
+    from novacron.vm.storage import whole_tables  # Here, to keep boot fast.
+
     await run(
         "commit",
         "-d",
