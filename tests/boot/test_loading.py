@@ -69,7 +69,7 @@ async def test_a_full_disk_at_the_second_save_does_not_fail_the_node(autojump_cl
             raise OSError(errno.ENOSPC, "full")
 
     stage = await run_node(save, 5, 99)
-    assert stage.find("node_stopped")[0].code == 0
+    assert [event.reason for event in stage.find("node_stopping")] == ["cancelled"]
     assert stage.view.report()["all_loaded"] == 5
 
 
