@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.hooks import Hook
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.history import VmHistoryTransfer
@@ -105,10 +106,14 @@ class ClusterRoute:
 
 class Routes:
     def __init__(
-        self, cluster: ClusterRoute, to_site: Hook[Callable[[SiteTarget], SiteRoute]]
+        self,
+        context: NodeContext,
+        storage: SharedStorage,
+        history: VmHistoryTransfer,
+        bitmaps: BitmapTransfer,
     ) -> None:
-        self._cluster = cluster
-        self._hook = to_site
+        self._cluster = ClusterRoute(context.peers, storage, history, bitmaps)
+        self._hook: Hook[Callable[[SiteTarget], SiteRoute]] = context.hooks.route_to_site
 
     def _to_site(self, site: SiteTarget) -> SiteRoute:
         if (route_to := self._hook.loaded) is None:

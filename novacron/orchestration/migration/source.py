@@ -49,7 +49,6 @@ from novacron.orchestration.migration.offer import Offer, OfferedCpu
 from novacron.orchestration.migration.records import Migrate, Settle, SiteTarget, Stay
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.routes import (
-    ClusterRoute,
     Route,
     Routes,
     check_arrival_recorded,
@@ -118,8 +117,7 @@ class MigrationSource:
         self._history = history
         self._node_name = context.own.name
         self._storage = SharedStorage(host.pools, context.peers, storage.sharing)
-        in_cluster = ClusterRoute(context.peers, self._storage, history, self.bitmaps)
-        self.routes = Routes(in_cluster, context.hooks.route_to_site)
+        self.routes = Routes(context, self._storage, history, self.bitmaps)
         host.tasks.register(Migrate, self._run_migration_task)
         host.tasks.register(Settle, self._resolve_handover, despite_rollback=True)
         host.tasks.register_undo(Stay, self._roll_back_migration)
