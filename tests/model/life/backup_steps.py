@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from dataclasses import replace
 from typing import Any
@@ -17,13 +16,27 @@ from tests.model.vault import TARGET
 _TARGET = f"backup-targets/{TARGET}"
 
 
-def _add_restored(operator: Operator, kept: Kept, name: str) -> Vm:
-    old, site = kept.vm, kept.vm.site
+def _add_restored(operator: Operator, kept: Kept, name: str, *, by_plan: bool = False) -> Vm:
+    """The plan of ``restore --all`` knows the VM by its last name, whichever its backup has."""
+    old, site = replace(kept.vm, name=name) if by_plan else kept.vm, kept.vm.site
     view = operator.host(site).get(f"vms/{name}")
-    vm = Vm(view["id"], name, site, view["node"], old.disks, old.pools, old.tags)
-    # Whether the guest keeps its identity depends on MAC addresses, which the model lacks.
-    replaced = old.descent.replaced | {old.id} if operator.record(vm).get("instance_id") else ()
-    vm.descent = Descent(old.descent.ancestors | {old.id}, frozenset(replaced), kept.backups)
+    vm = Vm(view["id"], old.name, site, view["node"], old.disks, old.pools, old.tags)
+    vm.former_names = () if kept in site.backups else old.former_names
+    vm.rename(name)
+    vm.former_names = vm.former_names if vm.project == old.project else ()
+    vm.origin = old.origin or old.id
+    is_same_guest = bool(operator.record(vm).get("instance_id"))
+    keeps_name = short(name) == short(old.name)
+    has_kin = any(vm.origin in (other.id, other.origin) for other in site.vms.values())
+    if kept not in site.backups:
+        operator.expect("the same guest, from the trash", [is_same_guest], [True])
+    elif not keeps_name or not has_kin:  # Else MAC addresses decide, which the model lacks.
+        operator.expect("the same guest, from a backup", [is_same_guest], [keeps_name])
+    vm.guest = (old.guest or old.id) if is_same_guest else ""
+    replaced = old.descent.replaced | {old.id} if is_same_guest else ()
+    # Also the original's later backups, so that the operator can try another.
+    backups = site.keep(old).backups if kept in site.backups else kept.backups
+    vm.descent = Descent(old.descent.ancestors | {old.id}, frozenset(replaced), backups)
     assert vm.id != old.id, "a restored VM has the id of its original"
     site.vms[vm.id] = vm
     return vm
@@ -41,7 +54,9 @@ def schedule(operator: Operator, site: Site, *vms: Vm) -> None:
     request = {"name": "named", "target": TARGET, "at": "02:00", "vms": names}
     audit = {"action": "backup.schedule.set", "name": "named", "vms": names}
     operator.call(site, "POST backup-schedules", request, audit=audit)
-    site.scheduled = {vm.id: Named(vm.name) for vm in vms}
+    hidden = {id for id, (vm, _) in site.away.items() if site.named(vm.name)}
+    site.scheduled = {id: entry for id, entry in site.scheduled.items() if id in hidden}
+    site.scheduled |= {vm.id: Named(vm.name) for vm in vms}
 
 
 @step
@@ -86,8 +101,6 @@ def _restore(operator: Operator, backup: Kept, name: str, **options: Any) -> Vm:
     )
     request["source"] = short(source["source"]) if caller else source["source"]
     audit = {"action": "backup.restore", "name": name, "backup": source["source"]}
-    if re.fullmatch("[0-9a-f]{4}", short(name)) and short(name) == short(source["source"]):
-        del audit["name"]  # Until the target is read, the source may be an id.
     result = operator.call(
         backup.vm.site, f"POST {_TARGET}/restore", request, audit=audit, caller=caller
     )
@@ -129,12 +142,13 @@ def restore_in_place(operator: Operator, vm: Vm) -> None:
 def restore_all(operator: Operator, site: Site) -> None:
     """The VMs that the last backup saw come back, unless they are here or at another site."""
     listed, wanted, away = {vm.id for vm in site.outline}, {}, set()
+    gone = site.away | site.disowned
     for vm in site.outline:
         own = [b for b in site.own_backups(vm) if b.vm.id not in listed - {vm.id}]
         if not own or vm.id in site.vms or site.named(vm.name):
             continue
-        namesakes = (left for left, _ in site.away.values() if left.name == vm.name)
-        if vm.id in site.away or any(vm.id in heir.descent.ancestors for heir in namesakes):
+        namesakes = (left for left, _ in gone.values() if left.name == vm.name)
+        if vm.id in gone or any(vm.id in heir.descent.ancestors for heir in namesakes):
             away.add(vm.name)
         else:
             wanted[vm.name] = own[-1]
@@ -144,18 +158,22 @@ def restore_all(operator: Operator, site: Site) -> None:
     found = [(name, row["backup"]["id"]) for name, row in restored.items()]
     operator.expect("restore --all", found, [(name, kept.id) for name, kept in wanted.items()])
     operator.expect("restore --all, away", away & {*result["away"]}, away)
-    for name, backup in wanted.items():
-        _add_restored(operator, backup, name)
+    for old in (vm for vm in site.outline if vm.name in wanted):
+        new = _add_restored(operator, wanted[old.name], old.name, by_plan=True)
+        if old.id in site.scheduled:
+            site.scheduled[new.id] = site.scheduled.pop(old.id)
     for vm in site.vms.values():  # This command also links rules anew, which is not modelled.
         vm.peer = vm.peer if vm.peer and vm.peer.id in site.vms else None
 
 
-def _take_from_trash(operator: Operator, kept: Kept, action: str, route: str, body: Any) -> Any:
+def _take_from_trash(
+    operator: Operator, kept: Kept, action: str, route: str, body: Any, **facts: str
+) -> Any:
     vm, site = kept.vm, kept.vm.site
     alike = [other for other in site.trash if other.vm.id == vm.id]
     entries = operator.host(site).get("cluster/trash")["entries"]
     entry = [row for row in entries if row["vm_id"] == vm.id][alike.index(kept)]
-    audit = {"action": action, "name": vm.name, "id": vm.id}
+    audit = {"action": action, "name": vm.name, "id": vm.id, **facts}
     result = operator.call(site, route.format(entry["id"]), body, audit=audit, node=vm.node)
     site.trash.remove(kept)
     return result
@@ -165,7 +183,9 @@ def _take_from_trash(operator: Operator, kept: Kept, action: str, route: str, bo
 def restore_from_trash(operator: Operator, kept: Kept, name: str) -> Vm | None:
     request = {"name": typed(name)}
     with refused_for(name_taken(kept.vm.site, name)):
-        _take_from_trash(operator, kept, "trash.restore", "POST trash/{}/restore", request)
+        _take_from_trash(
+            operator, kept, "trash.restore", "POST trash/{}/restore", request, new_name=name
+        )
         _add_restored(operator, kept, name)
     return kept.vm.site.named(name)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
+from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.replication.component import VmReplication
 from novacron.orchestration.sites.copies.component import SiteCopies
 from novacron.orchestration.storage.component import Storage
@@ -26,9 +27,10 @@ class SiteProtection(Feature["ProtectionServices"]):
         copies: SiteCopies,
         storage: Storage,
         replication: VmReplication,
+        nodes: Nodes,
     ) -> None:
         # Replication loads first, so that a round can wait for that of a replica.
-        super().__init__(orchestration, copies, storage, replication)
+        super().__init__(orchestration, copies, storage, replication, nodes)
         orchestration.hooks.site_copies_on.provide(self._copies_on)
         orchestration.hooks.site_uses_of.provide(self._uses_of)
 
@@ -36,7 +38,11 @@ class SiteProtection(Feature["ProtectionServices"]):
         from novacron.orchestration.sites.protection.wiring import ProtectionServices
 
         return ProtectionServices(
-            self.host, self.context, self._services_of(SiteCopies), self._services_of(Storage)
+            self.host,
+            self.context,
+            self._services_of(SiteCopies),
+            self._services_of(Storage),
+            self._services_of(Nodes).neighbours,
         )
 
     def _copies_on(self, node: str) -> list[HeldSiteCopy]:
