@@ -21,12 +21,12 @@ async def test_every_loop_is_listed_and_a_failing_one_shows_its_error(data_direc
         async def fail():
             raise OSError("the disk is gone")
 
-        usage = node["vm_metrics"].services.usage
+        usage = node["vm_metrics"].loaded.usage
         await until(lambda: usage.controller.status()["runs"])
         monkeypatch.setattr(usage, "sample_vms", fail)
         usage.controller.enqueue_all()
         await until(lambda: usage.controller.status()["errors"])
-        await until(lambda: node["storage"].services.trash.controller.status()["runs"])
+        await until(lambda: node["storage"].loaded.trash.controller.status()["runs"])
 
         found = await loops()
         failing = {name: one["error"] for name, one in found.items() if one["state"] == "failing"}

@@ -51,7 +51,7 @@ async def give_up(parts, pool="old", **more):
 
 
 async def doctor_code(parts):
-    checks = parts.node["doctor"].services._lost_pool_checks()
+    checks = parts.node["doctor"].loaded._lost_pool_checks()
     return (await checks["pool old"]()).code if checks else ""
 
 

@@ -209,7 +209,7 @@ async def test_a_promotion_maps_pools_and_tells_of_missing_space(tmp_path, caplo
         assert "need about 1 MiB in pool local" in note
         with with_free(0):
             await done(dr, PROMOTE, vms=["web"])
-            await dr.real[Vms].services.overlays.merge_later(vm_of(dr, "web"), ())
+            await dr.real[Vms].loaded.overlays.merge_later(vm_of(dr, "web"), ())
             await until(lambda: not host(dr).tasks.unfinished())
         assert sum("merge_postponed" in one["result"] for one in host(dr).tasks.list()) >= 2
         assert caplog.text.count("overlay merge postponed") == 1

@@ -105,7 +105,7 @@ async def grant(nodes, **grants):
 
 
 def trash(node):
-    return node.real[Vms].services.trash_store.entries()
+    return node.real[Vms].loaded.trash_store.entries()
 
 
 async def begin(node, path, method="POST", **body):
@@ -144,7 +144,7 @@ async def shell(node, text):
     while not await guest.agent.ping():
         await trio.sleep(0.1)
     request = Execute(vm="db", command=("sh", "-c", text))
-    ran = await node.real[Vms].services.access.execute(request)
+    ran = await node.real[Vms].loaded.access.execute(request)
     assert ran["exit_code"] == 0, ran
     return ran["stdout"]
 
