@@ -43,9 +43,9 @@ class Fencing(Feature["FenceServices"]):
         )
 
     async def _query_neighbours(self) -> Sequence[Neighbour]:
-        """Raises VmUnavailableError while ``nodes`` is down: the caller then refuses a start."""
+        """Raises VmUnavailableError if ``nodes`` cannot load: the caller then refuses a start."""
         assert self._nodes is not None
-        return await (await self._nodes.use()).neighbours.query_all()
+        return await (self._nodes.loaded or await self._nodes.use()).neighbours.query_all()
 
     def build(self) -> FenceServices:
         from novacron.orchestration.fence.wiring import FenceServices

@@ -49,10 +49,11 @@ class ProjectGuard:
     @contextlib.asynccontextmanager
     async def trashing(self, vm: Vm) -> AsyncIterator[None]:
         """Keep the disks of *vm* charged while the block moves them to the trash."""
+        # A VM can be deleted while the component is down, without waiting for it.
         try:
-            rules = await self._rules_for(vm.name)
+            rules = None if self._hooks.projects.is_down else await self._rules_for(vm.name)
         except VmUnavailableError:
-            rules = None  # A VM can be deleted while the component is down.
+            rules = None
         async with rules.trashing(vm) if rules else contextlib.nullcontext():
             yield
 
