@@ -49,6 +49,7 @@ class Steps:
         self.site = site
         self.done = 0
         self._is_large = False
+        self._is_unwatched = False
         self.tally: Counter[str] = Counter()
         self.failover_seconds: list[float] = []
         """From the victim's last heartbeat to the guest's first write on another host."""
@@ -85,6 +86,7 @@ class Steps:
     def take_any(self, random: Random) -> None:
         [step] = random.choices(list(self._weights), list(self._weights.values()))
         began = time.monotonic()
+        self._is_unwatched = self._is_large and self.done % 2 == 1
         self._take(step, random)
         self._check_recovered()
         self.done += 1
@@ -241,7 +243,7 @@ class Steps:
         names = ", ".join(sorted(host.name for host in victims))
         load = os.getloadavg()[0]
         print(f"{self.done + 1}: {fault} of {names} {how} ({places}; load {load:.1f})", flush=True)
-        if self._is_large and self.done % 2:
+        if self._is_unwatched:
             # The checks' API calls keep each node's records current, unlike an unwatched cluster's.
             self._watch_guests(ATTENTION_SECONDS)
 

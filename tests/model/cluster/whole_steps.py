@@ -67,6 +67,7 @@ class WholeSteps(Steps):
         if step not in LASTING and random.random() < 0.3:
             print("    the backups become due", flush=True)
             self.site.let_night_fall()
+            self._is_unwatched = False  # The backups could end during that pause.
             time.sleep(random.uniform(0, 5))
         super()._take(step, random)
 
