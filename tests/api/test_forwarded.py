@@ -59,6 +59,22 @@ async def test_a_vm_is_stopped_from_another_node_and_its_task_followed(
     assert begun["details"]["via"] == pair.a.id
 
 
+async def test_only_changes_and_their_tasks_make_the_next_placement_ask_a_node(
+    pair: Pair, web_on_b: Vm
+) -> None:
+    with patch.object((await features(pair.a)).forwarder._neighbours, "note_call") as noted:
+        for path in ("/vms/web", "/nodes/b/vms", "/nodes/b/tasks"):
+            await pair.a.get(path)
+        noted.assert_not_called()
+        async with calling(pair.a, Role.OPERATOR) as client:
+            accepted = await client.post("/api/v1/vms/web/stop")
+        noted.assert_called_once_with(pair.b.id)
+        task = await done(pair.a, accepted)
+        noted.reset_mock()
+        await pair.a.get(f"/tasks/{task['id']}")
+        noted.assert_called_once_with(pair.b.id)
+
+
 async def test_the_vms_node_records_the_client_behind_a_trusted_proxy(
     pair: Pair, web_on_b: Vm
 ) -> None:

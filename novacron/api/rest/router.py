@@ -222,6 +222,8 @@ class Router:
                 caller.principal,
                 extra_seconds=lasts,
                 facts=caller.facts,
+                # A client that has seen a task end expects the next placement to know its effect.
+                only_reads=not RULES[operation.action].changes and operation.name != "task.read",
             )
 
         async def forward_or_read_from_catalog(caller: Caller, request: Any) -> Response:

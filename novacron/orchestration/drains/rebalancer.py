@@ -233,7 +233,9 @@ class Rebalancer:
             cost = await self._migration.dry_run(move)
         else:
             node = self._neighbours.find(source)
-            response = await self._forwarder.forward(node, "vm.migrate.plan", move, principal)
+            response = await self._forwarder.forward(
+                node, "vm.migrate.plan", move, principal, only_reads=True
+            )
             cost = cast("responses.MovePlan", response)
         for check in cost["checks"]:
             if not check["fits"]:

@@ -191,12 +191,14 @@ class ImageDeletion:
             )
         users = []
         listing = (
-            await self._forwarder.forward(node, "vm.list", Empty(), principal) if shared else {}
+            await self._forwarder.forward(node, "vm.list", Empty(), principal, only_reads=True)
+            if shared
+            else {}
         )
         for listed in listing.get("vms", ()):
             with contextlib.suppress(VmNotFoundError):
                 vm = await self._forwarder.forward(
-                    node, "vm.read", OfVm(vm=listed["id"]), principal
+                    node, "vm.read", OfVm(vm=listed["id"]), principal, only_reads=True
                 )
                 if shared & {vm["kernel"], vm["initrd"], *(disk["image"] for disk in vm["disks"])}:
                     users.append(ImageUser(vm["name"], node))

@@ -119,8 +119,8 @@ class Neighbours:
         self._reports: dict[str, _Report] = {}
         self._versions: dict[str, tuple[str, VmList]] = {}
         """Each node's last response to :meth:`query_all`, which gossip does not replace."""
-        self._called: set[str] = set()
-        """The nodes that have served a call of this one since they were last asked for changes."""
+        self._called: dict[str, object] = {}
+        """A mark of the last call that each node has served, until a later query has ended."""
         self._started_at = time.monotonic()
         HOST_READ.serve(peers, self._serve_host_query)
 
@@ -211,7 +211,7 @@ class Neighbours:
 
     def note_call(self, id: str) -> None:
         """Have the next query for changes include a node: its report may lack a call's effect."""
-        self._called.add(id)
+        self._called[id] = object()
 
     def _in_doubt(self) -> set[str]:
         """Return the ids of the nodes for which no gossiped report can stand in."""
@@ -228,10 +228,12 @@ class Neighbours:
         With *only*, ask just the nodes with those ids, and those whose reports are in doubt or
         may lack the effect of a call. The others are returned as they last reported.
         """
-        called, self._called = self._called, set()
+        marks = dict(self._called)
         if only is None:
             only = [node.id for node in self._peers.all_nodes()]
-        return await self._query_changes({*only, *called, *self._in_doubt()}, QUERY_TIMEOUT_SECONDS)
+        found = await self._query_changes({*only, *marks, *self._in_doubt()}, QUERY_TIMEOUT_SECONDS)
+        self._called = {id: mark for id, mark in self._called.items() if mark is not marks.get(id)}
+        return found
 
     async def survivors(self, lost: Collection[str]) -> Sequence[Neighbour]:
         """Return the nodes that are not *lost*, after briefly asking a few that are in doubt."""

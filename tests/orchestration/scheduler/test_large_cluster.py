@@ -4,6 +4,7 @@ from collections import Counter
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from novacron.api.forwarded import ForwardedCalls
 from novacron.api.rest.router import Router
@@ -81,6 +82,35 @@ async def test_placement_sees_the_effect_of_a_forwarded_call(hosts):
     )
     await made(caller, "web")
     assert names(best) == ["web"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("meanwhile", "queries"), [("", 1), ("query", 2), ("call", 2), ("cancel", 2)]
+)
+async def test_a_called_node_is_asked_until_a_later_query_has_ended(hosts, meanwhile, queries):
+    caller, best = hosts
+    await hear_reports(caller)
+    neighbours, asked = caller.neighbours, []
+    query_node = neighbours._query_node
+
+    async def disturb_first_query(id, question):
+        asked.append(id)
+        match meanwhile, len(asked):
+            case "query", 1:
+                await neighbours.query_changes(())
+            case "call", 1:
+                neighbours.note_call(id)
+            case "cancel", 1:
+                first.cancel()
+        return await query_node(id, question)
+
+    neighbours._query_node = disturb_first_query
+    neighbours.note_call(best.context.own.id)
+    with trio.CancelScope() as first:
+        await neighbours.query_changes(())
+    await neighbours.query_changes(())
+    assert len(asked) == queries
 
 
 @pytest.mark.slow
