@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from novacron.component import JsonObject
+from novacron.pacing import stalls
 from novacron.system.system_calls import pidfd_open, pidfd_send_signal
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR, identity_label
 from novacron.vm.qemu.disk_io import DiskIo, of_process
-from novacron.vm.qemu.forward import open_port
 from novacron.vm.qemu.freeze import FilesystemFreezer
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.qemu.memory_limit import MemoryLimit
@@ -369,7 +369,7 @@ class Guest:
 
     async def wait_connected(self, timeout_seconds: float) -> None:
         """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""
-        with trio.move_on_after(timeout_seconds):
+        with stalls.move_on_after(timeout_seconds):
             async with trio.open_nursery() as nursery:
                 for event in (self._connected, self.ended):
                     nursery.start_soon(_cancel_scope_on_event, event, nursery.cancel_scope)
@@ -429,6 +429,8 @@ class Guest:
 
     async def connect_port(self, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest. Raises VmUnresponsiveError."""
+        from novacron.vm.qemu.forward import open_port  # Here, to keep boot fast.
+
         return await open_port(self, port, self.addresses, self.user_netdev)
 
     async def pause(self, *, for_space: str = "") -> None:
@@ -514,7 +516,7 @@ class Guest:
             ):
                 return
         await self._signal_qemu_process(signal.SIGKILL)
-        with trio.move_on_after(scaled_seconds(KILL_GRACE_SECONDS, self.memory_bytes)):
+        with stalls.move_on_after(scaled_seconds(KILL_GRACE_SECONDS, self.memory_bytes)):
             await self.ended.wait()
             return
         raise VmUnresponsiveError(

@@ -20,6 +20,7 @@ from typing import Literal
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.parsing.text import format_count, format_size
 from novacron.record import Record
 from novacron.system.system_calls import pidfd_open, pidfd_send_signal
@@ -32,7 +33,6 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
-from novacron.vm.storage import whole_tables
 from novacron.vm.storage.pool import Pool
 
 PROGRAM = "qemu-img"
@@ -137,7 +137,7 @@ async def run(
     if sandbox is not None:
         command = sandbox.wrap(command)
     try:
-        with trio.fail_after(stall_seconds) as scope:
+        with stalls.fail_after(stall_seconds) as scope:
             code, output, stderr = await _run_qemu_img_process(
                 command, variables, descriptors, limits, progress, scope, stall_seconds
             )
@@ -208,7 +208,7 @@ async def _run_qemu_img_process(
     descriptors: Sequence[int],
     limits: ResourceLimits | None,
     progress: Progress | None,
-    scope: trio.CancelScope,
+    scope: stalls.Timeout,
     stall_seconds: float,
 ) -> tuple[int, str, str]:
     process = await trio.lowlevel.open_process(
@@ -237,7 +237,7 @@ async def _run_qemu_img_process(
         if process.returncode is None:
             process.kill()
             # A process blocked on a dead file server cannot exit until the server is back.
-            with trio.move_on_after(5, shield=True):
+            with stalls.move_on_after(5, shield=True):
                 await process.wait()
         with trio.CancelScope(shield=True):
             await process.stdout.aclose()
@@ -245,7 +245,7 @@ async def _run_qemu_img_process(
     return code, output.decode(errors="replace"), stderr.decode(errors="replace")
 
 
-async def _extend_during_io(pid: int, scope: trio.CancelScope, stall_seconds: float) -> None:
+async def _extend_during_io(pid: int, scope: stalls.Timeout, stall_seconds: float) -> None:
     """Extend the deadline of *scope* while the process does I/O: a huge disk takes days."""
     before = b""
     while True:
@@ -253,7 +253,8 @@ async def _extend_during_io(pid: int, scope: trio.CancelScope, stall_seconds: fl
         with contextlib.suppress(OSError):
             counters = await trio.to_thread.run_sync(_read_proc_file, str(pid), "io")
             if counters != before:
-                before, scope.deadline = counters, trio.current_time() + stall_seconds
+                before = counters
+                scope.restart(stall_seconds)
 
 
 def environment(*, confined: bool) -> dict[str, str]:
@@ -406,6 +407,8 @@ async def convert(
     sandbox: Sandbox | None,
 ) -> None:
     """Flatten *source* and its backing chain into one qcow2 file, *compressed* with zstd."""
+    from novacron.vm.storage import whole_tables  # Here, to keep boot fast.
+
     if format == "qcow2" and isinstance(source, Path):
         source = await whole_tables.name_of(source)
 
@@ -480,6 +483,8 @@ async def commit(
     sandbox: Sandbox,
 ) -> None:
     """Commit a qcow2 overlay into its backing file, leaving the overlay unchanged."""
+    from novacron.vm.storage import whole_tables  # Here, to keep boot fast.
+
     await run(
         "commit",
         "-d",
