@@ -293,7 +293,7 @@ class PeerSession:
             self._handle_protocol_events(self.protocol.close_if_drained())
             self._wake_blocked_senders()
 
-    async def request(self, method: str, body: bytes, *, within: float) -> bytes:
+    async def request(self, method: str, body: bytes, *, within: float, label: str = "") -> bytes:
         """Call *method* on the peer and return the response body, *within* that many seconds.
 
         Raises:
@@ -305,14 +305,14 @@ class PeerSession:
         with spans.child_span(method, "client") as span:
             understood = self.peer and self.peer.features & FEATURE_TRACES
             field = messages.with_span(method, span.context) if span and understood else method
-            return await self._send_request_and_wait(method, field, body, within)
+            return await self._send_request_and_wait(method, field, body, within, label)
 
-    def abandoned_requests(self, method: str) -> int:
-        """Return how many calls of *method* the peer has yet to answer, though nobody waits."""
-        return sum(one == method for one in self._abandoned.values())
+    def abandoned_requests(self, label: str) -> int:
+        """Return how many requests with *label* the peer has yet to answer, though nobody waits."""
+        return sum(one == label for one in self._abandoned.values())
 
     async def _send_request_and_wait(
-        self, method: str, field: str, body: bytes, within: float
+        self, method: str, field: str, body: bytes, within: float, label: str
     ) -> bytes:
         reply = _PendingReply()
         request_id: int | None = None
@@ -327,7 +327,7 @@ class PeerSession:
             if request_id is not None:
                 self._replies.pop(request_id, None)
                 if not reply.done.is_set():
-                    self._abandoned[request_id] = method
+                    self._abandoned[request_id] = label
         response = reply.response
         if response is not None:
             if response.status != STATUS_OK:

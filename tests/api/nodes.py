@@ -141,10 +141,10 @@ class Link:
     def installed(self) -> Iterator[None]:
         send = PeerSession.request
 
-        async def request(session: PeerSession, method: str, body: bytes, *, within: float) -> Any:
+        async def request(session: PeerSession, method: str, body: bytes, **options: Any) -> Any:
             await trio.lowlevel.checkpoint()
             self._pass(method, "request")
-            response = await send(session, method, body, within=within)
+            response = await send(session, method, body, **options)
             self._pass(method, "answer")
             return response
 

@@ -56,12 +56,12 @@ class Pair:
         """Call *start* once the caller has been turned away three times."""
         request, sent = self.session.request, []
 
-        async def counted(method, body, *, within):
+        async def counted(method, body, **options):
             if not method.startswith("peers."):
                 sent.append(method)
                 if len(sent) == 4:
                     start()
-            return await request(method, body, within=within)
+            return await request(method, body, **options)
 
         self.session.request = counted
 

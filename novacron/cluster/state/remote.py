@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
@@ -33,9 +34,12 @@ from novacron.network.session import PeerSession
 LONG_POLL_SECONDS: Final = 5.0
 """Short, because a stopping node waits for its outstanding requests."""
 LONG_POLL_GRACE_SECONDS: Final = 5.0
-MAX_ABANDONED: Final[dict[Kind, int]] = {"write": 6, "read": 6, "list": 6, "page": 6, "lease": 16}
-"""A voter that owes this many responses to timed-out requests of a method gets no more of a kind.
-Eventual reads must pass the reads that wait for a leader."""
+MAX_ABANDONED: Final = 6
+"""A voter that owes this many responses to timed-out requests of a method gets no more of them.
+Leases count separately, and so do eventual reads, which must pass those that wait for a leader."""
+MAX_ABANDONED_LEASES: Final = 16
+MAX_CONCURRENT: Final = 16
+"""Counted likewise. A burst must leave some of the session's 64 slots to the leases."""
 
 
 class Sessions(Protocol):
@@ -53,6 +57,7 @@ class RemoteEngine:
         self._patience = patience or Patience()
         self.node = node
         self._sessions = sessions
+        self._slots: dict[str, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(MAX_CONCURRENT))
 
     @property
     def name(self) -> str:
@@ -123,8 +128,9 @@ class RemoteEngine:
         self, prefix: str, after: Revision, batched: Sequence[str], seconds: float
     ) -> tuple[Sequence[Change], Revision]:
         body = {"prefix": prefix, "after": list(after), "within": seconds, "batched": list(batched)}
-        response = await self._send_request_to_voter(
-            WATCH, body, timeout_seconds=seconds + LONG_POLL_GRACE_SECONDS
+        session = await self._get_session()
+        response = await self._exchange(
+            session, WATCH, body, seconds + LONG_POLL_GRACE_SECONDS, WATCH
         )
         return [decode_state_change(row) for row in response["changes"]], decode_revision(
             response["position"]
@@ -141,23 +147,33 @@ class RemoteEngine:
             raise StateUnavailableError(self.name, why=str(exc)) from exc
 
     async def _send_request_to_voter(
+        self, method: str, body: Mapping[str, Any], kind: Kind
+    ) -> dict[str, Any]:
+        label = f"{method} {kind}" if kind in ("lease", "eventual") else method
+        limit = MAX_ABANDONED_LEASES if kind == "lease" else MAX_ABANDONED
+        async with self._slots[label]:
+            session = await self._get_session()
+            if session.abandoned_requests(label) >= limit:
+                raise StateUnavailableError(
+                    f"{self.name} timed out", why="earlier requests are still open"
+                )
+            return await self._exchange(session, method, body, MAX_PATIENCE_SECONDS, label)
+
+    async def _exchange(
         self,
+        session: PeerSession,
         method: str,
         body: Mapping[str, Any],
-        kind: Kind | None = None,
-        *,
-        timeout_seconds: float = MAX_PATIENCE_SECONDS,
+        timeout_seconds: float,
+        label: str,
     ) -> dict[str, Any]:
-        session = await self._get_session()
-        if kind in MAX_ABANDONED and session.abandoned_requests(method) >= MAX_ABANDONED[kind]:
-            raise StateUnavailableError(
-                f"{self.name} timed out", why="earlier requests are still open"
-            )
         left = trio.current_effective_deadline() - trio.current_time()
         body = {**body, "patience": max(0.0, min(left, timeout_seconds))}
         try:
             response = unpack(
-                await session.request(method, encode_message_body(body), within=timeout_seconds)
+                await session.request(
+                    method, encode_message_body(body), within=timeout_seconds, label=label
+                )
             )
         except RequestFailedError as exc:
             # Rejected without effect: the peer runs an older release or is still starting.

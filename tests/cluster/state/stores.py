@@ -46,10 +46,10 @@ class _Line:
     def session(self, node_id: str) -> _Line:
         return self
 
-    def abandoned_requests(self, method: str) -> int:
+    def abandoned_requests(self, label: str) -> int:
         return 0
 
-    async def request(self, method: str, body: bytes, *, within: float) -> bytes:
+    async def request(self, method: str, body: bytes, *, within: float, label: str) -> bytes:
         with trio.fail_after(within):
             answer = await self._handlers[method](cast(PeerSession, self), body)
         assert max(len(body), len(answer)) < FRAME

@@ -169,9 +169,11 @@ async def test_many_small_files_take_few_messages(
     asked: list[str] = []
     original = PeerSession.request
 
-    async def counted(self: PeerSession, method: str, body: bytes, *, within: float) -> bytes:
+    async def counted(
+        self: PeerSession, method: str, body: bytes, *, within: float, label: str = ""
+    ) -> bytes:
         asked.append(method)
-        return await original(self, method, body, within=within)
+        return await original(self, method, body, within=within, label=label)
 
     monkeypatch.setattr(PeerSession, "request", counted)
     async with pair(tmp_path, certificates) as nodes:
