@@ -229,6 +229,10 @@ class FailureDetector:
         """Return the ids of the nodes that may be fenced without an operator's confirmation."""
         return self._failed_nodes(self._stragglers.awaited.keys())
 
+    def awaited_nodes(self) -> frozenset[str]:
+        """Return the ids of expired nodes that are spared because they may return from an outage."""
+        return self._failed_nodes() - self.failed_nodes()
+
     def _failed_nodes(self, awaited: Collection[str] = ()) -> frozenset[str]:
         # Nodes fenced earlier failed separately and no longer count.
         fenced = {key for key, entry in self._beats.items() if entry.value == FENCED}

@@ -6,6 +6,7 @@ The copy only suggests what to try: every change of an owner is conditional on t
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -40,9 +41,9 @@ class KnownOwners:
         """Return whether a watch keeps the copy current. It misses a restore, hence *epoch*."""
         return self._position is not None and self._position.epoch == epoch
 
-    async def read_all(self) -> None:
+    async def read_all(self, on_progress: Callable[[], None] = lambda: None) -> None:
         """Replace the copy by a linearizable listing. Raises StateError."""
-        listing = await self._store.list_patiently(self._prefix)
+        listing = await self._store.list_patiently(self._prefix, on_progress)
         self.own, self.others = {}, {}
         for entry in listing.entries:
             self._apply(*entry)

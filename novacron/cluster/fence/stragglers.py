@@ -10,13 +10,16 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
-from novacron.cluster.fence.core import LEASE_SECONDS, SHUTDOWN_LEASE_SECONDS
+from novacron.cluster.fence.core import LEASE_SECONDS, MAX_POLL_GAP_SECONDS, SHUTDOWN_LEASE_SECONDS
 from novacron.cluster.state.store import Revision
 
 QUIET_SECONDS_PER_NODE: Final = 1.0
 """The more hosts start together, the further the last one lags."""
 MAX_QUIET_SECONDS: Final = 60.0
 MAX_WAIT_SECONDS: Final = SHUTDOWN_LEASE_SECONDS
+"""For one heartbeat, over all outages; the outages themselves do not count."""
+GAP_WINDOW_SECONDS: Final = 60.0
+"""Two short gaps between polls in this time are an outage. No gap counts as a longer wait."""
 
 
 class Stragglers:
@@ -24,21 +27,33 @@ class Stragglers:
 
     def __init__(self) -> None:
         self.awaited: Mapping[str, Revision] = {}
-        self._polled_at = self._outage_at = self._returned_at = -math.inf
+        self._waited_seconds: dict[tuple[str, Revision], float] = {}
+        self._polled_at = self._gap_at = self._returned_at = -math.inf
 
     def observe(
         self, now: float, beats: Mapping[str, Revision], nodes: int, *, is_outage: bool
     ) -> None:
         """Record a poll; *beats* has at least the late heartbeats, and all after a gap.
 
-        An observer that has just started, or has not polled for a lease, must assume an outage.
+        An observer must assume an outage if it has just started, has not polled for a lease, or
+        keeps missing polls.
         """
-        if is_outage or now - self._polled_at > LEASE_SECONDS:
-            self.awaited, self._outage_at, self._returned_at = beats, now, now
-        self._polled_at = now
-        silent = {key: one for key, one in self.awaited.items() if beats.get(key) == one}
+        gap, self._polled_at = now - self._polled_at, now
+        passed = 0.0 if is_outage else min(gap, GAP_WINDOW_SECONDS)
+        waited = self._waited_seconds = {
+            (key, one): seconds + passed
+            for (key, one), seconds in self._waited_seconds.items()
+            if beats.get(key) == one
+        }
+        if gap > MAX_POLL_GAP_SECONDS:
+            is_outage |= gap > LEASE_SECONDS or now - self._gap_at <= GAP_WINDOW_SECONDS
+            self._gap_at = now
+        if is_outage:
+            self.awaited, self._returned_at = beats, now
+            waited.update(dict.fromkeys(beats.items() - waited.keys(), 0.0))
+        silent = self.awaited.items() & beats.items()
         if len(silent) < len(self.awaited):
             self._returned_at = now
-        quiet_seconds = min(MAX_QUIET_SECONDS, QUIET_SECONDS_PER_NODE * nodes)
-        until = min(self._returned_at + quiet_seconds, self._outage_at + MAX_WAIT_SECONDS)
-        self.awaited = silent if now < until else {}
+        if now - self._returned_at >= min(MAX_QUIET_SECONDS, QUIET_SECONDS_PER_NODE * nodes):
+            silent.clear()
+        self.awaited = dict(beat for beat in silent if waited[beat] < MAX_WAIT_SECONDS)

@@ -51,6 +51,10 @@ def kind_of_write(commits: Sequence[Commit]) -> Kind:
     return "lease" if any(key.startswith(LEASE_PREFIXES) for key in keys) else "write"
 
 
+def overloaded_error() -> StateUnavailableError:
+    return StateUnavailableError("a voter is overloaded, or has no leader")
+
+
 class Admission:
     def __init__(self) -> None:
         self._slots = {kind: trio.Semaphore(count) for kind, count in SLOTS.items()}
@@ -82,4 +86,4 @@ class Admission:
             await slots.acquire()
             return
         _SHED.inc(kind)
-        raise StateUnavailableError("a voter is overloaded, or has no leader")
+        raise overloaded_error()

@@ -9,7 +9,7 @@ from typing import Final, Self
 
 import trio
 
-from novacron.cluster.state.admission import kind_of_write
+from novacron.cluster.state.admission import kind_of_write, overloaded_error
 from novacron.cluster.state.commits import CommitBatcher
 from novacron.cluster.state.endpoints import MIN_BACKOFF_SECONDS, Attempts, Endpoints
 from novacron.cluster.state.engine import ZERO_REVISION, Commit, EngineWatch, Page, StateEngine
@@ -91,14 +91,16 @@ class StateClient(StateStore):
         """List the entries that have not changed after *since*; etcd does not send the others."""
         return await self._list(prefix, since, within, [], eventual=False)
 
-    async def list_patiently(self, prefix: str) -> Listing:
+    async def list_patiently(
+        self, prefix: str, on_progress: Callable[[], None] = lambda: None
+    ) -> Listing:
         """List the entries under *prefix*, and go on after each deadline that saw a new page."""
         pages: list[Page] = []
         while True:
             before = len(pages)
             within = PATIENT_TIMEOUT_SECONDS if pages else DEFAULT_TIMEOUT_SECONDS
             try:
-                return await self._list(prefix, None, within, pages, eventual=False)
+                return await self._list(prefix, None, within, pages, on_progress, eventual=False)
             except StateUnavailableError:
                 if len(pages) <= before:
                     raise
@@ -109,6 +111,7 @@ class StateClient(StateStore):
         since: Revision | None,
         within: float,
         pages: MutableSequence[Page],
+        on_progress: Callable[[], None] = lambda: None,
         *,
         eventual: bool,
     ) -> Listing:
@@ -117,7 +120,12 @@ class StateClient(StateStore):
         async def list_all_pages(engine: StateEngine) -> Listing:
             while not pages or pages[-1].more:
                 after, at = (pages[-1].entries[-1].key, pages[0].revision) if pages else ("", None)
-                page = await engine.page(prefix, after, at, eventual=eventual, unchanged=since)
+                try:
+                    page = await engine.page(prefix, after, at, eventual=eventual, unchanged=since)
+                except StateUnavailableError as exc:
+                    if exc.what == overloaded_error().what:
+                        on_progress()  # The voter is serving the listings of other nodes.
+                    raise
                 if page is None:
                     pages.clear()
                     continue
@@ -126,6 +134,7 @@ class StateClient(StateStore):
                 pages.append(page)
                 if page.more:
                     attempts.note_progress()
+                    on_progress()
             entries = (one for page in pages for one in page.entries)
             found = (one for one in entries if since is None or one.revision <= since)
             return Listing(tuple(found), pages[0].revision)

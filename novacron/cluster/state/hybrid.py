@@ -6,7 +6,7 @@ one backend; a prefix shorter than ``gossip/`` goes to Raft.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import trio
 
@@ -47,9 +47,11 @@ class HybridStore(StateStore):
         """List the entries under *prefix* from the gossip or the Raft store."""
         return await self._backend_for_key(prefix).list(prefix, reads, within=within)
 
-    async def list_patiently(self, prefix: str) -> Listing:
+    async def list_patiently(
+        self, prefix: str, on_progress: Callable[[], None] = lambda: None
+    ) -> Listing:
         """List the entries under *prefix* for as long as that makes progress."""
-        return await self._backend_for_key(prefix).list_patiently(prefix)
+        return await self._backend_for_key(prefix).list_patiently(prefix, on_progress)
 
     async def list_unchanged(
         self, prefix: str, since: Revision, *, within: float = DEFAULT_TIMEOUT_SECONDS

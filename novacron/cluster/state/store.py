@@ -11,7 +11,7 @@ commit's revision is a fencing token: it only increases, even across a restore.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Final, Literal, Protocol, Self
 
@@ -131,10 +131,13 @@ class StateStore(Protocol):
     ) -> Listing:
         """Return a consistent snapshot of all entries whose keys start with *prefix*."""
 
-    async def list_patiently(self, prefix: str) -> Listing:
+    async def list_patiently(
+        self, prefix: str, on_progress: Callable[[], None] = lambda: None
+    ) -> Listing:
         """Like a linearizable :meth:`list`, but with no deadline while it makes progress.
 
         It is for what all nodes read at their start. If each gave up halfway, none would finish.
+        *on_progress* is called for each page but the last, and when a voter sheds a request.
         """
         return await self.list(prefix)
 

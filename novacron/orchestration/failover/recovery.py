@@ -200,12 +200,12 @@ class VmRecovery:
         node = owner.value.decode()
         if node == UNOWNED or node in engine.detector.failed_nodes():
             return True
-        if node in engine.detector.unconfirmed_nodes():
+        if node in engine.detector.unconfirmed_nodes() | engine.detector.awaited_nodes():
             return confirmed
         raise VmConflictError(
             f"cannot recover {record.name} now",
             why="the VM has fail-over enabled, and a node still holds its lease",
-            remedy="if its node is up, use `novacron vm migrate`; otherwise wait until the lease expires, 12 seconds after a failure or up to ten minutes after a clean stop or an outage of the cluster",
+            remedy="if its node is up, use `novacron vm migrate`; otherwise wait until the lease expires, 12 seconds after a failure or up to ten minutes after a clean stop",
         )
 
     async def _check_nodes_down(self, id: str, record: VmRecord, *, confirmed: bool) -> list[str]:

@@ -279,6 +279,8 @@ class StrandedVms:
             return "the VM's fail-over was suspended, e.g. for a task"
         if owner in engine.detector.unconfirmed_nodes():
             return "fail-over is suspended because too many nodes became unreachable at once"
+        if owner in engine.detector.awaited_nodes():
+            return "fail-over waits up to ten minutes while nodes return from an outage"
         if owner and owner not in engine.detector.failed_nodes():
             return AWAITING_LEASE
         return ""

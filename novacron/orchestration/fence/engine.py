@@ -26,6 +26,7 @@ from novacron.cluster.fence.owners import UNOWNED, ResourceOwners
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Delete, Put, Revision, StateStore
 from novacron.errors import NovaCronError
+from novacron.observe import Counter
 from novacron.orchestration.catalog.records import TAKEOVERS, takeover_key
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import Loop, loop_pass
@@ -42,6 +43,9 @@ log = logging.getLogger("novacron.failover")
 
 Result = TypeVar("Result")
 
+RENEWAL_FAILURES: Final = Counter(
+    "novacron_lease_renewal_failures_total", "Failed attempts to renew this node's lease."
+)
 OWNER_POLL_SECONDS: Final = 10.0
 """Interval between reads of the owner records while no node is lost, unless a watch follows them."""
 RECONCILE_SECONDS: Final = HEARTBEAT_SECONDS
@@ -244,8 +248,10 @@ class Failover:
     async def _confirm_ownership(self) -> None:
         """Read which VMs this node still owns, after a heartbeat has blocked takeovers."""
         async with self._owner_lock:
-            taken = await self._store.list(f"{TAKEN_PREFIX}{self._node}/")
+            prefix = f"{TAKEN_PREFIX}{self._node}/"
+            taken = await self._store.list_patiently(prefix, self._prolonger.note_progress)
             await self._read_vm_owners()
+            self._prolonger.note_listed()
             claimed = self._owned.keys() | self._known.others.keys()
             failures: list[NovaCronError] = []
             async with trio.open_nursery() as nursery:
@@ -271,7 +277,7 @@ class Failover:
             failures.append(exc)
 
     async def _read_vm_owners(self) -> None:
-        await self._known.read_all()
+        await self._known.read_all(self._prolonger.note_progress)
         self._owned.clear()
         self._owned.update({id: one.token for id, one in self._known.own.items()})
         self._owners_read_at = self._now()
@@ -308,6 +314,7 @@ class Failover:
                             await self.renew_lease()
                     logged, pause = set(), HEARTBEAT_SECONDS
                 except NovaCronError as exc:
+                    RENEWAL_FAILURES.inc()
                     if exc.what not in logged:
                         log.warning("cannot renew this node's lease: %s", exc)
                     logged, pause = logged | {exc.what}, RETRY_SECONDS

@@ -13,9 +13,10 @@ from novacron.cluster.state.errors import StateError
 
 log = logging.getLogger("novacron.failover")
 
-MAX_CONFIRM_SECONDS: Final = SHUTDOWN_LEASE_SECONDS
-"""For all attempts together. After that a node is silent during them, so that others take over.
-It is long because all nodes read all records at once after a power cut."""
+MAX_CONFIRM_SECONDS: Final = 60.0
+"""For all attempts together. After that a node is silent during them, so that others take over."""
+MAX_LISTING_SECONDS: Final = SHUTDOWN_LEASE_SECONDS
+"""The limit while the listing progresses: all nodes read all records at once after a power cut."""
 
 
 class LeaseProlonger:
@@ -24,33 +25,54 @@ class LeaseProlonger:
     def __init__(self, send: Callable[[], Awaitable[None]], retry_seconds: float) -> None:
         self._send = send
         self._retry_seconds = retry_seconds
-        self._seconds_left = MAX_CONFIRM_SECONDS
+        self._began: float | None = None
+        """Of the current attempt, less the time that the failed ones took."""
+        self._start_over()
+
+    def _start_over(self) -> None:
+        self._spent_seconds = 0.0
+        self._allowed_seconds = MAX_CONFIRM_SECONDS
+        self._has_listed = False
+
+    def note_progress(self) -> None:
+        """Allow more time, because the listing of the owners gets on or waits for its turn."""
+        if self._began is not None and not self._has_listed:
+            spent = trio.current_time() - self._began
+            self._allowed_seconds = min(MAX_LISTING_SECONDS, spent + MAX_CONFIRM_SECONDS)
+
+    def note_listed(self) -> None:
+        """Allow no more time: a node that fails at a later step repeats the listing for ever."""
+        self._has_listed = True
 
     async def run_beside(self, confirm: Callable[[], Awaitable[None]], due: float) -> None:
         """Call *confirm*, and send heartbeats from the time *due* until it ends."""
-        began, failure, ended = trio.current_time(), None, trio.Event()
+        began = self._began = trio.current_time() - self._spent_seconds
+        failure, ended = None, trio.Event()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._send_heartbeats, due, began + self._seconds_left, ended)
+            nursery.start_soon(self._send_heartbeats, due, began, ended)
             try:
                 await confirm()
             except Exception as exc:
                 failure = exc  # The nursery would wrap it.
+            finally:
+                self._began = None
             # A heartbeat that is cut off would cost the next one several round trips.
             ended.set()
         if failure is not None:
-            self._seconds_left -= trio.current_time() - began
+            self._spent_seconds = trio.current_time() - began
             raise failure
-        self._seconds_left = MAX_CONFIRM_SECONDS
+        self._start_over()
 
-    async def _send_heartbeats(self, due: float, until: float, ended: trio.Event) -> None:
-        while due < until:
+    async def _send_heartbeats(self, due: float, since: float, ended: trio.Event) -> None:
+        while True:
             with trio.move_on_at(due):
                 await ended.wait()
             if ended.is_set():
                 return
             began = trio.current_time()
             try:
-                await self._send()
+                if began - since < self._allowed_seconds:
+                    await self._send()
                 due = began + HEARTBEAT_SECONDS
             except StateError as exc:
                 log.debug("cannot renew this node's lease while it reads the owners: %s", exc)

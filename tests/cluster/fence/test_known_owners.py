@@ -6,12 +6,13 @@ import pytest
 import trio
 
 from novacron.cluster.fence import known_owners
-from novacron.cluster.fence.known_owners import KnownOwners
+from novacron.cluster.fence.known_owners import MAX_POLLED_OWNERS, KnownOwners
 from novacron.cluster.state import remote
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.remote import RemoteEngine
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.store import VM_OWNER_PREFIX, revision_compacted_error
+from novacron.pacing import cluster_size
 from tests.cluster.collections.test_service import state_in
 from tests.cluster.state.stores import _Line
 from tests.waiting import until
@@ -66,8 +67,8 @@ async def test_a_slow_read_does_not_undo_what_the_watch_has_brought(tmp_path):
         await known.read_all()
 
         def overtaken(read, owner):
-            async def read_slowly(key):
-                found = await read(key)
+            async def read_slowly(*arguments):
+                found = await read(*arguments)
                 await store.put(VM_OWNER_PREFIX + "web", owner.encode())
                 await until(lambda: known.others["web"].node == owner)
                 return found
@@ -91,3 +92,15 @@ async def test_the_owners_are_due_for_a_listing_once_the_watch_has_lost_history(
         await known.read_all()
         epoch = known.others["web"].token.epoch
         await until(lambda: not known.is_followed(epoch))
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+async def test_the_switch_has_few_owners_followed(tmp_path, monkeypatch, is_forced):
+    monkeypatch.setattr(known_owners, "MAX_POLLED_OWNERS", MAX_POLLED_OWNERS)
+    monkeypatch.setattr(cluster_size, "FORCED", is_forced)
+    async with following(tmp_path) as (known, store, _):
+        await known.read_all()
+        token = await store.put(VM_OWNER_PREFIX + "web", b"a")
+        assert known.is_followed(token.epoch) is is_forced
+        if is_forced:
+            await until(lambda: "web" in known.own)

@@ -12,7 +12,7 @@ from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.engine import Outcome, Page
 from novacron.cluster.state.errors import StateError, StateUnavailableError, StateUnknownError
 from novacron.cluster.state.messages import READ, WRITE
-from novacron.cluster.state.remote import MAX_ABANDONED, RemoteEngine
+from novacron.cluster.state.remote import MAX_ABANDONED, MAX_ABANDONED_LEASES, RemoteEngine
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.store import PROBE_KEY, Entry, Revision
 from tests.network.test_session import two_sessions
@@ -104,10 +104,11 @@ async def test_a_stalled_voter_gets_a_short_backlog_and_is_used_again(handlers, 
         return await serve(session, body)
 
     async with connected({READ: stall}) as client:
-        for prefix, kind in (("c/", "list"), ("beat/", "lease")):
+        for prefix, limit in (("c/", MAX_ABANDONED), ("beat/", MAX_ABANDONED_LEASES)):
+            received.clear()
             for _ in range(8):
                 await ignoring_errors(client.list, prefix)
-            assert len(received) == MAX_ABANDONED[kind]
+            assert len(received) == limit
         resumed.set()
         assert await client.get(PROBE_KEY) is None
 
@@ -125,3 +126,35 @@ async def test_only_a_write_that_was_not_begun_counts_as_not_applied(autojump_cl
         await trio.sleep(0.1)
         await write(StateUnavailableError)
     await admission.run("write", 2.0, trio.lowlevel.checkpoint)
+
+
+async def test_a_burst_of_unanswered_reads_does_not_block_those_of_leases(handlers, autojump_clock):
+    resumed = trio.Event()
+
+    async def stall_all_but_leases(session, body):
+        if b"beat/" not in body:
+            await resumed.wait()
+        return await handlers[READ](session, body)
+
+    async with connected({READ: stall_all_but_leases}) as client:
+        async with trio.open_nursery() as nursery:
+            for reads in ("linearizable", "eventual") * 100:
+                nursery.start_soon(ignoring_errors, client.list, "c/", reads)
+        assert (await client.list("beat/", within=HEARTBEAT_SECONDS)).revision == REVISION
+        resumed.set()
+
+
+@pytest.mark.parametrize("voter", ["serves", "sheds", "hangs"])
+async def test_a_listing_reports_progress_unless_the_voter_hangs(
+    voter, monkeypatch, autojump_clock
+):
+    etcd, reports = Etcd(), []
+    if voter == "sheds":
+        monkeypatch.setitem(SLOTS, "list", 0)
+    elif voter == "hangs":
+        monkeypatch.setitem(SLOTS, "list", 100)
+        etcd.busy_until = trio.current_time() + 1000
+    server = StateServer(lambda: etcd, lambda node_id: False)
+    async with connected({READ: server.handle_read_request}) as client:
+        await ignoring_errors(client.list_patiently, "c/", lambda: reports.append(True))
+    assert any(reports) is (voter != "hangs")

@@ -1,12 +1,16 @@
 """Hosts that fail together come back one by one, in simulated time."""
 
 import math
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from novacron.cluster.fence.stragglers import MAX_QUIET_SECONDS, MAX_WAIT_SECONDS, Stragglers
 from novacron.cluster.state.store import Revision
+from novacron.orchestration.failover.recovery import VmRecovery
+from novacron.orchestration.failover.stranded import StrandedVms
+from novacron.orchestration.fence.keys import OWNER_PREFIX
 from tests.orchestration.fence.simulation import World
 
 
@@ -51,3 +55,47 @@ def test_a_trickle_of_returning_nodes_does_not_delay_a_takeover_for_ever():
         silent = {str(number): Revision(1, number) for number in range(second // 30, 40)}
         stragglers.observe(second, silent, 100, is_outage=False)
         assert ("39" in stragglers.awaited) == (second < MAX_WAIT_SECONDS)
+
+
+def is_awaited_after(polls, outage=()):
+    stragglers = Stragglers()
+    for second in polls:
+        stragglers.observe(second, {"a": Revision(1, 1)}, 100, is_outage=second in outage)
+    return "a" in stragglers.awaited
+
+
+def test_gaps_between_polls_do_not_restart_the_longest_wait():
+    polls = [second for second in range(900) if second % 40 < 25]
+    assert is_awaited_after(second for second in polls if second < MAX_WAIT_SECONDS)
+    assert not is_awaited_after(second for second in polls if second <= MAX_WAIT_SECONDS)
+    assert not is_awaited_after(polls)
+
+
+def test_a_long_outage_does_not_use_up_the_wait():
+    assert is_awaited_after([0, *range(900, 930)])
+    assert is_awaited_after(range(930), outage=range(12, 900))
+
+
+def test_short_gaps_are_an_outage_only_if_they_repeat():
+    assert not is_awaited_after([*range(100), *range(106, 130)])
+    assert is_awaited_after([*range(100), 106, *range(113, 130)])
+
+
+def test_an_operator_is_told_of_the_wait_and_can_end_it():
+    world = World(0, nodes=20, machines=1)
+    world.slowest_seconds = 0.005
+    dead, *living = world.nodes
+
+    @world.play
+    async def story(nursery):
+        for node in world.nodes:
+            node.kill(host=True)
+        for node in living:
+            nursery.start_soon(node.boot)
+        await trio.sleep(16)
+        engine, owner = living[0].failover, world.memory.entries[OWNER_PREFIX + "vm-0"]
+        service = SimpleNamespace(_fence=SimpleNamespace(engine=engine))
+        assert "outage" in StrandedVms._why_no_takeover(service, "vm-0", None, {"vm-0": dead.id})
+        for confirmed in (False, True):
+            assert VmRecovery._is_fenced(service, None, owner, confirmed=confirmed) is confirmed
+            assert bool(await engine.detector.fence(dead.id, confirmed=confirmed)) is confirmed

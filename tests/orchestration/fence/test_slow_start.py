@@ -7,8 +7,9 @@ import trio
 
 from novacron.cluster.fence.heartbeat import FENCED, HEARTBEAT_PREFIX
 from novacron.cluster.state.errors import StateUnavailableError
+from novacron.orchestration.fence.engine import RENEWAL_FAILURES
 from novacron.orchestration.fence.keys import OWNER_PREFIX
-from novacron.orchestration.fence.prolonging import MAX_CONFIRM_SECONDS
+from novacron.orchestration.fence.prolonging import MAX_LISTING_SECONDS, LeaseProlonger
 from tests.orchestration.fence.simulation import Line, World
 
 
@@ -88,5 +89,52 @@ def test_a_node_that_never_gets_them_loses_its_vms_in_the_end(world, restart_fir
     @world.play
     async def story(nursery):
         restart_first(nursery, seconds, fails=fails)
-        await trio.sleep(MAX_CONFIRM_SECONDS + 60)
+        await trio.sleep(120)
         assert world.where("vm-0") == ["node-1"]
+
+
+def test_a_listing_that_progresses_gets_ten_minutes(world, monkeypatch):
+    first = world.nodes[0]
+
+    async def list_for_ever(line, prefix, on_progress):
+        while line.node is first and prefix == OWNER_PREFIX:
+            await trio.sleep(30)
+            on_progress()
+        return await line.list(prefix)
+
+    @world.play
+    async def story(nursery):
+        monkeypatch.setattr(Line, "list_patiently", list_for_ever)
+        first.kill(host=False)
+        nursery.start_soon(first.boot)
+        await trio.sleep(MAX_LISTING_SECONDS)
+        assert not world.taken_from
+        await trio.sleep(30)
+        assert world.where("vm-0") == ["node-1"]
+
+
+async def test_repeating_a_finished_listing_earns_no_time(autojump_clock):
+    sent_in = set()
+
+    async def send():
+        sent_in.add(attempt)
+
+    async def confirm():
+        prolonger.note_progress()
+        prolonger.note_listed()
+        await trio.sleep(35)
+        raise StateUnavailableError("timed out")
+
+    prolonger, attempt = LeaseProlonger(send, 1), 0
+    while (attempt := attempt + 1) < 5:
+        with pytest.raises(StateUnavailableError):
+            await prolonger.run_beside(confirm, trio.current_time())
+    assert sent_in == {1, 2}
+
+
+def test_failed_renewals_are_counted_though_not_logged(world, caplog):
+    @world.play
+    async def story(nursery):
+        before = RENEWAL_FAILURES.values[()]
+        await world.cut(world.nodes[0], 0, 40)
+        assert RENEWAL_FAILURES.values[()] - before > caplog.text.count("cannot renew") == 1
