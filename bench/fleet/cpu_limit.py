@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import Self
 
 from bench.harness import BenchError
 from bench.nodes.loopback_cluster import child_pids, wait_until
@@ -35,16 +37,18 @@ class CpuLimit:
     def applied(self, pids: Iterable[int], cores: float) -> Iterator[None]:
         """Give these children of this process, with their descendants, *cores* in all."""
         quota = max(MIN_QUOTA_MICROSECONDS, round(cores * PERIOD_MICROSECONDS))
-        group = Path(tempfile.mkdtemp(prefix="novacron-bench-", dir=self._parent))
-        try:
-            _move_trees(pids, group)
-            self._set_quota(group, quota)
+        with _Termination() as termination:
+            group = Path(tempfile.mkdtemp(prefix="novacron-bench-", dir=self._parent))
             try:
-                yield
+                _move_trees(pids, group)
+                self._set_quota(group, quota)
+                try:
+                    with termination.allowed():
+                        yield
+                finally:
+                    self._set_quota(group, None)
             finally:
-                self._set_quota(group, None)
-        finally:
-            wait_until(lambda: self._empty_and_remove(group), f"{group} to become empty")
+                wait_until(lambda: self._empty_and_remove(group), f"{group} to become empty")
 
     def _set_quota(self, group: Path, microseconds: int | None) -> None:
         if self._is_v1:
@@ -58,6 +62,38 @@ class CpuLimit:
         with contextlib.suppress(OSError):  # A process has forked meanwhile.
             group.rmdir()
         return not group.exists()
+
+
+class _Termination:
+    """Turns SIGTERM into SystemExit, but not amid a cleanup: `timeout` sends the signal twice."""
+
+    def __enter__(self) -> Self:
+        self._is_allowed = self._is_requested = False
+        self._previous = signal.signal(signal.SIGTERM, self._request)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        signal.signal(signal.SIGTERM, self._previous)
+        self._exit_if_requested()
+
+    @contextlib.contextmanager
+    def allowed(self) -> Iterator[None]:
+        self._is_allowed = True
+        try:
+            self._exit_if_requested()
+            yield
+        finally:
+            self._is_allowed = False
+
+    def _request(self, *_: object) -> None:
+        self._is_requested = True
+        if self._is_allowed:
+            self._exit_if_requested()
+
+    def _exit_if_requested(self) -> None:
+        if self._is_requested:
+            self._is_allowed = False
+            raise SystemExit(128 + signal.SIGTERM)
 
 
 def _passes_cpu_on(group: Path) -> bool:

@@ -26,6 +26,7 @@ from bench.harness import ROOT, BenchError, child_environment, python_command
 from novacron.cluster.fence import heartbeat
 from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX
 from novacron.cluster.state.gossip.core import Members
+from novacron.orchestration.fence.engine import RENEWAL_FAILURES
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY
 from novacron.orchestration.nodes.calls import HOST_READ
 from novacron.pacing.retry import seconds_to_tick
@@ -151,7 +152,8 @@ class _Peers(logging.Handler):
         return sum(not peer.is_up for peer in self._peers.values())
 
     async def counts(self) -> dict[str, Any]:
-        return {"lease_warnings": self._lease_warnings, "unserved": self._unserved}
+        warnings = self._lease_warnings + int(RENEWAL_FAILURES.values[()])
+        return {"lease_warnings": warnings, "unserved": self._unserved}
 
 
 async def _in_groups(steps: Sequence[Callable[[], Awaitable[None]]], size: int) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import http.client
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -12,7 +13,7 @@ from typing import Any, NamedTuple
 
 from bench.fleet.create_cost import create_vms, measure_create_costs
 from bench.fleet.etcd_usage import etcd_status
-from bench.harness import print_progress
+from bench.harness import BenchError, print_progress
 from bench.nodes.loopback_cluster import (
     NODE_COUNT,
     LoopbackCluster,
@@ -20,10 +21,12 @@ from bench.nodes.loopback_cluster import (
     wait_until,
 )
 from bench.nodes.node import cpu_seconds
+from novacron.orchestration.fence.engine import RENEWAL_FAILURES
 from novacron.units import MIB
 
 SETTLE_SECONDS = 2.0
-LEASE_WARNINGS = ("cannot renew this node's lease", "node lost:", "node sends no heartbeats")
+SCRAPE_SECONDS = 60.0
+LEASE_WARNINGS = ("node lost:", "node sends no heartbeats")
 
 
 class Usage(NamedTuple):
@@ -140,6 +143,24 @@ def _difference(before: Sequence[float], after: Sequence[float], seconds: float)
 
 
 def count_lease_warnings(cluster: LoopbackCluster) -> int:
-    """Count the log lines about missed heartbeats; with any, the host was too small or busy."""
+    """Count failed renewals and reports of silent nodes; with any, the host was too small or busy."""
     logs = [Path(node.log.name).read_text(errors="replace") for node in cluster.nodes.values()]
-    return sum(log.count(text) for log in logs for text in LEASE_WARNINGS)
+    failures = sum(renewal_failures(node.address("metrics")) for node in cluster.nodes.values())
+    return failures + sum(log.count(text) for log in logs for text in LEASE_WARNINGS)
+
+
+def renewal_failures(address: str) -> int:
+    """Read a node's metric, because its log omits repeated failures."""
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=SCRAPE_SECONDS)) as client:
+        try:
+            client.request("GET", "/metrics")
+            response = client.getresponse()
+            lines = response.read().decode().splitlines()
+        except (OSError, http.client.HTTPException) as exc:
+            raise BenchError(f"cannot read the metrics at {address}: {exc}") from exc
+    if response.status != 200:
+        raise BenchError(f"cannot read the metrics at {address}: status {response.status}")
+    for line in lines:
+        if line.startswith(RENEWAL_FAILURES.name):
+            return int(float(line.split()[-1]))
+    return 0  # The node has not loaded its fail-over engine yet.

@@ -31,6 +31,7 @@ def test_the_vms_of_peers_are_listed_and_fail_over(capsys, monkeypatch):
 @soak_only
 @pytest.mark.slow
 def test_peers_keep_their_vms_through_a_power_cut(capsys):
-    small = ["--hosts", "7", "--vms", "21", "--window", "0.5"]
+    # The boots take 45 s, so the last ends well over a lease after the majority is back.
+    small = ["--hosts", "15", "--vms", "45", "--window", "15"]
     assert entry.main(["fleet", "--part", "power-cut", *small, "--json"]) == 0
-    assert json.loads(capsys.readouterr().out)["power_cut"]["vms_kept"] == 12
+    assert json.loads(capsys.readouterr().out)["power_cut"]["vms_kept"] == 36

@@ -1,10 +1,14 @@
 import json
 import os
+import shutil
+import signal
 
 import pytest
 
 from bench import __main__ as entry
-from bench.fleet import create_cost, subject
+from bench.fleet import create_cost, real_nodes, subject
+from bench.fleet.cpu_limit import CpuLimit
+from bench.nodes.loopback_cluster import LoopbackCluster, child_pids, wait_until
 from tests.sampling import soak_only
 
 
@@ -36,4 +40,41 @@ def test_a_starved_cluster_recovers(capsys):
     assert entry.main(["fleet", "--part", "recovery", *small, "--json"]) == 0
     result = json.loads(capsys.readouterr().out)
     assert result["recovered_s"] is not None
+    assert result["recovery"]["vms_taken"] == 0
     assert result["recovery"]["starved_cores"] < result["recovery"]["needed_cores"]
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_sigterm_does_not_interrupt_the_removal_of_the_cgroup(tmp_path, is_repeated):
+    class InDirectory(CpuLimit):
+        def __init__(self):
+            self._parent, self._is_v1 = tmp_path, False
+
+        def _empty_and_remove(self, group):
+            signal.raise_signal(signal.SIGTERM)
+            shutil.rmtree(group)
+            return True
+
+    def starve():
+        with InDirectory().applied([], 0.1):
+            if is_repeated:
+                signal.raise_signal(signal.SIGTERM)
+                pytest.fail("the bench went on")
+
+    with pytest.raises(SystemExit, match="143"):
+        starve()
+    assert not list(tmp_path.iterdir())
+
+
+@soak_only
+@pytest.mark.slow
+def test_failed_renewals_are_read_from_a_nodes_metrics(tmp_path):
+    with LoopbackCluster(tmp_path, {}) as cluster:
+        cluster.form()
+        address = cluster.nodes[0].address("metrics")
+        before = real_nodes.renewal_failures(address)
+        for number in (1, 2):
+            for pid in child_pids(cluster.nodes[number].process.pid):
+                os.kill(pid, signal.SIGSTOP)  # Their etcd, and with it the quorum.
+        wait_until(lambda: real_nodes.renewal_failures(address) > before + 1, "failed renewals")
+        cluster.kill()
