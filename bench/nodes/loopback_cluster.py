@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import sqlite3
 import subprocess
 import time
@@ -50,6 +51,14 @@ class LoopbackCluster:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
+        self._running.close()
+
+    def kill(self) -> None:
+        """Kill all nodes and their etcd, as a power cut does."""
+        children = [pid for node in self.nodes.values() for pid in child_pids(node.process.pid)]
+        for pid in children:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
         self._running.close()
 
     def form(self) -> None:
@@ -237,12 +246,12 @@ def tree_cpu_seconds(pid: int) -> float:
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         ended = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
-        return cpu_seconds(pid) + ended + sum(map(tree_cpu_seconds, _children(pid)))
+        return cpu_seconds(pid) + ended + sum(map(tree_cpu_seconds, child_pids(pid)))
     except OSError:
         return 0.0
 
 
-def _children(pid: int) -> Iterator[int]:
+def child_pids(pid: int) -> Iterator[int]:
     for listed in Path(f"/proc/{pid}/task").glob("*/children"):
         with contextlib.suppress(OSError):
             yield from map(int, listed.read_text().split())

@@ -6,6 +6,7 @@ The copy only suggests what to try: every change of an owner is conditional on t
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -13,6 +14,7 @@ import trio
 from novacron.cluster.fence.owners import Owner, ResourceOwners
 from novacron.cluster.state.errors import StateCompactedError, StateError
 from novacron.cluster.state.store import Revision, StateStore
+from novacron.pacing import cluster_size
 
 logger = logging.getLogger("novacron.fence")
 
@@ -39,13 +41,14 @@ class KnownOwners:
         """Return whether a watch keeps the copy current. It misses a restore, hence *epoch*."""
         return self._position is not None and self._position.epoch == epoch
 
-    async def read_all(self) -> None:
+    async def read_all(self, on_progress: Callable[[], None] = lambda: None) -> None:
         """Replace the copy by a linearizable listing. Raises StateError."""
-        listing = await self._store.list(self._prefix)
+        listing = await self._store.list_patiently(self._prefix, on_progress)
         self.own, self.others = {}, {}
         for entry in listing.entries:
             self._apply(*entry)
-        self._position = listing.revision if len(listing.entries) > MAX_POLLED_OWNERS else None
+        are_many = cluster_size.owners(len(listing.entries)) > MAX_POLLED_OWNERS
+        self._position = listing.revision if are_many else None
         # The watch may have applied changes that the listing lacks, so it starts again from there.
         self._watch_scope.cancel()
 

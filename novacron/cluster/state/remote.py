@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
+import trio
+
 from novacron.cluster.collections.collection import PREFIX
 from novacron.cluster.collections.patience import Patience
+from novacron.cluster.state.admission import MAX_PATIENCE_SECONDS, Kind, kind_of_read, kind_of_write
 from novacron.cluster.state.engine import Commit, Outcome, Page, Ticket
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.messages import (
@@ -30,8 +34,12 @@ from novacron.network.session import PeerSession
 LONG_POLL_SECONDS: Final = 5.0
 """Short, because a stopping node waits for its outstanding requests."""
 LONG_POLL_GRACE_SECONDS: Final = 5.0
-RESPONSE_TIMEOUT_SECONDS: Final = 10.0
-"""For other requests; callers usually time out sooner."""
+MAX_ABANDONED: Final = 6
+"""A voter that owes this many responses to timed-out requests of a method gets no more of them.
+Leases count separately, and so do eventual reads, which must pass those that wait for a leader."""
+MAX_ABANDONED_LEASES: Final = 16
+MAX_CONCURRENT: Final = 16
+"""Counted likewise. A burst must leave some of the session's 64 slots to the leases."""
 
 
 class Sessions(Protocol):
@@ -49,6 +57,7 @@ class RemoteEngine:
         self._patience = patience or Patience()
         self.node = node
         self._sessions = sessions
+        self._slots: dict[str, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(MAX_CONCURRENT))
 
     @property
     def name(self) -> str:
@@ -57,7 +66,9 @@ class RemoteEngine:
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
         """Read the entry for *key* and the current revision through the voter."""
-        response = await self._send_request_to_voter(READ, {"key": key, "eventual": eventual})
+        response = await self._send_request_to_voter(
+            READ, {"key": key, "eventual": eventual}, kind_of_read(key, eventual=eventual)
+        )
         entry = response["entry"]
         revision = decode_revision(response["revision"])
         return (None if entry is None else decode_state_entry(entry)), revision
@@ -75,7 +86,8 @@ class RemoteEngine:
         body = {"prefix": prefix, "after": after, "at": at and list(at), "eventual": eventual}
         if unchanged is not None:
             body["unchanged"] = list(unchanged)
-        response = await self._send_request_to_voter(READ, body)
+        kind = kind_of_read(prefix, eventual=eventual, after=after)
+        response = await self._send_request_to_voter(READ, body, kind)
         if response["entries"] is None:
             return None
         entries = tuple(map(decode_state_entry, response["entries"]))
@@ -91,6 +103,7 @@ class RemoteEngine:
                 "seen": list(ticket.seen),
                 "commits": [encode_state_commit(commit) for commit in commits],
             },
+            kind_of_write(commits),
         )
         made = response["made"]
         return Outcome(decode_revision(response["revision"]), None if made is None else tuple(made))
@@ -99,7 +112,7 @@ class RemoteEngine:
         """Open a long-polling watch on the keys under *prefix* through the voter."""
         # A node that no longer holds the state must fail here, so that the next one is tried.
         await self._send_request_to_voter(
-            WATCH, {"prefix": prefix, "after": list(after), "within": 0}
+            WATCH, {"prefix": prefix, "after": list(after), "within": 0}, "read"
         )
         return _RemoteWatch(self, prefix, after)
 
@@ -115,8 +128,9 @@ class RemoteEngine:
         self, prefix: str, after: Revision, batched: Sequence[str], seconds: float
     ) -> tuple[Sequence[Change], Revision]:
         body = {"prefix": prefix, "after": list(after), "within": seconds, "batched": list(batched)}
-        response = await self._send_request_to_voter(
-            WATCH, body, timeout_seconds=seconds + LONG_POLL_GRACE_SECONDS
+        session = await self._get_session()
+        response = await self._exchange(
+            session, WATCH, body, seconds + LONG_POLL_GRACE_SECONDS, WATCH
         )
         return [decode_state_change(row) for row in response["changes"]], decode_revision(
             response["position"]
@@ -133,16 +147,33 @@ class RemoteEngine:
             raise StateUnavailableError(self.name, why=str(exc)) from exc
 
     async def _send_request_to_voter(
+        self, method: str, body: Mapping[str, Any], kind: Kind
+    ) -> dict[str, Any]:
+        label = f"{method} {kind}" if kind in ("lease", "eventual") else method
+        limit = MAX_ABANDONED_LEASES if kind == "lease" else MAX_ABANDONED
+        async with self._slots[label]:
+            session = await self._get_session()
+            if session.abandoned_requests(label) >= limit:
+                raise StateUnavailableError(
+                    f"{self.name} timed out", why="earlier requests are still open"
+                )
+            return await self._exchange(session, method, body, MAX_PATIENCE_SECONDS, label)
+
+    async def _exchange(
         self,
+        session: PeerSession,
         method: str,
         body: Mapping[str, Any],
-        *,
-        timeout_seconds: float = RESPONSE_TIMEOUT_SECONDS,
+        timeout_seconds: float,
+        label: str,
     ) -> dict[str, Any]:
-        session = await self._get_session()
+        left = trio.current_effective_deadline() - trio.current_time()
+        body = {**body, "patience": max(0.0, min(left, timeout_seconds))}
         try:
             response = unpack(
-                await session.request(method, encode_message_body(body), within=timeout_seconds)
+                await session.request(
+                    method, encode_message_body(body), within=timeout_seconds, label=label
+                )
             )
         except RequestFailedError as exc:
             # Rejected without effect: the peer runs an older release or is still starting.

@@ -11,7 +11,7 @@ commit's revision is a fencing token: it only increases, even across a restore.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Final, Literal, Protocol, Self
 
@@ -32,6 +32,11 @@ CLUSTER_PREFIX: Final = "cluster/"
 """Keys about the state itself, which only etcd members may change."""
 HEARTBEAT_PREFIX: Final = "beat/"
 """Followed by the node id. The value is ``COUNTER[ LEASE_SECONDS]``, or ``fenced``."""
+GATEWAY_HEARTBEAT_PREFIX: Final = "gateway/beat/"
+LEASE_PREFIXES: Final = (HEARTBEAT_PREFIX, GATEWAY_HEARTBEAT_PREFIX)
+"""Requests for these keys wait behind no others."""
+PROBE_KEY: Final = "cluster/probe"
+"""Never written. Only a leader can confirm that it is absent."""
 VM_OWNER_PREFIX: Final = "vm/owner/"
 """Followed by a fail-over VM's id; names the node that may run the VM."""
 STARTED_OVER_KEY: Final = "cluster/started-over"
@@ -125,6 +130,16 @@ class StateStore(Protocol):
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
         """Return a consistent snapshot of all entries whose keys start with *prefix*."""
+
+    async def list_patiently(
+        self, prefix: str, on_progress: Callable[[], None] = lambda: None
+    ) -> Listing:
+        """Like a linearizable :meth:`list`, but with no deadline while it makes progress.
+
+        It is for what all nodes read at their start. If each gave up halfway, none would finish.
+        *on_progress* is called for each page but the last, and when a voter sheds a request.
+        """
+        return await self.list(prefix)
 
     async def list_unchanged(
         self, prefix: str, since: Revision, *, within: float = DEFAULT_TIMEOUT_SECONDS
