@@ -79,8 +79,7 @@ async def projects_keep_their_protections(node):
 async def an_earlier_release_is_named(node):
     request = {"site": "main", "tags": ["prod"], "dry_run": True}
     assert "earlier" not in str(await node.call("POST", "site-protections", **request))
-    with patch.object(administration, "ROOM") as room:
-        room.call.side_effect = UnknownRequestError("unknown request")
+    with patch.object(administration.ROOM, "call", side_effect=UnknownRequestError("unknown")):
         checked = await node.call("POST", "site-protections", **request)
     assert "node dr-2 runs an earlier release" in " ".join(checked["warnings"])
 
