@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Container, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -172,12 +172,16 @@ class BackupSchedules:
         }
 
 
-def _away_names(census: Census, named: Container[str]) -> dict[str, str]:
-    """Return the names, by id, that mean a VM at another site. Among namesakes, *named* ids win."""
+def _away_names(census: Census, named: Mapping[str, str]) -> dict[str, str]:
+    """Return the names, by id, that mean a VM at another site, or a *named* one on its way back.
+
+    Among namesakes, *named* ids win.
+    """
     taken = {vm.name.lower() for vm in census.vms.values()}
-    ranked = sorted(census.away.values(), key=lambda vm: vm.id in named)
-    by_name = {vm.name.lower(): vm for vm in ranked}
-    return {vm.id: vm.name for name, vm in by_name.items() if name not in taken}
+    away = {id: vm.name for id, vm in census.away.items()}
+    away |= {id: name for id, name in named.items() if census.is_arriving(id)}
+    by_name = {away[id].lower(): id for id in sorted(away, key=named.__contains__)}
+    return {id: away[id] for name, id in by_name.items() if name not in taken}
 
 
 def _why_absent(schedule: Schedule, fate: Fate) -> str:

@@ -115,11 +115,15 @@ class Census:
             return Fate("away", away.name, site=away.site)
         if vm := self.vms.get(id):
             return Fate("here", vm.name, vm)
-        if not self.is_complete or id in self._arriving:
+        if not self.is_complete or self.is_arriving(id):
             return Fate("unknown", name)
         if successor := self._successor(id, name):
             return Fate("restored", successor.name, successor)
         return Fate("away", away.name, site=away.site) if away else Fate("deleted", name)
+
+    def is_arriving(self, id: str) -> bool:
+        """Return whether this site has taken the VM *id* from another, and has yet to create it."""
+        return id in self._arriving and id not in self.vms
 
     def former_names(self) -> list[tuple[str, str, str, float]]:
         """Return each name that a VM here or away once had, with its id, name and creation time."""

@@ -5,6 +5,7 @@ import time
 import pytest
 
 from novacron.cli.backups.status import as_text
+from novacron.orchestration.sites.recovery import return_protection
 from tests.orchestration.sites.recovery.test_two_sites import TINY, done, has_left, protect, sites
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.waiting import until
@@ -87,3 +88,31 @@ async def test_each_schedule_keeps_its_own_of_two_vms_that_have_left_under_one_n
             await save(name)
         listed = (await main.call("GET", "backup-schedules"))["schedules"]
         assert [(row["vms"], len(row["problems"])) for row in listed] == [(["db"], 1)] * 2
+
+
+async def test_a_schedule_that_is_saved_keeps_a_vm_that_is_just_returning(tmp_path, monkeypatch):
+    async def save(vms):
+        request = {"name": "n", "target": "vault", "at": at, "vms": vms}
+        return await main.call("POST", "backup-schedules", **request)
+
+    async def begin_and_save_as_read(*arguments):
+        await begin(*arguments)
+        [read] = (await main.call("GET", "backup-schedules"))["schedules"]
+        saved.append(await save(read["vms"]))
+
+    isolate_restic(tmp_path, monkeypatch)
+    vault = {"location": str(quick_repository(tmp_path / "vault")), "password": PASSWORD}
+    at = time.strftime("%H:%M", time.localtime(time.time() + 12 * 3600))
+    begin, saved = return_protection.begin, []
+    async with sites(tmp_path) as ([main], [dr]):
+        await main.call("POST", "backup-targets", name="vault", **vault)
+        for name in ("db", "web"):
+            await done(main, "vms", name=name, tags=["prod"], start=False, **TINY)
+        await save(["db", "web"])
+        await protect(main, "db", every_seconds=3600)
+        await done(main, "sites/dr/switch", vms=["db"])
+        await until(lambda: has_left(main, "db"))
+        monkeypatch.setattr(return_protection, "begin", begin_and_save_as_read)
+        await done(dr, "sites/main/switch", vms=["db"])
+        [after] = (await main.call("GET", "backup-schedules"))["schedules"]
+        assert [one["vms"] for one in (*saved, after)] == [["db", "web"]] * 2
