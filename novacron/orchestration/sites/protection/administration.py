@@ -87,7 +87,7 @@ class Administration:
             )
         async with self._lock:
             existing = await self._read(pairing)
-            chosen = self._select(request, self._vms.names())
+            chosen = self._select(request, self._vms.names(self._vms.all()))
             # A dry run may check the settings for VMs that have yet to be created.
             is_preview = request.replace and request.dry_run and request.protection
             if not (chosen.vms or chosen.tags or is_preview):
@@ -105,7 +105,7 @@ class Administration:
             rounds = await self._requests.request(pairing.id, own.key, wanted)
             rounds += [
                 {"name": vm.name, "id": id, "requested_at": None, "why": "another site runs it"}
-                for id, vm in self._vms.away().items()
+                for id, vm in self._vms.away(self._vms.all()).items()
                 if id in chosen.vms and all(one.id != id for one in wanted)
             ]
         view = self._report.predicted(pairing, own, after)
@@ -278,7 +278,7 @@ class Administration:
             if one.pairing in by_id
         }
         taken = {
-            *self._vms.names().values(),
+            *self._vms.names(self._vms.all()).values(),
             *(one.name for one in held),
             *(one.name for one in sent),
         }

@@ -28,12 +28,12 @@ class KnownVms:
         self._local, self._own, self._cluster = host.inventory.vms, context.own, context.cluster
 
     def all(self) -> Mapping[str, KnownVm]:
-        """Return the VMs by id, also those of nodes that are down."""
+        """Return the VMs by id, also those of nodes that are down. It visits every VM."""
         return take_census(self._cluster, self._own, self._local).vms
 
-    def away(self) -> dict[str, AwayVm]:
-        """Return the VMs of other sites by id, except those whose name a new VM has taken."""
-        taken = {vm.name.lower(): id for id, vm in self.all().items()}
+    def away(self, here: Mapping[str, KnownVm]) -> dict[str, AwayVm]:
+        """Return the VMs of other sites by id, except those whose name a VM *here* has taken."""
+        taken = {vm.name.lower(): id for id, vm in here.items()}
         found = {}
         for id, vm in away_vms(self._cluster).items():
             if taken.get(vm.name.lower(), id) == id:
@@ -42,9 +42,9 @@ class KnownVms:
                 found[id] = AwayVm(id, vm.name, vm.pairing, networks, mark)
         return found
 
-    def names(self) -> dict[str, str]:
+    def names(self, here: Mapping[str, KnownVm]) -> dict[str, str]:
         """Return the names that a protection may give, by id: it also waits for a VM to return."""
-        return {id: vm.name for found in (self.away(), self.all()) for id, vm in found.items()}
+        return {id: vm.name for found in (self.away(here), here) for id, vm in found.items()}
 
     def spec(self, id: str) -> Vm:
         """Raises VmUnavailableError if a later release has written it."""

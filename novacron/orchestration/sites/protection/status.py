@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from novacron.orchestration.host.context import NodeContext
@@ -56,7 +56,7 @@ class SiteReport:
         await self._cluster.load()
         return self.overview([self._sites.pairing(site)] if site else self._sites.pairings())
 
-    def overview(self, pairings: Iterable[Pairing]) -> responses.SiteOverview:
+    def overview(self, pairings: Collection[Pairing]) -> responses.SiteOverview:
         now, progress = time.time(), self.progress()
         found: responses.SiteOverview = {
             "ok": True,
@@ -68,12 +68,15 @@ class SiteReport:
             "away": [],
             "problems": [],
         }
-        names, away = self._vms.names(), sorted(self._vms.away().values(), key=lambda vm: vm.name)
+        # The metrics ask every few seconds, and most clusters have no other site.
+        here = self._vms.all() if pairings else {}
+        names = self._vms.names(here)
+        away = sorted(self._vms.away(here).values(), key=lambda vm: vm.name)
         for pairing in pairings:
             own = [
                 one for one in self._cluster.view(PROTECTIONS).values() if one.pairing == pairing.id
             ]
-            covered = self._covered(own)
+            covered = _covered(own, here)
             for protection in sorted(own, key=lambda one: one.name):
                 view = self._protection(pairing, protection, covered, progress, names)
                 found["protections"].append(view)
@@ -127,18 +130,12 @@ class SiteReport:
             "storage_bytes": pairing.grants.storage_bytes,
         }
 
-    def _covered(self, protections: Sequence[Protection]) -> Covered:
-        covered = defaultdict(list)
-        for vm in sorted(self._vms.all().values(), key=lambda one: one.name.lower()):
-            for protection in protections_of(protections, vm.id, vm.name, vm.tags).values():
-                covered[protection.name].append(vm)
-        return covered
-
     def predicted(
         self, pairing: Pairing, protection: Protection, among: Sequence[Protection]
     ) -> responses.SiteProtection:
         """Return the view that *protection* would have, *among* those of its site."""
-        covered, names = self._covered(among), self._vms.names()
+        here = self._vms.all()
+        covered, names = _covered(among, here), self._vms.names(here)
         return self._protection(pairing, protection, covered, self.progress(), names)
 
     def _protection(
@@ -313,6 +310,14 @@ class SiteReport:
         if not status.is_reachable:
             return "late", f"site {pairing.name} is unreachable: {status.problem}"
         return "late", "no round has arrived; `novacron site status` at that site says why"
+
+
+def _covered(protections: Sequence[Protection], here: Mapping[str, KnownVm]) -> Covered:
+    covered = defaultdict(list)
+    for vm in sorted(here.values(), key=lambda one: one.name.lower()):
+        for protection in protections_of(protections, vm.id, vm.name, vm.tags).values():
+            covered[protection.name].append(vm)
+    return covered
 
 
 def _namesakes(

@@ -15,7 +15,7 @@ from novacron.orchestration.peers import UnknownRequestError
 from novacron.orchestration.sites.copies import messages
 from novacron.orchestration.sites.copies.records import COPIES
 from novacron.orchestration.sites.pairing.site_peers import ANY_NODE
-from novacron.orchestration.sites.protection import confirmations, sender
+from novacron.orchestration.sites.protection import confirmations, known_vms, sender
 from novacron.orchestration.sites.protection.component import SiteProtection
 from novacron.orchestration.sites.protection.delivery import Delivery
 from novacron.orchestration.sites.protection.records import PROGRESS, PROTECTIONS
@@ -252,3 +252,13 @@ async def test_a_third_site_keeps_the_history_of_a_vm_that_changes_sites(tmp_pat
         await shown(third, "held", "site west has taken the VM over", name="db", expires_at=None)
         for name, earlier in history.items():
             assert earlier <= {*await rounds(third, name)}
+
+
+async def test_the_status_visits_all_vms_once_and_only_with_another_site(tmp_path):
+    async with sites(tmp_path) as ([main], _):
+        report = (await main.real[SiteProtection].use()).report
+        with patch.object(known_vms, "take_census", wraps=known_vms.take_census) as census:
+            report.overview([])
+            assert census.call_count == 0
+            report.overview(main.sites.pairings())
+            assert census.call_count == 1
