@@ -138,11 +138,7 @@ class Fleet:
 
     def decide(self, need: Need) -> PlacementDecision:
         """Rank the hosts for a VM, and give the reason for each excluded host."""
-        fitting = self._fitting_hosts(need)
-        judged = {name: term(self, need) for name, term in self._terms.items()}
-        costs = {name: column for name, column in judged.items() if column is not None}
-        shares = self._shares(need)
-        order = numpy.arange(len(self.hosts))
+        fitting, costs, shares = self._fitting_hosts(need), self._costs(need), self._shares(need)
         return PlacementDecision(
             [
                 Candidate(
@@ -150,15 +146,22 @@ class Fleet:
                     {name: float(column[index]) for name, column in costs.items()},
                     float(shares[index]) / FULLNESS_STEPS,
                 )
-                for index in numpy.lexsort((order, *reversed(costs.values())))
-                if fitting[index]
+                for index in _best_first(fitting, costs)
             ],
             {
-                host.id: self._exclusion_reason(index, need)
+                host.id: self.exclusion_reason(index, need)
                 for index, host in enumerate(self.hosts)
                 if not fitting[index]
             },
         )
+
+    def rank(self, need: Need) -> list[int]:
+        """Return the indexes of the hosts that fit a VM, best first, without :meth:`decide`'s reasons."""
+        return _best_first(self._fitting_hosts(need), self._costs(need))
+
+    def _costs(self, need: Need) -> dict[str, Column]:
+        judged = {name: term(self, need) for name, term in self._terms.items()}
+        return {name: column for name, column in judged.items() if column is not None}
 
     def _fitting_hosts(self, need: Need) -> Column:
         """Return a mask of the hosts that can run the VM."""
@@ -175,7 +178,7 @@ class Fleet:
             fitting[list(shunned)] = False
         return fitting
 
-    def _exclusion_reason(self, index: int, need: Need) -> str:
+    def exclusion_reason(self, index: int, need: Need) -> str:
         """Return why the host with this index cannot run the VM."""
         return (
             why_unfit(self.hosts[index], need.demands)
@@ -294,6 +297,12 @@ class Fleet:
         self._hosts_by_vm[vm].add(index)
         for name in away:
             self._avoided_by[name].add((index, vm))
+
+
+def _best_first(fitting: Column, costs: dict[str, Column]) -> list[int]:
+    order = numpy.lexsort((numpy.arange(len(fitting)), *reversed(costs.values())))
+    indexes: list[int] = order[fitting[order]].tolist()
+    return indexes
 
 
 TERMS: dict[str, Term] = {

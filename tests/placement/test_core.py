@@ -190,5 +190,6 @@ def test_the_quick_choice_is_the_first_candidate(hosts, cpus, memory, full):
     decision = fleet.decide(wanted)
     choice = fleet.choose(wanted)
     assert decision.best_host == (None if choice is None else hosts[choice])
+    assert [hosts[index] for index in fleet.rank(wanted)] == [c.host for c in decision.candidates]
     assert len(decision.candidates) + len(decision.excluded) == len(hosts)
     assert all(decision.excluded.values())

@@ -209,21 +209,40 @@ class Takeovers:
         # They keep their place in the order, so that a node that is late makes the same plan.
         arriving = {vm.id: (vm, own.id) for vm in self._awaiting_start()}
         arriving |= self._arriving_elsewhere(neighbours, owners)
-        hosts = [host_of(own, self._vms.list()), *map(host_of_neighbour, neighbours)]
-        fleet = await build_fleet(hosts, self._fill_to)
         found: dict[str, int | str] = {}
+        specs = {}
+        for id, body in described.items():
+            try:
+                specs[id] = Description.decode(body)
+            except VmUnavailableError as exc:
+                found[id] = str(exc)
+        placed = [*(one.machine for one in specs.values()), *(vm for vm, _ in arriving.values())]
+        fleet = await self._build_fleet_for(placed, own, neighbours)
         since = time.monotonic() - RANKED_LAST_SECONDS
         refused = self._refused_at = {id: at for id, at in self._refused_at.items() if at > since}
-        for id in sorted({*described, *arriving}, key=lambda id: (refused.get(id, since), id)):
+        for id in sorted(
+            {*described, *arriving} - found.keys(), key=lambda id: (refused.get(id, since), id)
+        ):
             if id not in described:
                 vm, node = arriving[id]
                 fleet.add_vm(need_to_recover(vm, own, runs=True), fleet.host_index(node))
                 continue
             try:
-                found[id] = self._rank(Description.decode(described[id]), fleet, own)
+                found[id] = self._rank(specs[id], fleet, own)
             except VmUnavailableError as exc:
                 found[id] = str(exc)
         return found
+
+    async def _build_fleet_for(
+        self, vms: Sequence[Vm], own: HostStatus, neighbours: Sequence[Neighbour]
+    ) -> Fleet:
+        """Leave out the VMs that do not affect *vms*: a voter serves no lease while it lists them."""
+        names = [vm.name for vm in vms]
+        related = {name for vm in vms for name in (*vm.near, *vm.away_from)}
+        others = [
+            host_of_neighbour(one, vms=one.vms.relevant_to(names, related)) for one in neighbours
+        ]
+        return await build_fleet([host_of(own, self._vms.list()), *others], self._fill_to)
 
     def _rank(self, described: Description, fleet: Fleet, own: HostStatus) -> int | str:
         vm = described.machine
@@ -236,14 +255,13 @@ class Takeovers:
             return 0
         need = need_to_recover(vm, own, runs=vm.wanted == "running")
         mounted = {disk(pool): 0.0 for pool in _pool_names_of_vm(vm)}
-        decision = fleet.decide(need._replace(amounts={**need.amounts, **mounted}))
-        order = [candidate.host.id for candidate in decision.candidates]
+        with_pools = need._replace(amounts={**need.amounts, **mounted})
+        order, here = fleet.rank(with_pools), fleet.host_index(own.id)
+        rank = order.index(here) if here in order else fleet.exclusion_reason(here, with_pools)
         if order:
             # Reserve the capacity, or all VMs would go to one node whether they fit or not.
-            fleet.add_vm(need, fleet.host_index(order[0]))
-        if own.id not in order:
-            return decision.excluded.get(own.id, "another node is a better fit")
-        return order.index(own.id)
+            fleet.add_vm(need, order[0])
+        return rank
 
     def _awaiting_start(self) -> list[Vm]:
         """Return the VMs that this node has taken over, and whose resources are not committed yet."""

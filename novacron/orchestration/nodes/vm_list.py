@@ -45,12 +45,12 @@ class VmList:
     def running(self) -> list[responses.VmSummary]:
         return self._lookup_in_index("running")
 
-    def relevant_to(self, name: str, related: Iterable[str]) -> list[responses.VmSummary]:
-        """Return the VMs that affect placing VM *name*, whose affinity rules name *related*."""
-        found = [
-            *self._lookup_in_index("away_from", name.lower()),
-            *self._lookup_in_index("network"),
-        ]
+    def relevant_to(
+        self, names: Iterable[str], related: Iterable[str]
+    ) -> list[responses.VmSummary]:
+        """Return the VMs that affect placing the VMs *names*, whose affinity rules name *related*."""
+        found = [vm for name in names for vm in self._lookup_in_index("away_from", name.lower())]
+        found += self._lookup_in_index("network")
         found += [vm for other in related for vm in self.vms_named(other)]
         return list({vm["id"]: vm for vm in found}.values())
 
@@ -64,7 +64,8 @@ class VmList:
 
     def _lookup_in_index(self, field: str, value: str = "") -> list[responses.VmSummary]:
         """Return the VMs whose indexed *field* has *value*, sorted by id."""
-        return [self._by_id[id] for id in sorted(self._index.get((field, value), ()))]
+        ids = self._index.get((field, value))
+        return [self._by_id[id] for id in sorted(ids)] if ids else []
 
     def _apply_changes(
         self, changed: Iterable[responses.VmSummary], removed: Iterable[str]

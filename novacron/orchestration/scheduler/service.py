@@ -236,8 +236,8 @@ class Scheduler:
         request = await self._fetcher.resolve_catalog_name(request)
         images = await self._fetcher.required_images(request)
         own_vms, related = self._own.vms(), (*request.near, *request.away_from)
-        hosts = [host_of(own, own_vms.relevant_to(request.name, related))] + [
-            host_of_neighbour(one, vms=one.vms.relevant_to(request.name, related))
+        hosts = [host_of(own, own_vms.relevant_to([request.name], related))] + [
+            host_of_neighbour(one, vms=one.vms.relevant_to([request.name], related))
             for one in neighbours
         ]
         request = with_references(

@@ -504,6 +504,23 @@ async def test_a_node_that_is_late_counts_the_vms_that_another_has_taken(hosts, 
         assert await b.hosted.rank_vms(described, (), owners) == {second: 0}
 
 
+async def test_ranks_follow_the_rules_between_lost_vms_and_those_of_another_node(hosts, tmp_path):
+    for host in hosts:
+        host.vm |= {"pools": {"team": str(tmp_path)}, "shared_pools": ("team",)}
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        described = {}
+        for spec in (await described_vms(b, "shunned", "shunning", "free")).values():
+            vm = Description.decode(spec).machine
+            rules = {"away_from": ("db",) if vm.name == "shunning" else (), "wanted": "stopped"}
+            described[vm.name] = Description(machine=vm.model_copy(update=rules)).encode()
+        await create(a, "db", start=False)
+        web = await create(a, "web", start=False)
+        await a.inventory.update(web.id, away_from=("shunned",))
+        await b.neighbours.query_all()
+        ranks = await b.hosted.rank_vms(described, (), {})
+        assert ranks == {"shunned": 0, "shunning": 0, "free": 1}
+
+
 async def test_no_vm_is_taken_over_from_a_different_pool_of_the_same_name(hosts, tmp_path):
     for host in hosts:
         (tmp_path / host.peers.name).mkdir()
