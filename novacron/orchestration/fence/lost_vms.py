@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import zlib
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
@@ -23,6 +24,8 @@ log = logging.getLogger("novacron.failover")
 
 RECORDED_SPEC_SECONDS: Final = 10.0
 """A VM that is free for longer is ranked by its published spec: the catalog's may be outdated."""
+SPEC_READS_PER_SECOND: Final = 50
+"""Of all nodes together, for that reason. If each read all specs at once, leases would lapse."""
 PARALLEL_READS: Final = 8
 OTHERS_TURN_SECONDS: Final = 10.0
 """How long a node leaves the VMs that it has handed back to the nodes that rank after it."""
@@ -103,7 +106,7 @@ class LostVms:
         ids = [id for id in ids if now - handed_back.get(id, -math.inf) >= OTHERS_TURN_SECONDS]
         if not ids:
             return {}
-        recent = [id for id in ids if now - self._free_since[id] < RECORDED_SPEC_SECONDS]
+        recent = [id for id in ids if now < self._recorded_spec_expiry(id)]
         recorded = await self._hosted.recorded_specs(set(recent) - self._specs.keys())
         published = await self._read_specs([id for id in ids if id not in recorded])
         described, due = dict(sorted({**recorded, **_values(published)}.items())), []
@@ -119,6 +122,12 @@ class LostVms:
                 self._refuse(id, why)
                 del specs[id]
         return {id: Choice(self._free[id], spec) for id, spec in specs.items()}
+
+    def _recorded_spec_expiry(self, id: str) -> float:
+        """Return until when the catalog's spec will do, which differs for each node and VM."""
+        spread_seconds = self._detector.node_count * len(self._free) / SPEC_READS_PER_SECOND
+        share = zlib.crc32(f"{self._node}/{id}".encode()) / 2**32
+        return self._free_since[id] + RECORDED_SPEC_SECONDS + share * spread_seconds
 
     async def _read_specs(self, ids: Collection[str]) -> dict[str, Entry]:
         unread = [id for id in ids if id not in self._specs]

@@ -1,6 +1,7 @@
 """The fail-over of many VMs at once, among so many that their owners are followed by a watch."""
 
 import math
+from itertools import pairwise
 
 import pytest
 import trio
@@ -11,6 +12,7 @@ from novacron.cluster.state.errors import StateUnknownError
 from novacron.cluster.state.store import Delete, Entry, Put, Revision
 from novacron.orchestration.fence.arrivals import TAKEOVERS_PER_COMMIT
 from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
+from novacron.orchestration.fence.lost_vms import SPEC_READS_PER_SECOND
 from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.fence import simulation
 from tests.orchestration.fence.simulation import World
@@ -100,6 +102,25 @@ def test_an_outdated_catalog_keeps_no_vm_from_failing_over(world):
             node.rank_vms = rank
         await lose_first(world)
         assert await world.all_run(within=30)
+
+
+def test_the_nodes_spread_their_reads_of_specs_that_fit_nowhere(world):
+    async def refuse(described, lost, owners):
+        return dict.fromkeys(described, "too large")
+
+    @world.play
+    async def story(nursery):
+        for node in world.nodes:
+            node.rank_vms = refuse
+        await lose_first(world)
+        totals = []
+        for _ in range(40):
+            await trio.sleep(1)
+            totals.append(sum(node.calls["read", "vm/description"] for node in world.nodes))
+        assert totals[-1] == COUNT * len(world.nodes[1:])
+        assert max(b - a for a, b in pairwise(totals)) < 2 * SPEC_READS_PER_SECOND
+        for node in world.nodes:
+            del node.rank_vms
 
 
 def test_vms_start_although_the_answer_to_their_takeover_is_lost(world, monkeypatch):
