@@ -141,6 +141,7 @@ class FailureDetector:
         """The heartbeats that are late or fenced; all, until it is known which are late."""
         self._keys: frozenset[str] = frozenset()
         """Of all heartbeats, as of the last full listing."""
+        self._late_in_full_listing: frozenset[Entry] = frozenset()
         self._revisions = RevisionLog()
         self._stragglers = Stragglers()
         self.epoch = 0
@@ -153,27 +154,51 @@ class FailureDetector:
         self._revisions.note(self._now(), revision)
 
     async def poll(self) -> None:
-        """Read the late heartbeats, and all if those have changed. Raises StateError."""
+        """Read the late heartbeats, and all if a node's fate depends on them. Raises StateError.
+
+        Under load some heartbeats are always a little late, and that must not add to the load.
+        """
         began = self._now()
         late = self._revisions.late_revision(began)
-        # While too many are silent, a node that joins may tip the balance.
-        if late is not None and not self.unconfirmed_nodes():
+        silent = {
+            entry
+            for key, entry in self._beats.items()
+            if entry.value == FENCED or self._monitors[key].is_suspect(began)
+        }
+        if late is not None and not self._needs_full_listing(silent):
+            # A new fence is not among the late heartbeats yet.
+            since = max([late, *(entry.revision for entry in silent)])
             listing = await self._store.list_unchanged(
-                HEARTBEAT_PREFIX, late, within=HEARTBEAT_SECONDS
+                HEARTBEAT_PREFIX, since, within=HEARTBEAT_SECONDS
             )
             # After a slow read, a node may be suspect that was not yet late.
             is_timely = self._now() - began < MAX_POLL_GAP_SECONDS - LATE_SECONDS
-            # Any difference is a node that has fallen silent, been fenced or returned.
-            found = {entry.key: entry for entry in listing.entries}
-            if is_timely and listing.revision.epoch == late.epoch and found == self._beats:
+            # A silent node that is missing has been fenced, or has returned.
+            is_complete = silent.issubset(listing.entries) and self._keys.issuperset(
+                entry.key for entry in listing.entries
+            )
+            if is_timely and listing.revision.epoch == late.epoch and is_complete:
                 self._observe(listing)
                 return
         await self._poll_all()
+
+    def _needs_full_listing(self, silent: set[Entry]) -> bool:
+        """Whether a silent node may be fenced depends on the number of nodes, so they are counted.
+
+        While too many are silent, that goes on: a node that joins may tip the balance.
+        """
+        return not silent <= self._late_in_full_listing or bool(self.unconfirmed_nodes())
 
     async def _poll_all(self) -> None:
         listing = await self._store.list(HEARTBEAT_PREFIX, within=HEARTBEAT_SECONDS)
         self._keys = frozenset(entry.key for entry in listing.entries)
         self._observe(listing)
+        self._late_in_full_listing = frozenset(self._beats.values())
+
+    @property
+    def node_count(self) -> int:
+        """The number of nodes that have a heartbeat, as of the last full listing."""
+        return len(self._keys)
 
     def _observe(self, listing: Listing) -> None:
         now = self._now()
@@ -192,7 +217,7 @@ class FailureDetector:
         self._stragglers.observe(
             now,
             {key: entry.revision for key, entry in self._beats.items()},
-            len(self._keys),
+            self.node_count,
             is_outage=bool(self.unconfirmed_nodes()),
         )
         values = {key.removeprefix(HEARTBEAT_PREFIX): one.value for key, one in self._beats.items()}
@@ -221,7 +246,7 @@ class FailureDetector:
         left = min((seconds for seconds in due if seconds > 0), default=math.inf)
         if left > POLL_INTERVAL_SECONDS + LAST_POLLS_SECONDS:
             return seconds_to_tick(trio.current_time(), POLL_INTERVAL_SECONDS)
-        nodes = cluster_size.nodes(len(self._keys))
+        nodes = cluster_size.nodes(self.node_count)
         fair_seconds = min(nodes / MAX_LAST_POLLS_PER_SECOND, POLL_INTERVAL_SECONDS)
         return min(left, max(LAST_POLLS_SECONDS, fair_seconds))
 

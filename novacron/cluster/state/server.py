@@ -137,8 +137,8 @@ class StateServer:
         eventual = bool(request["eventual"])
         # All nodes probe while the voters are behind, and any linearizable read shows a leader.
         is_probe = request.get("key") == PROBE_KEY and not eventual
-        if is_probe and (page := await self._heartbeats.first_page(engine, None)) is not None:
-            return {"entry": None, "revision": list(page.revision)}
+        if is_probe and (confirmed := await self._heartbeats.revision(engine)) is not None:
+            return {"entry": None, "revision": list(confirmed)}
         if "key" in request:
             check_key(request["key"])
             entry, revision = await engine.get(request["key"], eventual=eventual)
@@ -237,10 +237,8 @@ class StateServer:
         if feed is None or not feed.covers(engine, after):
             return False
         # The feed may not have noticed a restore or a lost quorum yet. All callers share this read.
-        page = await self._heartbeats.first_page(engine, None)
-        is_known = (
-            page is not None and page.revision.epoch == after.epoch and after <= page.revision
-        )
+        now = await self._heartbeats.revision(engine)
+        is_known = now is not None and now.epoch == after.epoch and after <= now
         return is_known and feed.covers(engine, after)
 
     @contextlib.contextmanager

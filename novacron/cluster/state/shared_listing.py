@@ -18,13 +18,21 @@ SPACING_SECONDS: Final = 0.05
 """Between the beginnings of two reads. A request after a longer pause waits for nothing."""
 SLOW_SPACING_SECONDS: Final = 0.25
 """The same while the earlier read has not ended: a change of leader can leave it hanging."""
+_BEFORE_ALL_ENTRIES: Final = Revision(0, 1)
+"""For etcd, number 0 would mean no limit."""
 
 
 class _Batch:
-    def __init__(self, engine: StateEngine) -> None:
+    def __init__(self, engine: StateEngine, unchanged: Revision | None) -> None:
         self.engine = engine
+        self.unchanged = unchanged
+        """No request wants a later entry. Encoding the entries is most of what a read costs."""
         self.page: Page | None = None
         self.ended = trio.Event()
+
+    def include(self, unchanged: Revision | None) -> None:
+        if self.unchanged and (unchanged is None or unchanged.number > self.unchanged.number):
+            self.unchanged = unchanged
 
 
 class SharedListing:
@@ -38,20 +46,26 @@ class SharedListing:
 
     async def first_page(self, engine: StateEngine, unchanged: Revision | None) -> Page | None:
         """Return what :meth:`StateEngine.page` would. Raises StateError."""
-        page = await self._join_or_read(engine)
+        page = await self._join_or_read(engine, unchanged)
         if page is None or unchanged is None:
             return page
         if page.more:
             return await engine.page(self.prefix, "", None, eventual=False, unchanged=unchanged)
         return page._replace(entries=tuple(e for e in page.entries if e.revision <= unchanged))
 
-    async def _join_or_read(self, engine: StateEngine) -> Page | None:
+    async def revision(self, engine: StateEngine) -> Revision | None:
+        """Return the state's revision, as a leader confirms it. Raises StateError."""
+        page = await self._join_or_read(engine, _BEFORE_ALL_ENTRIES)
+        return None if page is None else page.revision
+
+    async def _join_or_read(self, engine: StateEngine, unchanged: Revision | None) -> Page | None:
         if (batch := self._open) is not None and batch.engine is engine:
+            batch.include(unchanged)
             await batch.ended.wait()
             if batch.page is None:
                 raise StateUnavailableError(engine.name, why="a shared read failed")
             return batch.page
-        batch = self._open = _Batch(engine)
+        batch = self._open = _Batch(engine, unchanged)
         try:
             try:
                 await trio.sleep_until(self._read_at + SPACING_SECONDS)
@@ -62,7 +76,9 @@ class SharedListing:
                 if self._open is batch:
                     self._open = None
             self._last, self._read_at = batch, trio.current_time()
-            batch.page = await engine.page(self.prefix, "", None, eventual=False)
+            batch.page = await engine.page(
+                self.prefix, "", None, eventual=False, unchanged=batch.unchanged
+            )
             return batch.page
         finally:
             batch.ended.set()

@@ -10,13 +10,15 @@ from typing import Any
 import pytest
 
 from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, TAKEOVER_MARGIN_SECONDS
-from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat
+from novacron.cluster.fence.heartbeat import FENCED, HEARTBEAT_PREFIX, FailureDetector, Heartbeat
 from novacron.cluster.fence.owners import Owner, ResourceOwners, Vacancy
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Listing
 from novacron.data_directory import DataDirectory
+
+EXPIRY_SECONDS = int(LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS)
 
 
 class Node:
@@ -180,7 +182,7 @@ async def test_the_polls_before_a_lease_ends_are_fewer_in_a_large_cluster(
         nodes = [Node(str(number), state, clock, 0.0) for number in range(count)]
         for node in nodes:
             await node.heart.send()
-        for second in range(int(LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS)):
+        for second in range(EXPIRY_SECONDS):
             clock[0] = second
             await nodes[0].detector.poll()
         assert nodes[0].detector.next_poll_delay() == seconds
@@ -188,38 +190,78 @@ async def test_the_polls_before_a_lease_ends_are_fewer_in_a_large_cluster(
         assert nodes[0].detector.next_poll_delay() == pytest.approx(0.1)
 
 
-async def test_a_poll_reads_no_heartbeat_of_a_live_node_and_misses_a_dead_one_as_soon(
-    tmp_path: Path,
-) -> None:
-    async with opened(tmp_path) as state:
-        clock = [0.0]
-        nodes = [Node(str(number), state, clock, 0.0) for number in range(12)]
-        watcher, dead = nodes[0], nodes[-1]
-        listed: list[int] = []
-        list_entries = watcher.store._list
+class Watched:
+    """Twelve nodes with heartbeats. The first polls every second, and counts what it reads."""
+
+    def __init__(self, state: EmbeddedState) -> None:
+        self.clock = [0.0]
+        self.nodes = [Node(str(number), state, self.clock, 0.0) for number in range(12)]
+        self.detector = self.nodes[0].detector
+        self.listed: list[int] = []
+        list_entries = self.nodes[0].store._list
 
         async def count_entries(*arguments: Any, **options: Any) -> Listing:
             listing = await list_entries(*arguments, **options)
-            listed.append(len(listing.entries))
+            self.listed.append(len(listing.entries))
             return listing
 
-        watcher.store._list = count_entries  # type: ignore[method-assign]
+        self.nodes[0].store._list = count_entries  # type: ignore[method-assign]
 
-        async def pass_seconds(seconds: int, beating: list[Node]) -> None:
-            for _ in range(seconds):
-                clock[0] += 1
-                for node in beating if clock[0] % 2 == 0 else ():
-                    await node.heart.send()
-                await watcher.detector.poll()
+    async def pass_seconds(self, seconds: int, beating: list[Node]) -> None:
+        for _ in range(seconds):
+            self.clock[0] += 1
+            for node in beating if self.clock[0] % 2 == 0 else ():
+                await node.heart.send()
+            await self.detector.poll()
 
-        await pass_seconds(8, nodes)
-        listed.clear()
-        await pass_seconds(4, nodes)
-        assert listed == [0] * 4
-        await pass_seconds(int(LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS) - 1, nodes[:-1])
-        assert not watcher.detector.failed_nodes()
-        await pass_seconds(1, nodes[:-1])
-        assert watcher.detector.failed_nodes() == {dead.name}
-        assert listed.count(len(nodes)) == 1
-        await pass_seconds(2, nodes)
-        assert not watcher.detector.failed_nodes()
+
+@pytest.fixture
+async def watched(tmp_path: Path) -> AsyncIterator[Watched]:
+    async with opened(tmp_path) as state:
+        watched = Watched(state)
+        await watched.pass_seconds(8, watched.nodes)
+        watched.listed.clear()
+        yield watched
+
+
+async def test_a_poll_reads_no_heartbeat_of_a_live_node_and_misses_a_dead_one_as_soon(
+    watched: Watched,
+) -> None:
+    *living, dead = nodes = watched.nodes
+    await watched.pass_seconds(4, nodes)
+    assert watched.listed == [0] * 4
+    await watched.pass_seconds(EXPIRY_SECONDS - 1, living)
+    assert not watched.detector.failed_nodes()
+    await watched.pass_seconds(1, living)
+    assert watched.detector.failed_nodes() == {dead.name}
+    assert watched.listed.count(len(nodes)) == 1
+    await watched.pass_seconds(2, nodes)
+    assert not watched.detector.failed_nodes()
+
+
+async def test_heartbeats_that_are_a_little_late_cost_no_second_read(watched: Watched) -> None:
+    for late in watched.nodes[1:4]:
+        await watched.pass_seconds(4, [node for node in watched.nodes if node is not late])
+        await watched.pass_seconds(2, watched.nodes)
+    assert len(watched.listed) == 18
+    assert set(watched.listed) == {0, 1}
+
+
+async def test_the_next_poll_finds_the_fence_of_another_node(watched: Watched) -> None:
+    *living, dead = watched.nodes
+    await watched.pass_seconds(EXPIRY_SECONDS - 3, living)
+    await living[1].store.put(HEARTBEAT_PREFIX + dead.name, FENCED)
+    await watched.pass_seconds(1, living)
+    watched.listed.clear()
+    for _ in range(6):
+        assert watched.detector.failed_nodes() == {dead.name}
+        await watched.pass_seconds(1, living)
+    assert len(watched.listed) == 6
+    assert watched.listed[-1] == 1
+
+
+async def test_a_node_that_joins_and_dies_between_full_listings_is_missed(watched: Watched) -> None:
+    joined = Heartbeat(watched.nodes[1].store, "joined", lambda: None)
+    await joined.send()
+    await watched.pass_seconds(EXPIRY_SECONDS + 1, watched.nodes)
+    assert watched.detector.failed_nodes() == {"joined"}

@@ -53,7 +53,20 @@ async def test_polls_share_a_read_that_begins_after_they_arrived(listing, autoju
 async def test_etcd_filters_a_listing_that_needs_several_pages(listing, autojump_clock):
     engine = Engine(more=True)
     await listing.first_page(engine, OLD.revision)
-    assert engine.reads == [None, OLD.revision]
+    assert engine.reads == [OLD.revision] * 2
+
+
+async def test_a_shared_read_leaves_out_what_no_poll_wants(listing, autojump_clock):
+    engine = Engine()
+    assert await listing.revision(engine) == Revision(1, 11)
+    for wanted in (OLD.revision, NEW.revision, OLD.revision), (OLD.revision, None, NEW.revision):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(listing.revision, engine)  # It reads at once.
+            for number, unchanged in enumerate(wanted, 1):
+                await trio.sleep(0.001 * number)
+                nursery.start_soon(listing.first_page, engine, unchanged)
+    assert 0 < engine.reads[0].number < OLD.revision.number
+    assert engine.reads[2::2] == [NEW.revision, None]
 
 
 async def test_another_engine_gets_its_own_read(listing, autojump_clock):
