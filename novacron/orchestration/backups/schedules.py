@@ -109,10 +109,10 @@ class BackupSchedules:
         )
         # No request can name a VM at another site whose name means another VM.
         hiding = {name.lower() for name in (here | found).values()}
-        hidden = (vm for vm in census.away.values() if vm.is_paired and vm.name.lower() in hiding)
-        return {
-            vm.id: named[vm.id] for vm in hidden if vm.id in named and vm.id not in names
-        } | found
+        away = {id: vm.name for id, vm in census.away.items() if vm.is_paired and id in named}
+        away |= _arriving_names(census, named)
+        hidden = [id for id, name in away.items() if name.lower() in hiding and id not in names]
+        return {id: named[id] for id in hidden} | found
 
     def _problem(self, schedule: Schedule, vm_id: str) -> str:
         """From the shared status, so that it also covers a node that is down or too old."""
@@ -178,10 +178,13 @@ def _away_names(census: Census, named: Mapping[str, str]) -> dict[str, str]:
     Among namesakes, *named* ids win.
     """
     taken = {vm.name.lower() for vm in census.vms.values()}
-    away = {id: vm.name for id, vm in census.away.items()}
-    away |= {id: name for id, name in named.items() if census.is_arriving(id)}
+    away = {id: vm.name for id, vm in census.away.items()} | _arriving_names(census, named)
     by_name = {away[id].lower(): id for id in sorted(away, key=named.__contains__)}
     return {id: away[id] for name, id in by_name.items() if name not in taken}
+
+
+def _arriving_names(census: Census, named: Mapping[str, str]) -> dict[str, str]:
+    return {id: name for id, name in named.items() if census.is_arriving(id)}
 
 
 def _why_absent(schedule: Schedule, fate: Fate) -> str:

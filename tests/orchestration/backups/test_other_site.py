@@ -90,7 +90,10 @@ async def test_each_schedule_keeps_its_own_of_two_vms_that_have_left_under_one_n
         assert [(row["vms"], len(row["problems"])) for row in listed] == [(["db"], 1)] * 2
 
 
-async def test_a_schedule_that_is_saved_keeps_a_vm_that_is_just_returning(tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_name_taken", [False, True])
+async def test_a_schedule_that_is_saved_keeps_a_vm_that_is_just_returning(
+    tmp_path, monkeypatch, is_name_taken
+):
     async def save(vms):
         request = {"name": "n", "target": "vault", "at": at, "vms": vms}
         return await main.call("POST", "backup-schedules", **request)
@@ -98,7 +101,7 @@ async def test_a_schedule_that_is_saved_keeps_a_vm_that_is_just_returning(tmp_pa
     async def begin_and_save_as_read(*arguments):
         await begin(*arguments)
         [read] = (await main.call("GET", "backup-schedules"))["schedules"]
-        saved.append(await save(read["vms"]))
+        saved.append((await save(read["vms"]))["vms"])
 
     isolate_restic(tmp_path, monkeypatch)
     vault = {"location": str(quick_repository(tmp_path / "vault")), "password": PASSWORD}
@@ -112,7 +115,12 @@ async def test_a_schedule_that_is_saved_keeps_a_vm_that_is_just_returning(tmp_pa
         await protect(main, "db", every_seconds=3600)
         await done(main, "sites/dr/switch", vms=["db"])
         await until(lambda: has_left(main, "db"))
+        name = "old-db" if is_name_taken else "db"
+        if is_name_taken:
+            await dr.call("PATCH", "vms/db", name=name)
+            await done(main, "vms", name="db", start=False, **TINY)
         monkeypatch.setattr(return_protection, "begin", begin_and_save_as_read)
-        await done(dr, "sites/main/switch", vms=["db"])
+        await done(dr, "sites/main/switch", vms=[name])
+        assert saved == [["web"] if is_name_taken else ["db", "web"]]
         [after] = (await main.call("GET", "backup-schedules"))["schedules"]
-        assert [one["vms"] for one in (*saved, after)] == [["db", "web"]] * 2
+        assert after["vms"] == [name, "web"]
