@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-import zlib
+import random
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
@@ -59,6 +59,8 @@ class LostVms:
         self._now = now
         self._free: Mapping[str, Vacancy] = {}
         self._free_since: dict[str, float] = {}
+        self._spec_due: dict[str, float] = {}
+        """When this node reads the published spec of each VM that has been free for long."""
         self._specs: dict[str, Entry] = {}
         """The published specs that were read since each VM's vacancy began."""
         self._failed: dict[str, tuple[int, float]] = {}
@@ -92,6 +94,7 @@ class LostVms:
         self._specs = {id: one for id, one in self._specs.items() if free.get(id) == self._free[id]}
         self._free = free
         self._free_since = {id: self._free_since.get(id, now) for id in free}
+        self._spec_due = {id: at for id, at in self._spec_due.items() if id in free}
         self.refusals = {id: why for id, why in self.refusals.items() if id in free}
 
     async def choose(self, lost: Collection[str]) -> dict[str, Choice]:
@@ -106,7 +109,8 @@ class LostVms:
         ids = [id for id in ids if now - handed_back.get(id, -math.inf) >= OTHERS_TURN_SECONDS]
         if not ids:
             return {}
-        recent = [id for id in ids if now < self._recorded_spec_expiry(id)]
+        self._schedule_spec_reads(now)
+        recent = [id for id in ids if now < self._spec_due.get(id, math.inf)]
         recorded = await self._hosted.recorded_specs(set(recent) - self._specs.keys())
         published = await self._read_specs([id for id in ids if id not in recorded])
         described, due = dict(sorted({**recorded, **_values(published)}.items())), []
@@ -123,11 +127,17 @@ class LostVms:
                 del specs[id]
         return {id: Choice(self._free[id], spec) for id, spec in specs.items()}
 
-    def _recorded_spec_expiry(self, id: str) -> float:
-        """Return until when the catalog's spec will do, which differs for each node and VM."""
-        spread_seconds = self._detector.node_count * len(self._free) / SPEC_READS_PER_SECOND
-        share = zlib.crc32(f"{self._node}/{id}".encode()) / 2**32
-        return self._free_since[id] + RECORDED_SPEC_SECONDS + share * spread_seconds
+    def _schedule_spec_reads(self, now: float) -> None:
+        overdue = [
+            id
+            for id, since in self._free_since.items()
+            if now - since >= RECORDED_SPEC_SECONDS and id not in self._spec_due
+        ]
+        spread_seconds = self._detector.node_count * len(overdue) / SPEC_READS_PER_SECOND
+        for id in overdue:
+            # Seeded, so that a simulation repeats.
+            share = random.Random(f"{self._node}/{id}").random()
+            self._spec_due[id] = now + share * spread_seconds
 
     async def _read_specs(self, ids: Collection[str]) -> dict[str, Entry]:
         unread = [id for id in ids if id not in self._specs]
