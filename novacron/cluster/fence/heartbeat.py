@@ -160,11 +160,7 @@ class FailureDetector:
         """
         began = self._now()
         late = self._revisions.late_revision(began)
-        silent = {
-            entry
-            for key, entry in self._beats.items()
-            if entry.value == FENCED or self._monitors[key].is_suspect(began)
-        }
+        silent = self._silent_heartbeats(began)
         if late is not None and not self._needs_full_listing(silent):
             # A new fence is not among the late heartbeats yet.
             since = max([late, *(entry.revision for entry in silent)])
@@ -172,15 +168,25 @@ class FailureDetector:
                 HEARTBEAT_PREFIX, since, within=HEARTBEAT_SECONDS
             )
             # After a slow read, a node may be suspect that was not yet late.
-            is_timely = self._now() - began < MAX_POLL_GAP_SECONDS - LATE_SECONDS
+            now = self._now()
+            is_timely = now - began < MAX_POLL_GAP_SECONDS - LATE_SECONDS
+            has_gap = self._revisions.late_revision(now) is None
             # A silent node that is missing has been fenced, or has returned.
-            is_complete = silent.issubset(listing.entries) and self._keys.issuperset(
-                entry.key for entry in listing.entries
-            )
-            if is_timely and listing.revision.epoch == late.epoch and is_complete:
+            is_complete = silent.issubset(listing.entries)
+            if is_timely and is_complete and not has_gap and listing.revision.epoch == late.epoch:
                 self._observe(listing)
                 return
         await self._poll_all()
+
+    def _silent_heartbeats(self, now: float) -> set[Entry]:
+        """Return the heartbeats that are more than a little late, or fenced."""
+        return {
+            entry
+            for key, entry in self._beats.items()
+            if entry.value == FENCED
+            or self._monitors[key].is_suspect(now)
+            or key.removeprefix(HEARTBEAT_PREFIX) in self._absent
+        }
 
     def _needs_full_listing(self, silent: set[Entry]) -> bool:
         """Whether a silent node may be fenced depends on the number of nodes, so they are counted.

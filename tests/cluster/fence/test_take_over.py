@@ -247,6 +247,24 @@ async def test_heartbeats_that_are_a_little_late_cost_no_second_read(watched: Wa
     assert set(watched.listed) == {0, 1}
 
 
+async def test_a_gap_that_ends_during_a_poll_is_followed_by_a_full_listing(
+    watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The wait for stragglers begins with every heartbeat."""
+    list_unchanged = watched.nodes[0].store.list_unchanged
+
+    async def take_a_second(*arguments: Any, **options: Any) -> Listing:
+        watched.clock[0] += 1
+        return await list_unchanged(*arguments, **options)
+
+    monkeypatch.setattr(watched.nodes[0].store, "list_unchanged", take_a_second)
+    watched.clock[0] += 4.5
+    for node in watched.nodes:
+        await node.heart.send()
+    await watched.detector.poll()
+    assert watched.listed == [0, len(watched.nodes)]
+
+
 async def test_the_next_poll_finds_the_fence_of_another_node(watched: Watched) -> None:
     *living, dead = watched.nodes
     await watched.pass_seconds(EXPIRY_SECONDS - 3, living)
@@ -260,7 +278,7 @@ async def test_the_next_poll_finds_the_fence_of_another_node(watched: Watched) -
     assert watched.listed[-1] == 1
 
 
-async def test_a_node_that_joins_and_dies_between_full_listings_is_missed(watched: Watched) -> None:
+async def test_a_node_that_joins_and_dies_between_full_listings_fails(watched: Watched) -> None:
     joined = Heartbeat(watched.nodes[1].store, "joined", lambda: None)
     await joined.send()
     await watched.pass_seconds(EXPIRY_SECONDS + 1, watched.nodes)
