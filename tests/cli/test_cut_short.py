@@ -79,6 +79,7 @@ CHANGES = {
     "backup detach": "web",
     "backup target prune": "vault",
     "backup target unlock": "vault",
+    "site protect": "web --to dr --now",
     "site test": "web",
     "site switch": "web --to dr",
     "site promote": "web",
@@ -134,6 +135,7 @@ WAITING_MODULES = {
     "declarative/cluster.py": "repeats only refused calls: tests/cli/declarative",
     "cluster/shutdown.py": "CHANGES, and tests/cli/cluster/test_shutdown.py",
     "cluster/backup.py": "a test below",
+    "sites/protection.py": "CHANGES, and a test below",
     "cluster/maintain/rollout.py": "tests/cli/cluster/test_maintain.py",
     "security/audit.py": "pages through a RetryingClient",
     "node/logs.py": "reads files, whether or not the node runs",
@@ -233,6 +235,29 @@ def test_events_after_a_number_fail_if_some_are_lost(command: Run, rest: Answers
     rest.otherwise = (200, {"events": [{"time": 9}], "next": 9, "lost": True})
     assert command("events --json --after 5")[:2] == (1, '{"time": 9}\n')
     assert command("events --json")[0] == 0, "it promises only those that are kept"
+
+
+def test_the_wait_for_a_round_outlasts_an_outage(
+    command: Run, rest: Answers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("novacron.cli.sites.protection.POLL_SECONDS", 0.0)
+    protection = {"name": "web", "site": "dr", "every_seconds": 60, "keep_seconds": 0}
+    rest.by_path[f"{API}/site-protections"] = (
+        200,
+        {
+            "protection": protection,
+            "rounds": [{"name": "web", "id": VM, "requested_at": 5.0, "why": ""}],
+            "covers": ["web"],
+            "min_history_seconds": 0,
+            "dry_run": False,
+            "warnings": [],
+        },
+    )
+    arrived = (200, {"sent": [{"id": VM, "began_at": 6.0}]})
+    rest.in_turn[f"{API}/site-status?site=dr"] = [*OUTAGE, arrived]
+    status, out, _ = command("site protect web --to dr --now")
+    assert (status, len(rest.posted)) == (0, 1)
+    assert "sent a round of web" in out
 
 
 def test_a_task_that_is_lost_from_sight_is_named(

@@ -11,8 +11,10 @@ from copy import deepcopy
 from typing import TYPE_CHECKING, Final
 
 from novacron.cli.calls import Call, quote_segment
-from novacron.cli.client import NodeClient, client_for
+from novacron.cli.client import client_for
+from novacron.cli.cluster_wide import warn
 from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.follower import RetryingClient
 from novacron.cli.options import QUIET, Option, argument, flag, option, together
 from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.result import can_ask, confirmed, print_note, print_result
@@ -95,7 +97,7 @@ def _protect(args: argparse.Namespace) -> int:
     print_note(args, _format_protected(response))
     rounds = response["rounds"] if args.now else []
     if not args.no_wait:
-        _wait_for_rounds(client, response["protection"]["site"], rounds)
+        _wait_for_rounds(RetryingClient(args, warn), response["protection"]["site"], rounds)
     verb = "requested" if args.no_wait else "sent"
     if done := [one["name"] for one in rounds if not one["why"]]:
         print_note(args, cell(f"{verb} a round of {', '.join(done)}"))
@@ -105,7 +107,7 @@ def _protect(args: argparse.Namespace) -> int:
 
 
 def _wait_for_rounds(
-    client: NodeClient, site: str, rounds: Sequence[responses.RequestedRound]
+    client: RetryingClient, site: str, rounds: Sequence[responses.RequestedRound]
 ) -> None:
     """Wait until each round has arrived, or has got its ``why``."""
     pending = {one["id"]: (one, at) for one in rounds if (at := one["requested_at"])}
