@@ -138,12 +138,19 @@ def meet(nodes: Talk) -> None:
     wait_until(lambda: _has_a_session(one), every=0.1)
 
 
+def _has_loaded_all_features(machine: Machine) -> bool:
+    """Until a feature has loaded, its health is unknown."""
+    components = machine.ask("health")["components"].values()
+    return all(health["details"].get("loaded", True) for health in components)
+
+
 def _has_a_session(machine: Machine) -> bool:
     peers = machine.ask("peers")["peers"]
     return bool(peers) and peers[0]["state"] == "open"
 
 
 def _look(nodes: Talk) -> None:
+    wait_until(lambda: _has_loaded_all_features(nodes.one), every=0.1)
     for words in (
         "status",
         "components",
