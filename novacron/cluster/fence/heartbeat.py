@@ -191,7 +191,7 @@ class FailureDetector:
     def _needs_full_listing(self, silent: set[Entry]) -> bool:
         """Whether a silent node may be fenced depends on the number of nodes, so they are counted.
 
-        While too many are silent, that goes on: a node that joins may tip the balance.
+        While too many are silent, every poll counts them: a node that joins may tip the balance.
         """
         return not silent <= self._late_in_full_listing or bool(self.unconfirmed_nodes())
 

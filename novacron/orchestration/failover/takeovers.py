@@ -209,13 +209,8 @@ class Takeovers:
         # They keep their place in the order, so that a node that is late makes the same plan.
         arriving = {vm.id: (vm, own.id) for vm in self._awaiting_start()}
         arriving |= self._arriving_elsewhere(neighbours, owners)
-        found: dict[str, int | str] = {}
-        specs = {}
-        for id, body in described.items():
-            try:
-                specs[id] = Description.decode(body)
-            except VmUnavailableError as exc:
-                found[id] = str(exc)
+        specs, unreadable = _decode_specs(described)
+        found: dict[str, int | str] = {**unreadable}
         placed = [*(one.machine for one in specs.values()), *(vm for vm, _ in arriving.values())]
         fleet = await self._build_fleet_for(placed, own, neighbours)
         since = time.monotonic() - RANKED_LAST_SECONDS
@@ -297,13 +292,8 @@ class Takeovers:
         fleet = await build_fleet([host_of(own, self._vms.list())], self._fill_to)
         for vm in waiting:
             fleet.add_vm(need_to_recover(vm, own, runs=True), 0)
-        refusals, passed = {}, set[_Storage]()
-        specs = {}
-        for id, body in described.items():
-            try:
-                specs[id] = Description.decode(body)
-            except NovaCronError as exc:
-                refusals[id] = str(exc)
+        specs, refusals = _decode_specs(described)
+        passed = set[_Storage]()
         # Replicated VMs get their room first: no other node can run them.
         for id in sorted(specs, key=lambda id: not specs[id].machine.replicate_seconds):
             try:
@@ -390,6 +380,17 @@ def _storage_of(described: Description) -> _Storage:
         frozenset(described.pool_ids.items()),
         frozenset(described.pool_stamps.items()),
     )
+
+
+def _decode_specs(described: Mapping[str, bytes]) -> tuple[dict[str, Description], dict[str, str]]:
+    """Return the specs that this release can read, and why it cannot read the others."""
+    specs, unreadable = {}, {}
+    for id, body in described.items():
+        try:
+            specs[id] = Description.decode(body)
+        except NovaCronError as exc:
+            unreadable[id] = str(exc)
+    return specs, unreadable
 
 
 def _pool_names_of_vm(vm: Vm) -> Sequence[str]:
