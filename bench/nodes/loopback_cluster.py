@@ -90,7 +90,11 @@ class LoopbackCluster:
             self._wait_for_spare_cpu()
 
     def _has_all_sessions(self, number: int) -> bool:
-        return len(self.call(number, "GET", "peers")["peers"]) >= len(self.nodes) - 1
+        try:
+            peers = self.call(number, "GET", "peers")["peers"]
+        except BenchError:
+            return False  # Amid its handshakes, a node of low priority can drop a slow request.
+        return len(peers) >= len(self.nodes) - 1
 
     def _wait_for_spare_cpu(self) -> None:
         """Wait until the nodes leave half a core, but not for ever: they may need more when idle."""
