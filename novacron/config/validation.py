@@ -1,15 +1,17 @@
 """Validates values against the schema, and rewords Pydantic's errors.
 
-Each section of each layer is validated separately, so validators are built only for sections in
-use, and an invalid value is reported even if a higher layer overrides it.
+Each key of each layer is validated separately, so validators are built only for keys in use, and
+an invalid value is reported even if a higher layer overrides it.
 """
 
 from __future__ import annotations
 
 import json
-from typing import Any
+from collections.abc import Callable, Iterator
+from functools import cache
+from typing import Annotated, Any, TypeVar
 
-from pydantic import BaseModel, ValidationError
+from pydantic import TypeAdapter, ValidationError
 
 from novacron.config import keys
 from novacron.config.errors import ConfigInvalidError, ConfigProblem
@@ -18,6 +20,9 @@ from novacron.config.loaded import LoadedConfiguration, digest_of
 from novacron.config.provenance import Path
 from novacron.config.rules import check_rules
 from novacron.config.schema import Settings
+from novacron.config.section import Section
+
+S = TypeVar("S", bound=Section)
 
 
 def build_configuration(layers: Layers, profile: Layer) -> LoadedConfiguration:
@@ -25,11 +30,7 @@ def build_configuration(layers: Layers, profile: Layer) -> LoadedConfiguration:
     problems = layers.problems + [one for layer in layers.stack for one in validate_layer(layer)]
     merged, warnings = layers.merged(profile), tuple(layers.warnings())
     if not problems:
-        sections: dict[str, Any] = {
-            name: _config_section_class(name).model_validate(values)
-            for name, values in _nest_by_section(merged).items()
-        }
-        settings = Settings.model_construct(**sections)
+        settings = _build_section(Settings, _nest_by_section(merged))
         problems = check_rules(settings, merged)
     if problems:
         raise ConfigInvalidError([*problems, *warnings])
@@ -49,29 +50,49 @@ def _nest_by_section(layer: Layer) -> dict[str, dict[str, Any]]:
     return tree
 
 
-def _config_section_class(name: str) -> type[BaseModel]:
-    model = Settings.model_fields[name].annotation
-    assert isinstance(model, type)
-    return model
+def _subsection(section: type[Section], name: str) -> type[Section] | None:
+    kind = section.model_fields[name].annotation
+    return kind if isinstance(kind, type) and issubclass(kind, Section) else None
+
+
+@cache
+def _validator(section: type[Section], name: str) -> Callable[[Any], Any]:
+    field = section.model_fields[name]
+    kind: Any = Annotated[field.annotation, *field.metadata] if field.metadata else field.annotation
+    return TypeAdapter(kind, config=section.model_config).validate_python
+
+
+def _build_section(section: type[S], values: dict[str, Any]) -> S:
+    """Return *section* with these *values*, which :func:`validate_layer` has accepted."""
+    fields: dict[str, Any] = {}
+    for name, value in values.items():
+        inner = _subsection(section, name)
+        fields[name] = _build_section(inner, value) if inner else _validator(section, name)(value)
+    return section.model_construct(**fields)
+
+
+def _check_section(
+    section: type[Section], values: dict[str, Any], where: Path, layer: Layer
+) -> Iterator[ConfigProblem]:
+    for name, value in values.items():
+        key = (*where, name)
+        if inner := _subsection(section, name):
+            yield from _check_section(inner, value, key, layer)
+            continue
+        try:
+            _validator(section, name)(value)
+        except ValidationError as error:
+            for item in error.errors(include_url=False, include_context=False):
+                yield _convert_error((*key, *map(str, item["loc"])), item["type"], layer)
+        except (OverflowError, RecursionError) as error:
+            for path, entry in layer.items():
+                if path[: len(key)] == key:
+                    yield ConfigProblem(".".join(path), entry.source, f"cannot be used: {error}")
 
 
 def validate_layer(layer: Layer) -> list[ConfigProblem]:
     """Return all errors in the values of *layer*."""
-    problems: list[ConfigProblem] = []
-    for section, values in _nest_by_section(layer).items():
-        try:
-            _config_section_class(section).model_validate(values)
-        except ValidationError as error:
-            problems += [
-                _convert_error((section, *map(str, item["loc"])), item["type"], layer)
-                for item in error.errors(include_url=False, include_context=False)
-            ]
-        except (OverflowError, RecursionError) as error:
-            problems += [
-                ConfigProblem(".".join(path), entry.source, f"cannot be used: {error}")
-                for path, entry in layer.items()
-                if path[0] == section
-            ]
+    problems = _check_section(Settings, _nest_by_section(layer), (), layer)
     return sorted(set(problems), key=lambda problem: (problem.source, problem.key))
 
 
