@@ -25,7 +25,7 @@ class Record(tuple[Any, ...]):
         cls._fields = tuple(
             name
             for name, kind in cls.__annotations__.items()
-            if not str(kind).startswith("ClassVar")
+            if not (isinstance(kind, str) and kind.startswith("ClassVar"))
         )
         cls._defaults = {name: own[name] for name in cls._fields if name in own}
         for index, name in enumerate(cls._fields):

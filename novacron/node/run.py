@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from novacron.boot.process_start import ProcessStart, span
+from novacron.boot.pydantic_plugins import import_loader_without_metadata
 from novacron.component import JsonObject
 from novacron.config import LoadedConfiguration, data_directory_for
 from novacron.config.loading import restore
@@ -37,6 +38,7 @@ def run(args: argparse.Namespace, start: ProcessStart, interpreter_seconds: floa
     ]
     if args.ready_file:
         _remove_stale(Path(args.ready_file))
+    import_loader_without_metadata()
     try:
         loaded = load_known_good(args, os.environ) if args.last_known_good else load_from(args)
         data = data_directory_for(loaded.settings)

@@ -15,10 +15,9 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
-from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
 from novacron.component import JsonObject
 from novacron.pacing import stalls
@@ -26,6 +25,9 @@ from novacron.record import Record
 from novacron.system.unix_sockets import connect
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmError, VmOutputError, VmUnresponsiveError
+
+if TYPE_CHECKING:
+    from novacron.vm.qemu.agent_responses import ExecStatus
 
 TIMEOUT_SECONDS = 5.0
 STALL_SECONDS = 30.0
@@ -46,45 +48,6 @@ MAX_ADDRESSES = 64
 MAX_ERROR_CHARACTERS = 500
 
 T = TypeVar("T")
-_Counter = Annotated[int, Field(ge=0, lt=2**64)]
-_Number = Annotated[int, Field(ge=-(2**32), le=2**32)]
-
-
-class _Response(BaseModel):
-    model_config = ConfigDict(strict=True, defer_build=True)
-
-
-class _Address(_Response):
-    # Windows appends the scope to a link-local address.
-    text: str = Field(alias="ip-address", pattern=r"^[0-9A-Fa-f:.]{2,45}(%[0-9A-Za-z._-]{1,32})?$")
-
-
-class _Statistics(_Response):
-    rx_bytes: _Counter = Field(default=0, alias="rx-bytes")
-    tx_bytes: _Counter = Field(default=0, alias="tx-bytes")
-
-
-class _Nic(_Response):
-    name: str = Field(max_length=256)
-    addresses: list[_Address] = Field(default_factory=list, alias="ip-addresses")
-    statistics: _Statistics = Field(default_factory=_Statistics)
-
-
-class _ExecStarted(_Response):
-    pid: _Number
-
-
-class _ExecStatus(_Response):
-    exited: bool
-    exitcode: _Number | None = None
-    signal: _Number = 0
-    stdout: str = Field(default="", alias="out-data")
-    stderr: str = Field(default="", alias="err-data")
-    stdout_truncated: bool = Field(default=False, alias="out-truncated")
-    stderr_truncated: bool = Field(default=False, alias="err-truncated")
-
-
-_NICS = TypeAdapter(list[_Nic], config=ConfigDict(defer_build=True))
 
 
 class Interface(Record):
@@ -196,6 +159,8 @@ class GuestAgent:
         timeout_seconds: float,
         is_installed: Callable[[], Awaitable[bool]] | None,
     ) -> int:
+        from novacron.vm.qemu.agent_responses import ExecStarted
+
         arguments: JsonObject = {
             "path": command[0],
             "arg": list(command[1:]),
@@ -208,7 +173,7 @@ class GuestAgent:
             while True:
                 try:
                     response = await self._transfer("guest-exec", arguments, MAX_RESPONSE_BYTES)
-                    return self._validate_response(_ExecStarted.model_validate, response).pid
+                    return self._validate_response(ExecStarted.model_validate, response).pid
                 except VmUnresponsiveError as exc:
                     # After the handshake, the agent may have started the program.
                     is_unsent = isinstance(exc.__cause__, _HandshakeTimeoutError)
@@ -234,7 +199,9 @@ class GuestAgent:
             remedy="raise --timeout",
         )
 
-    async def _wait_for_program_exit(self, program: str, pid: int) -> _ExecStatus:
+    async def _wait_for_program_exit(self, program: str, pid: int) -> ExecStatus:
+        from novacron.vm.qemu.agent_responses import ExecStatus
+
         pause_seconds = 0.01
         while True:
             try:
@@ -253,7 +220,7 @@ class GuestAgent:
                         "command took effect before you repeat it",
                     ) from exc
             else:
-                status = self._validate_response(_ExecStatus.model_validate, response)
+                status = self._validate_response(ExecStatus.model_validate, response)
                 if status.exited:
                     return status
             await trio.sleep(pause_seconds)
@@ -266,10 +233,12 @@ class GuestAgent:
 
     async def interfaces(self) -> list[Interface]:
         """Return the guest's network interfaces, except loopback."""
+        from novacron.vm.qemu.agent_responses import NICS
+
         response = await self.call("guest-network-get-interfaces")
         found = []
         room = MAX_ADDRESSES
-        for nic in self._validate_response(_NICS.validate_python, response):
+        for nic in self._validate_response(NICS.validate_python, response):
             addresses = [address.text for address in nic.addresses]
             if "127.0.0.1" in addresses or nic.name == "lo":
                 continue
@@ -434,7 +403,7 @@ def _parse_response(line: bytes) -> JsonObject:
     return response
 
 
-def _exec_result(status: _ExecStatus) -> ExecResult:
+def _exec_result(status: ExecStatus) -> ExecResult:
     """Decode the status of a finished guest command. Raises ValueError for invalid base64."""
     output = base64.b64decode(status.stdout, validate=True)
     errors = base64.b64decode(status.stderr, validate=True)

@@ -1,0 +1,45 @@
+"""The responses of the QEMU guest agent. A node imports them when it first calls an agent."""
+
+from typing import Annotated
+
+from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
+
+_Counter = Annotated[int, Field(ge=0, lt=2**64)]
+_Number = Annotated[int, Field(ge=-(2**32), le=2**32)]
+
+
+class _Response(BaseModel):
+    model_config = ConfigDict(strict=True, defer_build=True)
+
+
+class _Address(_Response):
+    # Windows appends the scope to a link-local address.
+    text: str = Field(alias="ip-address", pattern=r"^[0-9A-Fa-f:.]{2,45}(%[0-9A-Za-z._-]{1,32})?$")
+
+
+class _Statistics(_Response):
+    rx_bytes: _Counter = Field(default=0, alias="rx-bytes")
+    tx_bytes: _Counter = Field(default=0, alias="tx-bytes")
+
+
+class _Nic(_Response):
+    name: str = Field(max_length=256)
+    addresses: list[_Address] = Field(default_factory=list, alias="ip-addresses")
+    statistics: _Statistics = Field(default_factory=_Statistics)
+
+
+class ExecStarted(_Response):
+    pid: _Number
+
+
+class ExecStatus(_Response):
+    exited: bool
+    exitcode: _Number | None = None
+    signal: _Number = 0
+    stdout: str = Field(default="", alias="out-data")
+    stderr: str = Field(default="", alias="err-data")
+    stdout_truncated: bool = Field(default=False, alias="out-truncated")
+    stderr_truncated: bool = Field(default=False, alias="err-truncated")
+
+
+NICS = TypeAdapter(list[_Nic], config=ConfigDict(defer_build=True))
