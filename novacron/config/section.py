@@ -30,7 +30,10 @@ REFERENCE: JsonDict = {
 
 
 class Section(BaseModel):
-    """Base class of configuration sections: immutable, strictly typed, no unknown keys."""
+    """Base class of configuration sections: immutable, strictly typed, no unknown keys.
+
+    Keys are validated one by one, by their types alone. Other checks belong in ``rules.py``.
+    """
 
     model_config = ConfigDict(
         extra="forbid",

@@ -1,4 +1,4 @@
-"""The responses of the QEMU guest agent. A node imports them when it first calls an agent."""
+"""The responses of the QEMU guest agent. Imported at their first use, to spare the boot."""
 
 from typing import Annotated
 
