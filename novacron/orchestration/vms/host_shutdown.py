@@ -20,6 +20,7 @@ from novacron.database.host_records import HostRecords, Remove
 from novacron.errors import DatabaseError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host.power import PRESS_INTERVAL_SECONDS
+from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
@@ -161,7 +162,7 @@ async def request_shutdown(guest: Guest, vm: Vm | None, timeout_seconds: float) 
     """Press the power button until QEMU exits; return why it did not, or an empty string."""
     if vm is not None and vm.move is not None and vm.move.state != "arrived":
         return f"the VM is being migrated and may be running on {vm.move.node_name}"
-    with trio.move_on_after(timeout_seconds):
+    with stalls.move_on_after(timeout_seconds):
         while not guest.ended.is_set():
             if processes.is_frozen(guest.process.pid):
                 return "QEMU is frozen by fencing, because another node may have taken over the VM"
@@ -180,7 +181,7 @@ async def _guest_exited_cleanly(guest: Guest, hypervisor: Hypervisor) -> bool:
     if guest.shut_down or guest.panicked:
         return not guest.panicked
     # QEMU may exit before its last event is read.
-    with trio.move_on_after(EXIT_SECONDS), contextlib.suppress(VmError):
+    with stalls.move_on_after(EXIT_SECONDS), contextlib.suppress(VmError):
         return await hypervisor.exit_status(guest.id) == "exit 0"
     return False
 
@@ -203,11 +204,11 @@ async def _press_power_button(guest: Guest, *, may_resume: bool) -> str:
 async def power_off(guest: Guest) -> None:
     """Force QEMU to exit without ever thawing it: a fenced VM must not write again."""
     if not processes.is_frozen(guest.process.pid):
-        with trio.move_on_after(EXIT_SECONDS):
+        with stalls.move_on_after(EXIT_SECONDS):
             with contextlib.suppress(VmError):
                 await guest.wait_connected(EXIT_SECONDS)
                 await guest.execute("quit")
             await guest.ended.wait()
     await guest.kill()
-    with trio.move_on_after(EXIT_SECONDS):
+    with stalls.move_on_after(EXIT_SECONDS):
         await guest.ended.wait()

@@ -14,7 +14,7 @@ from novacron.data_directory import DataDirectory
 from novacron.files.lock import DataDirectoryLock
 from novacron.orchestration.backups.host_shutdown import serve_backup
 from novacron.orchestration.requests import OfVm
-from novacron.orchestration.vms.host_shutdown import dependents, shut_down_guests
+from novacron.orchestration.vms.host_shutdown import EXIT_SECONDS, dependents, shut_down_guests
 from novacron.security.keys.keyring import Keyring
 from novacron.tasks.record import TaskArguments
 from novacron.vm.qemu import processes
@@ -86,6 +86,30 @@ async def test_guests_that_ignore_the_button_are_asked_together_in_order_and_pow
     async with host.running() as parts:
         await until(lambda: {vm.name for vm in parts.power.running()} == {"db", "web"})
         assert [state(parts, name)["wanted"] for name in ("never", "stopped")] == ["stopped"] * 2
+
+
+async def test_a_stalled_node_asks_the_guest_and_kills_no_working_qemu(
+    host, steered_clock, monkeypatch
+):
+    wait_connected, kill = Guest.wait_connected, Guest.kill
+
+    async def note_and_kill(guest):
+        had_exited.append(guest.ended.is_set())
+        await kill(guest)
+
+    async def connect_and_stall(guest, *arguments):
+        await wait_connected(guest, *arguments)
+        steered_clock.jump(2 * EXIT_SECONDS)
+
+    async with host.running() as parts:
+        await create(parts, "web", restart="no")
+    calls, had_exited = [], []
+    record_calls(monkeypatch, "execute", calls)
+    monkeypatch.setattr(Guest, "wait_connected", connect_and_stall)
+    monkeypatch.setattr(Guest, "kill", note_and_kill)
+    assert await shut_down(host, 3) == [("web", "powered_off")]
+    assert ("web", "system_powerdown") in calls
+    assert had_exited == [True]
 
 
 async def test_what_may_run_on_another_node_never_runs_here_again(host, monkeypatch):

@@ -33,6 +33,7 @@ from novacron.orchestration.sites.recovery.steps import NodeSteps, Parent
 from novacron.orchestration.vms.autostart import is_guest_ready
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.orchestration.watches import watch_events
+from novacron.pacing import stalls
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.events import Event
 from novacron.tasks.queue import TaskContext
@@ -279,7 +280,7 @@ class Standby:
         guest = power.guests.get(vm.id)
         if guest is None or vm.ready == "started" or not is_needed:
             return
-        with trio.move_on_after(self._ready_seconds):
+        with stalls.move_on_after(self._ready_seconds):
             while not (guest.ended.is_set() or await is_guest_ready(vm, guest, power)):  # noqa: ASYNC110
                 await trio.sleep(POLL_SECONDS)
 
