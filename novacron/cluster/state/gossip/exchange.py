@@ -77,6 +77,8 @@ class GossipExchange:
         self._peers: dict[str, _Peer] = {}
         self._changed_owners: set[str] = set()
         """Since the last fetch from a hub."""
+        self._has_pushed_news = False
+        """Whether a peer has sent changes since then, which it may not have got to the hubs."""
         self._members_version: object = None
         self._has_changes = trio.Event()
         self.handlers: Mapping[str, RequestHandler] = {
@@ -134,8 +136,9 @@ class GossipExchange:
     def _fetch(self) -> Message:
         """Return the request to a hub: while news keeps coming, one that saves a round trip."""
         owners, self._changed_owners = self._changed_owners, set()
-        # After a change of its own, only a digest makes sure that the hub has it.
-        if owners and self.replica.node not in owners:
+        has_pushed_news, self._has_pushed_news = self._has_pushed_news, False
+        # After such news or a change of its own, only a digest makes sure that the hub has it.
+        if owners and self.replica.node not in owners and not has_pushed_news:
             return self.replica.build_versions_message()
         return self.replica.build_digest_message()
 
@@ -224,5 +227,6 @@ class GossipExchange:
             self.refresh_peers()
         else:
             peer.pause = peer.not_before = 0.0
+        self._has_pushed_news |= bool(request.deltas)
         response = self.replica.handle_request(session.node_id, request)
         return self._fragments.split(session, wire.encode(response))

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
+import trio
 
 from novacron.cluster.state.errors import (
     StateCompactedError,
     StateInvalidError,
     StateUnavailableError,
 )
+from novacron.cluster.state.gossip import exchange
 from novacron.cluster.state.gossip.store import MAX_RETAINED_COMMITS, PREFIX
 from novacron.cluster.state.messages import GOSSIP
 from novacron.cluster.state.store import MAX_VALUE_BYTES, Delete, Put
@@ -59,3 +63,19 @@ async def test_a_large_cluster_without_witnesses_gossips_through_three_nodes(tmp
         async with reader.watch(writer.own_prefix, before.revision) as watch:
             await writer.put(writer.own_prefix + "k", b"1")
             assert (await watch.next())[0].value == b"1"
+
+
+async def test_a_spare_hub_passes_news_on_to_the_witnesses_of_a_busy_cluster(tmp_path, monkeypatch):
+    monkeypatch.setattr(exchange, "ROUNDS_PER_FETCH", 1)
+    monkeypatch.setattr(exchange.GossipExchange, "_choose_visits", lambda *_: ())
+    async with gossiping(tmp_path, 4) as ((writer, spare, witness, busy), _):
+        for store, hub in (writer, spare), (spare, witness), (witness, busy), (busy, witness):
+            monkeypatch.setattr(store.exchange, "_hubs", [hub.exchange.replica.node].copy)
+        for number in itertools.count():
+            await busy.put(busy.own_prefix + "k", b"%d" % number)
+            if (await spare.list(busy.own_prefix, "eventual")).entries:
+                await writer.put(writer.own_prefix + "k", b"1")
+            if (await witness.list(writer.own_prefix, "eventual")).entries:
+                break
+            assert number < 1000, "the writer's news stays at the spare hub"
+            await trio.sleep(0.05)
