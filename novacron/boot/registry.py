@@ -100,10 +100,23 @@ def construct(
     return [found[name] for name in classes]
 
 
+def _type_hints(constructor: Any) -> dict[str, Any]:
+    """Look up hints of the forms ``X`` and ``X | None``; compiling them takes 1 % of a boot."""
+    names, hints = getattr(inspect.unwrap(constructor), "__globals__", {}), dict[str, Any]()
+    for parameter, text in getattr(constructor, "__annotations__", {}).items():
+        if parameter == "return":
+            continue
+        kind = names.get(text.removesuffix(" | None")) if isinstance(text, str) else None
+        if not isinstance(kind, type):
+            return typing.get_type_hints(constructor)
+        hints[parameter] = kind | None if text.endswith(" | None") else kind
+    return hints
+
+
 def _injected_parameters(cls: type[Component], known: set[Any]) -> dict[str, tuple[Any, bool]]:
     """Return the constructor's injected parameters as name -> (type, is optional)."""
     try:
-        hints = typing.get_type_hints(cls.__init__)
+        hints = _type_hints(cls.__init__)
     except NameError as exc:
         raise InjectionError(
             f"cannot construct component {cls.name}",

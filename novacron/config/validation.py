@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, TypeVar, cast
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -68,7 +68,7 @@ def _build_section(section: type[S], values: dict[str, Any]) -> S:
     for name, value in values.items():
         inner = _subsection(section, name)
         fields[name] = _build_section(inner, value) if inner else _validator(section, name)(value)
-    return section.model_construct(**fields)
+    return cast("S", section.model_construct(**fields))
 
 
 def _check_section(

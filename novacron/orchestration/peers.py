@@ -7,7 +7,7 @@ import json
 import socket
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
@@ -15,7 +15,6 @@ from novacron.component import JsonObject
 from novacron.dwcp import Dwcp
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream, SocketSupplier, StreamHandler
 from novacron.dwcp.amst.transfers.transfers import Transfers
-from novacron.dwcp.pba.service import BandwidthService
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.network.errors import NotServingYetError, RequestFailedError
@@ -29,6 +28,9 @@ from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm import errors
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
+
+if TYPE_CHECKING:
+    from novacron.dwcp.pba.service import BandwidthService
 
 NO_DWCP = "the dwcp component is not running"
 

@@ -25,7 +25,7 @@ BOOT_LIBRARIES = {
 }
 NOT_AT_BOOT = (
     *("asyncio", "difflib", "http.client", "multiprocessing", "tarfile", "xml", "novacron.cli"),
-    *("importlib.metadata", "novacron.vm.qemu.agent_responses"),
+    *("importlib.metadata", "novacron.vm.qemu.agent_responses", "novacron.dwcp.pba"),
     *("novacron.api.operations.requests", "novacron.orchestration.requests"),
     *("novacron.vm.backups", "novacron.vm.foreign", "novacron.vm.storage.rbd.client"),
     *("novacron.vm.storage.directory.driver", "novacron.vm.storage.transfer"),
