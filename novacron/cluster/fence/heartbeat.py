@@ -29,6 +29,11 @@ from novacron.pacing.retry import seconds_to_tick
 logger = logging.getLogger("novacron.fence")
 
 FENCED: Final = b"fenced"
+CATCH_UP_SECONDS: Final = 2 * HEARTBEAT_SECONDS
+"""For a read of the key after a failed heartbeat, and for the commit after it. The client first has
+to learn that the voters are slow, and needs one more round trip to renew its ticket."""
+CATCH_UP_ATTEMPTS: Final = 2
+"""An unacknowledged heartbeat can still be applied after the first read."""
 POLL_INTERVAL_SECONDS: Final = 1.0
 LAST_POLLS_SECONDS: Final = 0.2
 """Between the polls just before a lease expires: a node that knew its end sooner may fence it."""
@@ -65,6 +70,8 @@ class Heartbeat:
         self._now = now
         self._count = 0
         self._last: Revision | None = None
+        self._is_in_step = False
+        """Whether the last heartbeat was confirmed, so that the key's revision is known."""
         self._inherited_seconds = LEASE_SECONDS
         """The longest lease that the watchdog may hold, as from a previous run. It is advertised until
         the watchdog has a new deadline, since the node may fail between a heartbeat and that update."""
@@ -79,43 +86,56 @@ class Heartbeat:
 
     async def send(self, lease_seconds: float = LEASE_SECONDS) -> None:
         """Send one heartbeat to renew the lease; on StateError the outcome is unknown."""
-        if await self._commit_next_heartbeat(lease_seconds):
+        if await self._commit_if_in_step(lease_seconds):
             return
-        # The key was changed by another node, a previous run or an unacknowledged heartbeat.
-        entry = await self._store.get(self._key, within=HEARTBEAT_SECONDS)
-        if entry is not None and entry.value == FENCED:
-            logger.warning("this node was fenced; other nodes may have taken over its VMs")
-            self.lease.end()
-            self._fenced()
-        await self._commit_after(entry, lease_seconds)
+        for _ in range(CATCH_UP_ATTEMPTS):
+            # The key was changed by another node, a previous run or an unacknowledged heartbeat.
+            entry = await self._store.get(self._key, within=CATCH_UP_SECONDS)
+            if entry is not None and entry.value == FENCED:
+                logger.warning("this node was fenced; other nodes may have taken over its VMs")
+                self.lease.end()
+                self._fenced()
+            if await self._commit_after(entry, lease_seconds):
+                return
 
     async def prolong(self, lease_seconds: float = LEASE_SECONDS) -> None:
         """Like :meth:`send`, but leave a fence in place, and send none to a state that lacks the key.
 
         So no takeover lies between the last :meth:`send` and a lease that this one renews.
         """
-        if not await self._commit_next_heartbeat(lease_seconds):
-            entry = await self._store.get(self._key, within=HEARTBEAT_SECONDS)
+        if not await self._commit_if_in_step(lease_seconds):
+            entry = await self._store.get(self._key, within=CATCH_UP_SECONDS)
             if entry is not None and entry.value != FENCED:
                 await self._commit_after(entry, lease_seconds)
 
-    async def _commit_after(self, entry: Entry | None, lease_seconds: float) -> None:
+    async def _commit_if_in_step(self, lease_seconds: float) -> bool:
+        """Skip a commit that would probably conflict.
+
+        After a lost response that takes two round trips. At slow voters it would time out again
+        and again, and this node alone would fall silent and lose its VMs.
+        """
+        return self._is_in_step and await self._commit_next_heartbeat(
+            lease_seconds, HEARTBEAT_SECONDS
+        )
+
+    async def _commit_after(self, entry: Entry | None, lease_seconds: float) -> bool:
         self._last = None if entry is None else entry.revision
         self._inherited_seconds = (
             LEASE_SECONDS if entry is None else parse_lease_seconds(entry.value)
         )
-        await self._commit_next_heartbeat(lease_seconds)
+        return await self._commit_next_heartbeat(lease_seconds, CATCH_UP_SECONDS)
 
-    async def _commit_next_heartbeat(self, lease_seconds: float) -> bool:
+    async def _commit_next_heartbeat(self, lease_seconds: float, within: float) -> bool:
+        self._is_in_step = False
         sent_at = self._now()
         self._count += 1
         advertised = self._inherited_seconds = max(lease_seconds, self._inherited_seconds)
         value = str(self._count) if advertised == LEASE_SECONDS else f"{self._count} {advertised:g}"
         changes = [Put(self._key, value.encode())]
-        revision = await self._store.commit([self.unchanged()], changes, within=HEARTBEAT_SECONDS)
+        revision = await self._store.commit([self.unchanged()], changes, within=within)
         if revision is None:
             return False
-        self._last = revision
+        self._last, self._is_in_step = revision, True
         # Again: the watchdog of an earlier, shorter heartbeat may have been marked meanwhile.
         self._inherited_seconds = max(lease_seconds, self._inherited_seconds)
         self.lease.renew(sent_at, lease_seconds)
