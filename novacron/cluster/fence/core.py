@@ -11,7 +11,7 @@ from novacron.cluster.state.store import Revision
 LEASE_SECONDS: Final = 10.0
 """How long a heartbeat is valid: four times etcd's longest leader election."""
 HEARTBEAT_SECONDS: Final = LEASE_SECONDS / 4
-"""Three heartbeats in a row may fail."""
+"""A heartbeat may fail, and leaves time for the next to catch up."""
 STOP_MARGIN_SECONDS: Final = 1.0
 """A node stops this long before its lease expires, to allow for delays."""
 TAKEOVER_MARGIN_SECONDS: Final = 2.0

@@ -81,8 +81,13 @@ class Endpoints:
 
         On StateUnavailableError, *attempts* shows whether the call may have been applied.
         """
-        share = MAX_FIRST_ATTEMPT_SHARE * (deadline - trio.current_time())
+        seconds = deadline - trio.current_time()
+        share = MAX_FIRST_ATTEMPT_SHARE * seconds
         timeout = max(FIRST_ATTEMPT_SECONDS, min(self._first_seconds, share))
+        # Rounds that fail at once double it too, and one dead voter must not then take all the time.
+        longest = MAX_ATTEMPT_SECONDS
+        if len(self._engines()) > 1:
+            longest = min(longest, max(MAX_FIRST_ATTEMPT_SECONDS, seconds / 2))
         pause = MIN_BACKOFF_SECONDS
         while True:
             for engine in self._engines_preferred_first():
@@ -115,10 +120,7 @@ class Endpoints:
                 raise StateUnavailableError(what, why=attempts.why, remedy=STATUS_REMEDY)
             # Nodes that failed together must not retry together.
             await trio.sleep(random.uniform(pause / 2, pause))
-            timeout, pause = (
-                min(MAX_ATTEMPT_SECONDS, 2 * timeout),
-                min(MAX_BACKOFF_SECONDS, 2 * pause),
-            )
+            timeout, pause = min(longest, 2 * timeout), min(MAX_BACKOFF_SECONDS, 2 * pause)
 
     def _prefer_next_after(self, failed: StateEngine) -> None:
         """Otherwise each short call might spend all its time on the same dead voters."""

@@ -310,7 +310,10 @@ async def test_a_long_heartbeat_in_flight_outlasts_the_watchdog_update_of_a_shor
         heart.mark_watchdog_updated()
         return memory.commit(expected, changes)
 
-    heart = Heartbeat(SimpleNamespace(commit=commit), "a", lambda: None)
+    async def get(key, *, within):
+        return memory.entries.get(key)
+
+    heart = Heartbeat(SimpleNamespace(commit=commit, get=get), "a", lambda: None)
     await heart.send(600)
     await heart.send()
     assert parse_lease_seconds(memory.entries[HEARTBEAT_PREFIX + "a"].value) == 600

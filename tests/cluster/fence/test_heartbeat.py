@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -10,7 +11,7 @@ from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS
 from novacron.cluster.fence.heartbeat import FENCED, Heartbeat
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.engine import Outcome
-from novacron.cluster.state.errors import StateError
+from novacron.cluster.state.errors import StateError, StateUnavailableError
 from novacron.cluster.state.store import Entry, Revision
 from novacron.orchestration.fence.engine import RETRY_SECONDS
 
@@ -94,3 +95,25 @@ async def test_a_fence_after_a_lost_response_is_noticed_or_kept(method, is_renew
     await getattr(heart, method)()
     assert noticed == [FENCED] * is_renewed
     assert (voter.entry.value != FENCED) is is_renewed
+
+
+async def test_a_dead_voter_does_not_take_all_the_time_after_a_short_outage(autojump_clock):
+    voter = Voter()
+
+    def after_the_outage(get):
+        async def get_or_fail(key, *, eventual):
+            if trio.current_time() < 1:
+                raise StateUnavailableError("the network is unreachable")
+            return await get(key, eventual=eventual)
+
+        return get_or_fail
+
+    async def hang(key, *, eventual):
+        await trio.sleep_forever()
+
+    dead = SimpleNamespace(name="dead", get=after_the_outage(hang))
+    voter.get = after_the_outage(voter.get)
+    store = StateClient("node", lambda: [dead, voter])
+    heart = Heartbeat(store, "node", lambda: None, trio.current_time)
+    await heart.send()
+    assert heart.lease.seconds_left(trio.current_time()) > 0
