@@ -96,6 +96,7 @@ def measure_power_cut(root: Path, hosts: int, vms: int, spread_seconds: float) -
     with LoopbackCluster(root, {"pools": {POOL: str(pool)}, "shared_pools": [POOL]}) as cluster:
         plans = _form(cluster, root, hosts, vms // hosts, hosts)
         with PeerProcess() as peers:
+            peers.raise_priority()
             loaded = _Load(cluster, peers, vms)
             loaded.start(plans, pool, at_once=True)
             print_progress("the power is cut\n")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import json
 import logging
@@ -36,6 +37,7 @@ _ORDER_SECONDS = 600.0
 _CONNECTING_AT_ONCE = 32
 _PUBLISHING_AT_ONCE = 3
 _START_GAP_SECONDS = 0.12
+_NICENESS = -15
 _CLOCK_OFFSET: ContextVar[float] = ContextVar("clock_offset")
 
 
@@ -66,6 +68,15 @@ class PeerProcess:
     def __exit__(self, *exc_info: object) -> None:
         with self.process:
             self.process.kill()
+
+    def raise_priority(self) -> None:
+        """Let the voters be the ones that lack CPU time, which needs root.
+
+        Real hosts have CPUs of their own. Starved together in one event loop, the peers would miss
+        their heartbeats whatever the voters do.
+        """
+        with contextlib.suppress(PermissionError):
+            os.setpriority(os.PRIO_PROCESS, self.process.pid, _NICENESS)
 
     def order(self, name: str, *arguments: object) -> Any:
         """Call the method *name* of :class:`_Peers` there, and return its result."""
