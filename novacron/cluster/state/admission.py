@@ -17,7 +17,7 @@ T = TypeVar("T")
 Kind = Literal["lease", "write", "read", "eventual", "list", "page"]
 """A `list` is the first page of a listing, and a `page` any later one."""
 
-SLOTS: Final[dict[Kind, int]] = {"write": 8, "read": 8, "eventual": 8, "list": 3, "page": 2}
+SLOTS: Final[dict[Kind, int]] = {"write": 8, "read": 8, "eventual": 8, "list": 3, "page": 4}
 """Each kind has its own queue: without a leader, for example, only eventual reads get on."""
 MAX_PATIENCE_SECONDS: Final = 10.0
 """No caller waits longer. Earlier releases do not say how long they wait."""

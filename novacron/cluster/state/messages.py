@@ -106,6 +106,22 @@ def encode_message_body(body: Mapping[str, Any]) -> bytes:
     return encode_payload(body)
 
 
+def join_message_bodies(first: bytes, second: bytes) -> bytes:
+    """Merge two encoded bodies with different keys, of which there are at most 15 in all."""
+    # The low four bits of such a map's first byte count its keys.
+    return b"".join((bytes([first[0] + (second[0] & 0x0F)]), first[1:], second[1:]))
+
+
+def count_fitting(entries: Sequence[Entry | Change]) -> int:
+    """Return how many cluster state *entries* fit in one response; the first always counts."""
+    total = 0
+    for number, entry in enumerate(entries):
+        total += len(entry.value or b"") + len(entry.key)
+        if number and total > MAX_RESPONSE_BYTES:
+            return number
+    return len(entries)
+
+
 def unpack(body: bytes) -> dict[str, Any]:
     """Decode a message body; raise StateInvalidError unless it is a map."""
     try:

@@ -25,8 +25,8 @@ from novacron.cluster.state.errors import (
 )
 from novacron.cluster.state.feed import ChangeFeed
 from novacron.cluster.state.messages import (
-    MAX_RESPONSE_BYTES,
     build_error_response,
+    count_fitting,
     decode_revision,
     decode_state_commit,
     encode_message_body,
@@ -34,13 +34,14 @@ from novacron.cluster.state.messages import (
     encode_state_entry,
     unpack,
 )
+from novacron.cluster.state.page_cache import PageCache, encode_page
 from novacron.cluster.state.shared_listing import SharedListing
 from novacron.cluster.state.store import (
     CLUSTER_PREFIX,
     HEARTBEAT_PREFIX,
+    LEASE_PREFIXES,
     PROBE_KEY,
     Change,
-    Entry,
     Revision,
     check_commit,
     check_key,
@@ -77,6 +78,7 @@ class StateServer:
         self._feeds: dict[str, ChangeFeed] = {}
         """By prefix. They serve the clients that have caught up, while :meth:`run` runs."""
         self._heartbeats = SharedListing(HEARTBEAT_PREFIX)
+        self._pages = PageCache()
         self._admission = Admission()
         self._nursery: trio.Nursery | None = None
 
@@ -118,11 +120,11 @@ class StateServer:
                 ) from exc
         except NovaCronError as exc:
             response = build_error_response(exc)
-        return encode_message_body(response)
+        return response if isinstance(response, bytes) else encode_message_body(response)
 
     async def _read_in_turn(
         self, engine: StateEngine, request: Mapping[str, Any]
-    ) -> dict[str, Any]:
+    ) -> dict[str, Any] | bytes:
         kind = kind_of_read(
             str(request["key" if "key" in request else "prefix"]),
             eventual=bool(request["eventual"]),
@@ -133,7 +135,7 @@ class StateServer:
 
     async def _read_key_or_page(
         self, engine: StateEngine, request: Mapping[str, Any]
-    ) -> dict[str, Any]:
+    ) -> dict[str, Any] | bytes:
         eventual = bool(request["eventual"])
         # All nodes probe while the voters are behind, and any linearizable read shows a leader.
         is_probe = request.get("key") == PROBE_KEY and not eventual
@@ -148,16 +150,11 @@ class StateServer:
         prefix, after = str(request["prefix"]), str(request["after"])
         if prefix == self._heartbeats.prefix and not (after or at or eventual):
             page = await self._heartbeats.first_page(engine, unchanged)
-        else:
+        elif eventual or unchanged or prefix.startswith(LEASE_PREFIXES):
             page = await engine.page(prefix, after, at, eventual=eventual, unchanged=unchanged)
-        if page is None:
-            return {"entries": None}
-        fitting = _count_fitting(page.entries)
-        return {
-            "entries": [encode_state_entry(entry) for entry in page.entries[:fitting]],
-            "revision": list(page.revision),
-            "more": page.more or fitting < len(page.entries),
-        }
+        else:
+            return await self._pages.read(engine, prefix, after, at)
+        return encode_page(page)
 
     async def _apply_peer_commits(
         self, sender: str, engine: StateEngine, request: Mapping[str, Any]
@@ -191,6 +188,7 @@ class StateServer:
         if self._draining:
             raise StateUnavailableError("this node is stopping")
         prefix, after = str(request["prefix"]), decode_revision(request["after"])
+        self._pages.expire()
         await self._close_idle_watches()
         opens = request["within"] == 0 and "batched" not in request
         if opens and await self._can_open_from_feed(engine, prefix, after):
@@ -318,19 +316,9 @@ def _fitting_changes(
     return changes[:fitting], changes[fitting - 1].revision
 
 
-def _count_fitting(entries: Sequence[Entry | Change]) -> int:
-    """Return how many cluster state *entries* fit in one response; the first always counts."""
-    total = 0
-    for number, entry in enumerate(entries):
-        total += len(entry.value or b"") + len(entry.key)
-        if number and total > MAX_RESPONSE_BYTES:
-            return number
-    return len(entries)
-
-
 def _count_fitting_changes(changes: Sequence[Change]) -> int:
     """Return how many *changes* fit in one response without splitting a commit."""
-    fitting = min(_count_fitting(changes), 800)
+    fitting = min(count_fitting(changes), 800)
     while 0 < fitting < len(changes) and changes[fitting - 1].revision == changes[fitting].revision:
         fitting -= 1
     if fitting or not changes:

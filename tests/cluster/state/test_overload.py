@@ -25,6 +25,7 @@ class Etcd:
     """Serves requests in order, also those whose callers have gone."""
 
     name = "etcd"
+    page_seconds = 0.1
 
     def __init__(self):
         self.busy_until = 0.0
@@ -37,7 +38,7 @@ class Etcd:
         if prefix == "beat/":
             await self.work(0.002)
             return Page((), REVISION, False)
-        await self.work(0.1)
+        await self.work(self.page_seconds)
         number = int(after.removeprefix(prefix) or 0) + 1
         return Page((Entry(f"{prefix}{number}", b"", REVISION),), REVISION, number < PAGES)
 
@@ -67,7 +68,11 @@ async def ignoring_errors(call, *arguments):
         await call(*arguments)
 
 
-async def test_heartbeats_pass_while_a_hundred_nodes_list_all_records(handlers, autojump_clock):
+@pytest.mark.parametrize("page_seconds", [0.1, 0.5])
+async def test_heartbeats_pass_while_a_hundred_nodes_list_all_records(
+    page_seconds, handlers, monkeypatch, autojump_clock
+):
+    monkeypatch.setattr(Etcd, "page_seconds", page_seconds)
     listed = []
 
     async def start(client):
@@ -78,7 +83,7 @@ async def test_heartbeats_pass_while_a_hundred_nodes_list_all_records(handlers, 
 
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(connected(handlers)) for _ in range(100)]
-        with trio.fail_after(300):
+        with trio.fail_after(3000 * page_seconds):
             async with trio.open_nursery() as nursery:
                 for client in clients:
                     nursery.start_soon(start, client)

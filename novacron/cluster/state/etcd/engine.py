@@ -79,6 +79,29 @@ class EtcdEngine:
         entries = tuple(_parse_etcd_entry(row, revision.epoch) for row in found.get("kvs", ()))
         return Page(entries, at or revision, bool(found.get("more", False)))
 
+    async def confirm_range(
+        self, first: str, last: str, count: int, newest: Revision, at: Revision | None
+    ) -> Revision | None:
+        """Implement :class:`novacron.cluster.state.page_cache.RangeChecker`."""
+        request_range: JsonObject = {
+            "key": to_base64(KEY_PREFIX + first),
+            "range_end": to_base64(f"{KEY_PREFIX}{last}\0"),
+            "min_mod_revision": str(newest.number + 1),
+            "keys_only": True,
+            "limit": "1",
+        }
+        if at is not None:
+            request_range["revision"] = str(at.number)
+        try:
+            found, now = await self._read_range(request_range, eventual=False)
+        except StateCompactedError:
+            return None
+        revision = at or now
+        # etcd counts the keys before it filters them.
+        is_same = not found.get("kvs") and int(found.get("count", 0)) == count
+        is_comparable = now.epoch == revision.epoch == newest.epoch and revision >= newest
+        return revision if is_same and is_comparable else None
+
     async def _read_range(
         self, request_range: JsonObject, eventual: bool
     ) -> tuple[JsonObject, Revision]:
