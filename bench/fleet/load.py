@@ -22,7 +22,7 @@ from bench.fleet.etcd_usage import etcd_of, etcd_status
 from bench.fleet.peer import Voter
 from bench.fleet.peer_host import Template
 from bench.fleet.peers import POOL, PeerPlan, PeerProcess
-from bench.fleet.real_nodes import count_lease_warnings, wait_steady
+from bench.fleet.real_nodes import LOST_NODE, count_lease_warnings, read_logs, wait_steady
 from bench.harness import BenchError, print_progress
 from bench.nodes.loopback_cluster import (
     NODE_COUNT,
@@ -315,6 +315,7 @@ class _Load:
             raise BenchError(f"{len(taken)} VMs were taken from living hosts")
         return {
             "vms_kept": len(owners),
+            "reports_of_lost_nodes": sum(log.count(LOST_NODE) for log in read_logs(cluster)),
             "all_up_s": round(seconds, 1),
             "lease_warnings": self.lease_warnings() - warnings,
         }

@@ -26,7 +26,8 @@ from novacron.units import MIB
 
 SETTLE_SECONDS = 2.0
 SCRAPE_SECONDS = 60.0
-LEASE_WARNINGS = ("node lost:", "node sends no heartbeats")
+LOST_NODE = "node lost:"
+LEASE_WARNINGS = (LOST_NODE, "node sends no heartbeats")
 
 
 class Usage(NamedTuple):
@@ -142,9 +143,14 @@ def _difference(before: Sequence[float], after: Sequence[float], seconds: float)
     return Usage(*((end - start) / seconds for start, end in zip(before, after, strict=True)))
 
 
+def read_logs(cluster: LoopbackCluster) -> list[str]:
+    """Return what each node has logged since its last start."""
+    return [Path(node.log.name).read_text(errors="replace") for node in cluster.nodes.values()]
+
+
 def count_lease_warnings(cluster: LoopbackCluster) -> int:
     """Count failed renewals and reports of silent nodes; with any, the host was too small or busy."""
-    logs = [Path(node.log.name).read_text(errors="replace") for node in cluster.nodes.values()]
+    logs = read_logs(cluster)
     failures = sum(renewal_failures(node.address("metrics")) for node in cluster.nodes.values())
     return failures + sum(log.count(text) for log in logs for text in LEASE_WARNINGS)
 
