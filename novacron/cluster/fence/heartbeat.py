@@ -20,6 +20,7 @@ from novacron.cluster.fence.core import (
     RevisionLog,
     fenceable_nodes,
 )
+from novacron.cluster.fence.late_returns import LateReturns
 from novacron.cluster.fence.stragglers import Stragglers
 from novacron.cluster.state.store import HEARTBEAT_PREFIX as HEARTBEAT_PREFIX
 from novacron.cluster.state.store import Entry, Expect, Listing, Put, Revision, StateStore
@@ -164,6 +165,9 @@ class FailureDetector:
         self._late_in_full_listing: frozenset[Entry] = frozenset()
         self._revisions = RevisionLog()
         self._stragglers = Stragglers()
+        self._late_returns = LateReturns()
+        self._polling_since = math.inf
+        """When the first poll after the last successful one began."""
         self.epoch = 0
         """Of the cluster state, as of the last poll."""
         self._absent: dict[str, tuple[bytes, bool]] = {}
@@ -179,6 +183,7 @@ class FailureDetector:
         Under load some heartbeats are always a little late, and that must not add to the load.
         """
         began = self._now()
+        self._polling_since = min(self._polling_since, began)
         late = self._revisions.late_revision(began)
         silent = self._silent_heartbeats(began)
         if late is not None and not self._needs_full_listing(silent):
@@ -240,11 +245,18 @@ class FailureDetector:
         for key, entry in self._beats.items():
             since = self._revisions.known_since(entry.revision)
             self._monitors[key].observe(now, entry.revision, since)
+        revisions = {key: entry.revision for key, entry in self._beats.items()}
+        fenced = {key for key, entry in self._beats.items() if entry.value == FENCED}
+        if now - self._polling_since >= HEARTBEAT_SECONDS:
+            self._late_returns.note_late_poll(now)
+        self._polling_since = math.inf
+        self._late_returns.observe(now, revisions, self._suspect_keys(), fenced)
         self._stragglers.observe(
             now,
-            {key: entry.revision for key, entry in self._beats.items()},
+            revisions,
             self.node_count,
             is_outage=bool(self.unconfirmed_nodes()),
+            is_overload=self._late_returns.is_overload,
         )
         values = {key.removeprefix(HEARTBEAT_PREFIX): one.value for key, one in self._beats.items()}
         self._absent = (

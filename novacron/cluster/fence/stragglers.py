@@ -31,12 +31,18 @@ class Stragglers:
         self._polled_at = self._gap_at = self._returned_at = -math.inf
 
     def observe(
-        self, now: float, beats: Mapping[str, Revision], nodes: int, *, is_outage: bool
+        self,
+        now: float,
+        beats: Mapping[str, Revision],
+        nodes: int,
+        *,
+        is_outage: bool,
+        is_overload: bool = False,
     ) -> None:
         """Record a poll; *beats* has at least the late heartbeats, and all after a gap.
 
         An observer must assume an outage if it has just started, has not polled for a lease, or
-        keeps missing polls.
+        keeps missing polls. An overload is like an outage, but its time counts as waited.
         """
         gap, self._polled_at = now - self._polled_at, now
         passed = 0.0 if is_outage else min(gap, GAP_WINDOW_SECONDS)
@@ -48,7 +54,7 @@ class Stragglers:
         if gap > MAX_POLL_GAP_SECONDS:
             is_outage |= gap > LEASE_SECONDS or now - self._gap_at <= GAP_WINDOW_SECONDS
             self._gap_at = now
-        if is_outage:
+        if is_outage or is_overload:
             self.awaited, self._returned_at = beats, now
             waited.update(dict.fromkeys(beats.items() - waited.keys(), 0.0))
         silent = self.awaited.items() & beats.items()

@@ -280,7 +280,7 @@ class StrandedVms:
         if owner in engine.detector.unconfirmed_nodes():
             return "fail-over is suspended because too many nodes became unreachable at once"
         if owner in engine.detector.awaited_nodes():
-            return "fail-over waits up to ten minutes while nodes return from an outage"
+            return "fail-over waits up to ten minutes while nodes return from an outage or overload"
         if owner and owner not in engine.detector.failed_nodes():
             return AWAITING_LEASE
         return ""

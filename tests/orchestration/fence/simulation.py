@@ -90,7 +90,8 @@ class Line:
         return listing
 
     async def get(self, key, reads="linearizable", *, within=15.0):
-        return next(iter((await self.list(key, within=within)).entries), None)
+        listing = await self.list(key, within=within)
+        return next((one for one in listing.entries if one.key == key), None)
 
     async def delete(self, key, *, within=15.0):
         return await self.commit((), [Delete(key)], within=within)

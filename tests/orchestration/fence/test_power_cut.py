@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from novacron.cluster.fence.late_returns import WINDOW_SECONDS, LateReturns
 from novacron.cluster.fence.stragglers import MAX_QUIET_SECONDS, MAX_WAIT_SECONDS, Stragglers
 from novacron.cluster.state.store import Revision
 from novacron.orchestration.failover.recovery import VmRecovery
@@ -99,3 +100,40 @@ def test_an_operator_is_told_of_the_wait_and_can_end_it():
         for confirmed in (False, True):
             assert VmRecovery._is_fenced(service, None, owner, confirmed=confirmed) is confirmed
             assert bool(await engine.detector.fence(dead.id, confirmed=confirmed)) is confirmed
+
+
+@pytest.mark.parametrize(("late_nodes", "is_spared"), [(6, True), (3, False)])
+def test_a_silent_node_is_spared_while_many_others_keep_returning_late(late_nodes, is_spared):
+    world = World(0, nodes=12, machines=12)
+    world.slowest_seconds = 0.005
+    unlucky, dead, *others = world.nodes
+
+    @world.play
+    async def story(nursery):
+        await trio.sleep(30)
+        for turn in range(20):
+            nursery.start_soon(world.cut, others[turn % late_nodes], 0, 4.9)
+            await trio.sleep(4)
+            if turn == 10:
+                unlucky.messages = 0
+                dead.kill(host=True)
+        assert set(world.taken_from) == (set() if is_spared else {"vm-0", "vm-1"})
+        unlucky.messages = math.inf
+        await trio.sleep(WINDOW_SECONDS + 30)
+        assert set(world.taken_from) == ({"vm-1"} if is_spared else {"vm-0", "vm-1"})
+
+
+def test_nodes_that_return_together_after_an_election_show_no_overload():
+    returns, keys = LateReturns(), [str(number) for number in range(50)]
+    returns.observe(0, {}, (), ())
+    for second in range(20):
+        silent = keys[10 * second :]
+        returns.observe(second, dict.fromkeys(silent, Revision(1, 1)), silent, ())
+        assert not returns.is_overload
+
+
+def test_a_lasting_overload_does_not_delay_a_takeover_for_ever():
+    stragglers = Stragglers()
+    for second in range(int(MAX_WAIT_SECONDS) + 1):
+        stragglers.observe(second, {"a": Revision(1, 1)}, 100, is_outage=False, is_overload=True)
+        assert ("a" in stragglers.awaited) == (second < MAX_WAIT_SECONDS)
