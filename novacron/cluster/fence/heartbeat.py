@@ -166,6 +166,7 @@ class FailureDetector:
         self._revisions = RevisionLog()
         self._stragglers = Stragglers()
         self._late_returns = LateReturns()
+        self._has_logged_wait = False
         self._polling_since = math.inf
         """When the first poll after the last successful one began."""
         self.epoch = 0
@@ -258,12 +259,24 @@ class FailureDetector:
             is_outage=bool(self.unconfirmed_nodes()),
             is_overload=self._late_returns.is_overload,
         )
+        self._log_awaited_nodes()
         values = {key.removeprefix(HEARTBEAT_PREFIX): one.value for key, one in self._beats.items()}
         self._absent = (
             {node: one for node, one in self._absent.items() if values.get(node) == one[0]}
             | {node: (values[node], False) for node in self.unconfirmed_nodes()}
             | {node: (values[node], True) for node in self.failed_nodes()}
         )
+
+    def _log_awaited_nodes(self) -> None:
+        """Warn once for each wait, however many nodes it is for."""
+        if not self._stragglers.awaited:
+            self._has_logged_wait = False
+        elif not self._has_logged_wait and (awaited := self.awaited_nodes()):
+            self._has_logged_wait = True
+            logger.warning(
+                "fail-over waits up to ten minutes while nodes return from an outage or overload",
+                extra={"silent_nodes": len(awaited)},
+            )
 
     def absent_nodes(self) -> tuple[frozenset[str], frozenset[str]]:
         """Return the failed and the unconfirmed nodes, as an operator should hear of them.

@@ -7,6 +7,7 @@ returns, silence says little about a host, and the unluckiest one must not lose 
 from __future__ import annotations
 
 import math
+from bisect import bisect
 from collections import deque
 from collections.abc import Collection, Mapping
 from typing import Final
@@ -17,9 +18,9 @@ from novacron.cluster.state.store import Revision
 WINDOW_SECONDS: Final = 60.0
 MAX_LATE_SECONDS: Final = 2 * LEASE_SECONDS
 """A node that was suspect for longer returns from an outage."""
-MIN_NODES: Final = 5
+MIN_NODES: Final = 4
 """A few hosts with bad links must not delay the fail-over of another."""
-MIN_SPAN_SECONDS: Final = LEASE_SECONDS
+BURST_SECONDS: Final = LEASE_SECONDS
 """After the loss of a leader many nodes return together, and its VMs must fail over as usual."""
 
 
@@ -45,9 +46,11 @@ class LateReturns:
             # They may have been silent for any time.
             self._suspects = {key: (revision, -math.inf) for key, revision in beats.items()}
         for key, (revision, since) in list(self._suspects.items()):
-            if beats.get(key) != revision:
+            if key in fenced:  # That changes the revision, but is no return.
+                self._suspects[key] = beats[key], since
+            elif beats.get(key) != revision:
                 del self._suspects[key]
-                if key not in fenced and now - since <= MAX_LATE_SECONDS:
+                if now - since <= MAX_LATE_SECONDS:
                     self._returns.append((now, key))
         for key in suspects:
             if key not in fenced:
@@ -61,8 +64,9 @@ class LateReturns:
 
     @property
     def is_overload(self) -> bool:
-        """Whether several nodes have returned late in the last minute, and not all at one time."""
-        keys = [key for _, key in self._returns]
-        if len(set(keys) - {None}) + keys.count(None) < MIN_NODES:
-            return False
-        return self._returns[-1][0] - self._returns[0][0] >= MIN_SPAN_SECONDS
+        """Whether several nodes have returned late in the last minute, apart from one burst."""
+        times = [at for at, _ in self._returns]
+        bursts = (range(start, bisect(times, at + BURST_SECONDS)) for start, at in enumerate(times))
+        largest = max(bursts, key=len, default=range(0))
+        keys = [key for number, (_, key) in enumerate(self._returns) if number not in largest]
+        return len(set(keys) - {None}) + keys.count(None) >= MIN_NODES

@@ -12,6 +12,7 @@ from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.engine import Outcome, Page
 from novacron.cluster.state.errors import StateError, StateUnavailableError, StateUnknownError
 from novacron.cluster.state.messages import READ, WRITE
+from novacron.cluster.state.page_cache import PageCache
 from novacron.cluster.state.remote import MAX_ABANDONED, MAX_ABANDONED_LEASES, RemoteEngine
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.store import PROBE_KEY, Entry, Revision
@@ -68,11 +69,7 @@ async def ignoring_errors(call, *arguments):
         await call(*arguments)
 
 
-@pytest.mark.parametrize("page_seconds", [0.1, 0.5])
-async def test_heartbeats_pass_while_a_hundred_nodes_list_all_records(
-    page_seconds, handlers, monkeypatch, autojump_clock
-):
-    monkeypatch.setattr(Etcd, "page_seconds", page_seconds)
+async def test_heartbeats_pass_while_a_hundred_nodes_list_all_records(handlers, autojump_clock):
     listed = []
 
     async def start(client):
@@ -83,7 +80,7 @@ async def test_heartbeats_pass_while_a_hundred_nodes_list_all_records(
 
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(connected(handlers)) for _ in range(100)]
-        with trio.fail_after(3000 * page_seconds):
+        with trio.fail_after(300):
             async with trio.open_nursery() as nursery:
                 for client in clients:
                     nursery.start_soon(start, client)
@@ -163,3 +160,14 @@ async def test_a_listing_reports_progress_unless_the_voter_hangs(
     async with connected({READ: server.handle_read_request}) as client:
         await ignoring_errors(client.list_patiently, "c/", lambda: reports.append(True))
     assert any(reports) is (voter != "hangs")
+
+
+async def test_a_page_that_would_be_read_too_late_is_refused(autojump_clock):
+    etcd, pages = Etcd(), PageCache()
+    etcd.page_seconds = 3
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(pages.read, etcd, "c/", "c/1", REVISION)
+        await trio.sleep(0.1)
+        with trio.fail_after(4), pytest.raises(StateUnavailableError, match="overloaded"):
+            await pages.read(etcd, "c/", "c/2", REVISION)
+    assert etcd.busy_until == 3

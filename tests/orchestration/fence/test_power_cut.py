@@ -102,7 +102,7 @@ def test_an_operator_is_told_of_the_wait_and_can_end_it():
             assert bool(await engine.detector.fence(dead.id, confirmed=confirmed)) is confirmed
 
 
-@pytest.mark.parametrize(("late_nodes", "is_spared"), [(6, True), (3, False)])
+@pytest.mark.parametrize(("late_nodes", "is_spared"), [(8, True), (3, False)])
 def test_a_silent_node_is_spared_while_many_others_keep_returning_late(late_nodes, is_spared):
     world = World(0, nodes=12, machines=12)
     world.slowest_seconds = 0.005
@@ -111,10 +111,10 @@ def test_a_silent_node_is_spared_while_many_others_keep_returning_late(late_node
     @world.play
     async def story(nursery):
         await trio.sleep(30)
-        for turn in range(20):
+        for turn in range(24):
             nursery.start_soon(world.cut, others[turn % late_nodes], 0, 4.9)
             await trio.sleep(4)
-            if turn == 10:
+            if turn == 16:
                 unlucky.messages = 0
                 dead.kill(host=True)
         assert set(world.taken_from) == (set() if is_spared else {"vm-0", "vm-1"})
@@ -123,13 +123,28 @@ def test_a_silent_node_is_spared_while_many_others_keep_returning_late(late_node
         assert set(world.taken_from) == ({"vm-1"} if is_spared else {"vm-0", "vm-1"})
 
 
-def test_nodes_that_return_together_after_an_election_show_no_overload():
-    returns, keys = LateReturns(), [str(number) for number in range(50)]
-    returns.observe(0, {}, (), ())
-    for second in range(20):
-        silent = keys[10 * second :]
-        returns.observe(second, dict.fromkeys(silent, Revision(1, 1)), silent, ())
-        assert not returns.is_overload
+def shows_overload(returns_at, *, are_fenced=False):
+    """Each node is suspect for the five seconds before its time in *returns_at*."""
+    returns, found = LateReturns(), False
+    for second in range(100):
+        silent = {
+            str(node): at - second for node, at in enumerate(returns_at) if 0 < at - second <= 5
+        }
+        fenced = [key for key, left in silent.items() if are_fenced and left <= 2]
+        beats = {key: Revision(1, 2 if key in fenced else 1) for key in silent}
+        returns.observe(second, beats, silent, fenced)
+        found |= returns.is_overload
+    return found
+
+
+def test_an_election_shows_no_overload_even_beside_a_few_other_late_nodes():
+    election = [50, 51, 52, 53] * 10
+    assert not shows_overload([10, 20, 30, *election])
+    assert shows_overload([10, 20, 25, 30, *election])
+
+
+def test_nodes_that_return_after_their_fence_show_an_overload():
+    assert shows_overload(range(10, 50, 4), are_fenced=True)
 
 
 def test_a_lasting_overload_does_not_delay_a_takeover_for_ever():
