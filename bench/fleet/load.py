@@ -96,9 +96,9 @@ def measure_power_cut(root: Path, hosts: int, vms: int, spread_seconds: float) -
     with LoopbackCluster(root, {"pools": {POOL: str(pool)}, "shared_pools": [POOL]}) as cluster:
         plans = _form(cluster, root, hosts, vms // hosts, hosts)
         with PeerProcess() as peers:
-            peers.raise_priority()
             loaded = _Load(cluster, peers, vms)
             loaded.start(plans, pool, at_once=True)
+            peers.raise_priority()
             print_progress("the power is cut\n")
             return {"power_cut": {"hosts": hosts, **loaded.cut_power(spread_seconds)}}
 
