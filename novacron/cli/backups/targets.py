@@ -110,7 +110,10 @@ COMMANDS = [
             {"novacron backup target add vault /mnt/backup --password-file vault.password": ""},
             Call("POST /backup-targets", _format_added, _new_target),
             argument("NAME", "the target's name", type=parse_name),
-            argument("LOCATION", "/PATH, s3:https://HOST/BUCKET or sftp:USER@HOST:/PATH"),
+            argument(
+                "LOCATION",
+                "/PATH, s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH or sftp://USER@HOST:PORT//PATH",
+            ),
             *map(_file_option, _FILE_OPTIONS),
             option("--s3-access-key-id ID", "the id of the S3 access key"),
             option("--s3-region REGION", "the bucket's region"),

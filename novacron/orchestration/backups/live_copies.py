@@ -22,7 +22,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.watches import watch_events
 from novacron.pacing.retry import RetryPolicy
-from novacron.vm.backups.disk_server import DiskServer, problem_error
+from novacron.vm.backups.disk_server import DiskServer
 from novacron.vm.errors import VmError
 from novacron.vm.live import disk_stream
 from novacron.vm.live.disk_stream import Copier, Step
@@ -162,8 +162,7 @@ class LiveCopies:
             self._positions[id] = step.position_bytes
         assert disks[0].restoring is not None
         if server.problem and (step.error or step.is_new):
-            what = f"cannot read backup target {disks[0].restoring.target}"
-            raise problem_error(what, server.problem)
+            raise server.error(disks[0].restoring.target, server.problem)
         if step.error:
             raise VmError(f"cannot copy disk {disks[0].name} of {vm.name}", why=step.error)
         if has_advanced:

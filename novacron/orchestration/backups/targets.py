@@ -79,6 +79,8 @@ class BackupTargets:
         collections = await self._library.cluster.start()
         known, _ = await collections.read(TARGETS, target.name)
         replace(known)
+        if known is None:
+            target.location.check_new(what)
         with responding(target, self._library.restic_node.name):
             # A known target without a repository is probably just not mounted.
             created = await self._library.repository(target).open(create=known is None)

@@ -21,6 +21,7 @@ import novacron
 from novacron.durable import make_directory
 from novacron.pacing import stalls
 from novacron.system.system_calls import memfd_create
+from novacron.vm.backups.access_errors import Failure, access_error
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.messages import damaged_error
 from novacron.vm.backups.serving import DAMAGED
@@ -69,6 +70,21 @@ class DiskServer:
             return ""
         return os.pread(self._problem_file, MAX_PROBLEM_BYTES, 0).decode(errors="replace").strip()
 
+    def error(self, target: str, problem: str) -> VmError:
+        """Explain *problem*, which the process has with the target that it was launched for."""
+        what = f"cannot read backup target {target}"
+        if problem.startswith(DAMAGED):
+            return damaged_error(what, problem.removeprefix(DAMAGED))
+        location = self._location
+        error = location and access_error(
+            Failure(what, problem, problem, target, location, "this node")
+        )
+        return error or VmUnavailableError(
+            what,
+            why=problem,
+            remedy="check that this node reaches the target, and that its keys are valid",
+        )
+
     async def launch(self, location: Location, target: str) -> None:
         """Have a process derive the target's key ahead of :meth:`start`. Raises VmError."""
         await self.stop()
@@ -108,7 +124,8 @@ class DiskServer:
         try:
             if self._disk_bytes or not self._runs_for(location):
                 await self.launch(location, chains[0].target)
-            self._disk_bytes = _check_headers(chains, await self._open_files(orders, what), what)
+            headers = await self._open_files(orders, chains[0].target)
+            self._disk_bytes = _check_headers(chains, headers, what)
         except BaseException:
             await self.stop()
             raise
@@ -119,7 +136,7 @@ class DiskServer:
         with contextlib.suppress(trio.BrokenResourceError):  # Its problem says why.
             await self._process.stdin.send_all(json.dumps(orders).encode() + b"\n")
 
-    async def _open_files(self, orders: object, what: str) -> dict[str, str]:
+    async def _open_files(self, orders: object, target: str) -> dict[str, str]:
         """Return the first bytes of each file in hexadecimal, once the process listens."""
         assert self._process is not None
         assert self._process.stdout is not None
@@ -131,7 +148,7 @@ class DiskServer:
                 if (response := (response + piece).lstrip(b" ")).endswith(b"\n"):
                     return dict(json.loads(response))
         why = f"no progress for {START_STALL_SECONDS:g} s" if scope.cancelled_caught else ""
-        raise problem_error(what, why or self.problem or "its server has exited")
+        raise self.error(target, why or self.problem or "its server has exited")
 
     async def stop(self) -> None:
         process, self._process, self._disk_bytes = self._process, None, {}
@@ -153,16 +170,6 @@ class DiskServer:
         with contextlib.suppress(OSError):
             await trio.Path(self._socket).unlink(missing_ok=True)
             await trio.Path(self._socket.parent).rmdir()
-
-
-def problem_error(what: str, problem: str) -> VmError:
-    if problem.startswith(DAMAGED):
-        return damaged_error(what, problem.removeprefix(DAMAGED))
-    return VmUnavailableError(
-        what,
-        why=problem,
-        remedy="check that this node reaches the target, and that its keys are valid",
-    )
 
 
 def _check_headers(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from typing import Final
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from pydantic import Field
 
@@ -38,6 +38,14 @@ class Location(Stored):
     ssh_key: str = Field("", repr=False)
     ssh_known_hosts: str = ""
 
+    @property
+    def is_directory(self) -> bool:
+        return self.url.startswith("/")
+
+    @property
+    def is_s3(self) -> bool:
+        return self.url.startswith("s3:")
+
     def sftp_server(self) -> SftpServer | None:
         for form in _SFTP_FORMS:
             if found := re.fullmatch(form, self.url):
@@ -54,13 +62,11 @@ class Location(Stored):
     def check(self, what: str) -> None:
         """Raise VmInvalidError if restic must not get this location. A bad URL may hold a secret."""
         is_s3, is_sftp = bool(re.fullmatch(_S3, self.url)), bool(self.sftp_server())
-        if not unquote(self.url).isprintable() or not (
-            self.url.startswith("/") or is_s3 or is_sftp
-        ):
+        if not unquote(self.url).isprintable() or not (self.is_directory or is_s3 or is_sftp):
             raise VmInvalidError(
                 what,
                 why="the location has an unsupported form",
-                remedy="use an absolute path, s3:https://HOST/BUCKET or sftp:USER@HOST:/PATH, without a password in it",
+                remedy="use an absolute path, s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH or sftp://USER@HOST:PORT//PATH, without a password in it",
             )
         # Without keys, restic would ask the cloud's metadata service for the host's own.
         if is_s3 and not (self.s3_access_key_id.strip() and self.s3_secret_key.strip()):
@@ -81,3 +87,16 @@ class Location(Stored):
                 raise VmInvalidError(what, why=f"{name} does not apply to this kind of location")
             if "\0" in value:
                 raise VmInvalidError(what, why=f"{name} contains a NUL character")
+
+    def check_new(self, what: str) -> None:
+        """Raise VmInvalidError for a likely mistake. A stored target may have it, and still works."""
+        server = self.sftp_server()
+        if server is None or self.url.startswith("sftp://"):
+            return
+        if found := re.fullmatch(r"(\d{1,5}):(.*)", server.path):
+            login = f"{server.user}@{server.host}"
+            raise VmInvalidError(
+                what,
+                why=f"this form has no port, so {server.path} would be a directory on port 22",
+                remedy=f"use sftp://{login}:{found[1]}/{quote(found[2])}, or sftp:{login}:./{server.path} if you mean that directory",
+            )

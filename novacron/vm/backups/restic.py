@@ -94,7 +94,7 @@ class Restic:
     @property
     def directory(self) -> Path | None:
         """The repository's path, if it is a directory on this host."""
-        return Path(self._location.url) if self._location.url.startswith("/") else None
+        return Path(self._location.url) if self._location.is_directory else None
 
     async def count_cached_snapshots(self) -> int:
         """Return how many snapshots, of all targets, no listing has to fetch again."""
@@ -124,9 +124,7 @@ class Restic:
             if code == 0:
                 self.warnings = errors
                 return output
-            if _NO_SFTP_SESSION in errors:
-                # restic may exit before it has relayed why ssh failed; sftp itself says so.
-                await self._raise_sftp_error(what)
+            await self._raise_sftp_error(what, errors)
             if LOCKED not in errors or not waits:
                 if not (reads_only and re.search(r"<lock/|unable to create lock", errors)):
                     raise self._error(what, code, errors)
@@ -153,7 +151,10 @@ class Restic:
                 return (await _read_and_written_bytes(self._process.pid))[1]
         return 0
 
-    async def _raise_sftp_error(self, what: str) -> None:
+    async def _raise_sftp_error(self, what: str, errors: str) -> None:
+        """restic may exit before it has relayed why ssh failed; sftp itself says so."""
+        if _NO_SFTP_SESSION not in errors:
+            return
         try:
             await self.files.sizes("keys")
         except VmError as exc:
@@ -211,6 +212,7 @@ class Restic:
             ["--no-lock", *arguments], b"", subprocess.PIPE, what, _ANY_RETRY
         )
         if code:
+            await self._raise_sftp_error(what, errors)
             raise self._error(what, code, errors)
         return output
 
@@ -218,7 +220,7 @@ class Restic:
         return f"cannot {action} backup target {self.name} on {self.node.name}"
 
     def _error(self, what: str, code: int, errors: str) -> VmError:
-        return error_from_output(what, code, errors, self.name, self.node.name)
+        return error_from_output(what, code, errors, self.name, self._location, self.node.name)
 
     async def _run_once(
         self,
@@ -311,7 +313,7 @@ async def _read_and_written_bytes(pid: int) -> tuple[int, int]:
 
 
 def _files_of(name: str, location: Location, node: str) -> TargetFiles:
-    if location.url.startswith("s3:"):
+    if location.is_s3:
         return S3Files(name, location, node)
     return (SftpFiles if location.sftp_server() else DirectoryFiles)(name, location, node)
 

@@ -76,7 +76,9 @@ class TargetFiles(ABC):
             with stalls.move_on_after(TIMEOUT_SECONDS):
                 return await call()
         except OSError as exc:
-            raise error_from_output(what, 1, str(exc), self.name, self._node) from exc
+            raise error_from_output(
+                what, 1, str(exc), self.name, self._location, self._node
+            ) from exc
         raise VmUnresponsiveError(
             what,
             why=f"no response in {TIMEOUT_SECONDS:g} s",
@@ -208,12 +210,14 @@ def ssh_options(location: Location, stack: contextlib.ExitStack) -> list[str]:
         f"UserKnownHostsFile={key_file(location.ssh_known_hosts, stack)}",
         *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes"),
         *("UpdateHostKeys=no", "ConnectTimeout=15", "ServerAliveInterval=30"),
+        "LogLevel=ERROR",  # hides the server's banner, whose words could pass for an error's
     )
     return [f"-o{one}" for one in settings]
 
 
 def key_file(text: str, stack: contextlib.ExitStack) -> str:
-    file = MemoryFile(f"{text.strip()}\n")
+    # ssh cannot read a private key with CRLF.
+    file = MemoryFile(text.strip().replace("\r\n", "\n") + "\n")
     stack.callback(file.close)
     return file.path
 

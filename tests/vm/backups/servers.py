@@ -1,7 +1,8 @@
-"""An S3 server and an SFTP server, in a namespace that has only loopback."""
+"""An S3 server and two SFTP servers, in a namespace that has only loopback."""
 
 from __future__ import annotations
 
+import fcntl
 import json
 import shutil
 import socket
@@ -13,7 +14,22 @@ from bench.network.cluster import wait_until
 from tests.prerequisites import unavailable
 from tests.vm.backups.repositories import quick_repository
 
-SEAWEEDFS = ROOT / ".lab/seaweedfs"
+LAB = ROOT / ".lab"
+READER_KEY_ID = "reader"  # has the same secret key, and may not write
+
+
+def _from_conda_forge(package: str, program: str) -> str:
+    """Return the path of *program*, whose package is installed at its first use."""
+    path = LAB / package / "bin" / program
+    LAB.mkdir(exist_ok=True)
+    with (LAB / f"{package}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # against the other workers
+        if not path.exists():
+            if not shutil.which("micromamba"):
+                unavailable(f"neither {package} nor micromamba, which would install it, is here")
+            options = ["-qy", "-p", str(LAB / package), "-c", "conda-forge", package]
+            subprocess.run(["micromamba", "create", *options], check=True)
+    return str(path)
 
 
 def _wait_for_port(namespace, port: int) -> None:
@@ -29,15 +45,12 @@ def s3_command(folder: Path, access_key_id: str, secret_key: str) -> list[str]:
 
     Paths in further options must be relative.
     """
-    weed = shutil.which("weed") or str(SEAWEEDFS / "bin/weed")
-    if not Path(weed).exists():
-        if not shutil.which("micromamba"):
-            unavailable("neither SeaweedFS (weed) nor micromamba, which would install it, is here")
-        options = ["-qy", "-p", str(SEAWEEDFS), "-c", "conda-forge", "seaweedfs"]
-        subprocess.run(["micromamba", "create", *options], check=True)
+    weed = shutil.which("weed") or _from_conda_forge("seaweedfs", "weed")
     key = {"accessKey": access_key_id, "secretKey": secret_key}
     identity = {"name": "node", "credentials": [key], "actions": ["Admin", "Read", "Write", "List"]}
-    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    keys = [{"accessKey": READER_KEY_ID, "secretKey": secret_key}]
+    reader = {"name": "reader", "credentials": keys, "actions": ["Read", "List"]}
+    (folder / "s3.json").write_text(json.dumps({"identities": [identity, reader]}))
     options = ["-ip=127.0.0.1", "-dir=.", "-s3", "-s3.config=s3.json", "-master.peers=none"]
     options += ["-master.volumeSizeLimitMB=64", "-volume.max=30", "-volume.minFreeSpace=0"]
     # Its parts talk through sockets with fixed names in /tmp, so two servers would get mixed up.
@@ -58,12 +71,49 @@ def start_s3(namespace, folder: Path) -> dict[str, str]:
     }
 
 
+def ssh_key(path: Path, passphrase: str = "") -> str:
+    """Create a key and its .pub file, and return the private key."""
+    subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", passphrase, "-f", path], check=True)
+    return path.read_text()
+
+
+def start_openssh(namespace, folder: Path) -> dict[str, str]:
+    """Return the fields of a location on OpenSSH, whose banner has words of restic's errors.
+
+    It is conda-forge's, because Debian's package starts a server for the whole machine.
+    """
+    ssh_key(folder / "host")
+    settings = {
+        "ListenAddress": "127.0.0.1:2222",
+        "HostKey": folder / "host",
+        "AuthorizedKeysFile": folder / "client.pub",
+        "Banner": folder / "banner",
+        "Subsystem": "sftp internal-sftp",
+        "StrictModes": "no",
+        "PidFile": "none",
+        "PerSourcePenalties": "no",
+    }
+    (folder / "banner").write_text("Report damaged files, and any quota exceeded, to the desk.\n")
+    (folder / "sshd_config").write_text("".join(f"{k} {v}\n" for k, v in settings.items()))
+    fields = {
+        "url": f"sftp://nobody@127.0.0.1:2222/{folder}/vault",
+        "ssh_key": ssh_key(folder / "client"),
+        "ssh_known_hosts": f"[127.0.0.1]:2222 {(folder / 'host.pub').read_text()}",
+    }
+    # As an ordinary user, it needs no account of its own, and a directory's mode binds it.
+    as_nobody = ["unshare", "--map-user=nobody", "--map-group=nogroup"]
+    sshd = [_from_conda_forge("openssh", "sshd"), "-De", "-f", str(folder / "sshd_config")]
+    namespace.spawn([*as_nobody, *sshd], cwd=folder)
+    _wait_for_port(namespace, 2222)
+    return fields
+
+
 def start_sftp(namespace, folder: Path) -> dict[str, str]:
     """Return the fields of a location on rclone's server."""
     if not shutil.which("rclone"):
         unavailable("rclone is not installed")
-    for name in ("host", "client"):
-        subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-f", folder / name], check=True)
+    ssh_key(folder / "host")
+    ssh_key(folder / "client")
     # This server sends no exit status, on which `restic init` of 0.14 insists.
     quick_repository(folder / "vault")
     options = ["--addr=127.0.0.1:2222", "--key=host", "--authorized-keys=client.pub", "--config="]

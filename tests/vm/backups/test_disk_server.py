@@ -105,7 +105,10 @@ async def test_damage_is_an_error_and_never_data(directory, server, disk, tmp_pa
 @needs_lab
 @pytest.mark.parametrize(
     ("start", "secret", "cause"),
-    [(start_s3, "s3_secret_key", "403"), (start_sftp, "ssh_known_hosts", "[Hh]ost key")],
+    [
+        (start_s3, "s3_secret_key", "refuses the secret key"),
+        (start_sftp, "ssh_known_hosts", "SSH host key"),
+    ],
 )
 async def test_a_backup_is_served_from_a_server(
     server, disk, tmp_path, monkeypatch, start, secret, cause

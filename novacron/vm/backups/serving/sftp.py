@@ -36,7 +36,7 @@ class SftpStorage:
             f"IdentityFile={_file_in_memory(location['ssh_key'])}",
             f"UserKnownHostsFile={_file_in_memory(location['ssh_known_hosts'])}",
             *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes"),
-            *("UpdateHostKeys=no", "ConnectTimeout=15"),
+            *("UpdateHostKeys=no", "ConnectTimeout=15", "LogLevel=ERROR"),
         )
         options = (f"-o{one}" for one in settings)
         self._command = ["ssh", "-F", "none", *options, *destination, "-s", "sftp"]
@@ -158,7 +158,7 @@ def _file_in_memory(text: str) -> str:
     """Return the path of a file that ends with this process, however that ends."""
     descriptor = memfd_create("ssh")
     os.fchmod(descriptor, 0o600)
-    os.write(descriptor, f"{text.strip()}\n".encode())
+    os.write(descriptor, text.strip().replace("\r\n", "\n").encode() + b"\n")
     return f"/proc/{os.getpid()}/fd/{descriptor}"
 
 

@@ -23,7 +23,7 @@ const section = (title, ...fields) => h("details", {}, h("summary", {}, title), 
 function addTarget() {
   const fields = [
     nameField(),
-    field("Location", "location", { required: true, hint: "/mnt/backup, s3:https://HOST/BUCKET or sftp:USER@HOST:/PATH" }),
+    field("Location", "location", { required: true, hint: "/mnt/backup, s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH or sftp://USER@HOST:PORT//PATH" }),
     field("Password", "password", { ...SECRET, required: true, hint: "Keep a copy outside the cluster: without it nothing can be restored" }),
     section(
       "S3",
