@@ -31,6 +31,11 @@ def hosts(site: Site) -> list[Host]:
 
     def install(host: Host) -> None:
         host.show_boot_id_to_node()
+        if host is old:  # Its package takes any free ids, and the shared pool needs the same.
+            host.run("sudo groupadd --system --gid 940 novacron")
+            user = "sudo useradd --system --shell /usr/sbin/nologin"
+            host.run(f"{user} --uid 940 --gid novacron --home-dir /var/lib/novacron novacron")
+            host.run(f"{user} --uid 941 --user-group --home-dir / novacron-vm")
         host.install(previous if host is old else None)
         host.prepare_for_failover()
         if host is not old:  # The join restarts its node.

@@ -156,6 +156,8 @@ def test_the_imported_vm_gets_secure_boot_once_the_host_has_the_firmware(host: H
 
 def test_the_package_is_complete(host: Host) -> None:
     assert host.run("sudo dpkg --verify novacron") == ""
+    ids = host.run("id -u novacron; id -g novacron; id -u novacron-vm")
+    assert ids.split() == ["940", "940", "941"]
     assert "vm create" in host.run("man novacron")
     complete = ". /usr/share/bash-completion/completions/novacron; complete -p novacron"
     assert "novacron" in host.run(complete)
