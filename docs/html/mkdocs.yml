@@ -100,6 +100,7 @@ nav:
       - guide/identity-provider.md
       - guide/audit.md
   - Build a cluster:
+      - guide/production.md
       - guide/cluster.md
       - guide/pools.md
       - guide/shared-storage.md
