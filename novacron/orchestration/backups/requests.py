@@ -30,7 +30,7 @@ class OfBackupTarget(Request):
 class AddBackupTarget(Request):
     name: Name = Field(description="The backup target's name.")
     location: Line = Field(
-        description="An absolute path, `s3:https://HOST/BUCKET` or `sftp:USER@HOST:/PATH`."
+        description="An absolute path, `s3:https://HOST/BUCKET`, `sftp:USER@HOST:/PATH` or `sftp://USER@HOST:PORT//PATH`."
     )
     password: Line = Field(min_length=1, description="The password that encrypts the repository.")
     s3_access_key_id: Line = Field("", description="The id of the S3 access key.")

@@ -68,6 +68,12 @@ def _host_key_error(failure: Failure, server: SftpServer) -> VmError | None:
 
 
 def _ssh_login_error(failure: Failure, server: SftpServer) -> VmError | None:
+    if failure.says("Unable to negotiate"):
+        return VmUnavailableError(
+            failure.what,
+            why=f"{server.host} offers no SSH algorithm that {failure.node} accepts: {failure.why}",
+            remedy="update the server, or enable a current host key, cipher and key exchange there",
+        )
     if failure.says("subsystem request failed|Received message too long|does not speak SFTP"):
         return VmUnavailableError(
             failure.what,

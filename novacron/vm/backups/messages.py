@@ -23,9 +23,9 @@ UNWRITABLE: Final = "permission denied|read-only file"
 LOCKED: Final = "already locked"
 _MISSING: Final = (
     "config.*(no such file|does not exist)|repository does not exist"
-    "|NoSuchBucket|stat remote: No such file"
+    "|NoSuchBucket|(stat remote|realpath .*): No such file|Can't ls: .*/config. not found"
 )
-_SKIPPED_IN_POOL: Final = "ignoring error for"  # a restore, about the file that it writes
+_SKIPPED: Final = "ignoring error for"  # a restore, mostly about the file that it writes
 _DAMAGED: Final = (
     "verification failed|contains errors|not found in (repository|index)|invalid data|damaged"
     "|Unknown blob|wrong data returned|decompressing blob"
@@ -56,10 +56,14 @@ def error_from_output(
             why=f"no space is left: {why}",
             remedy=f"free space with `novacron backup delete` or `novacron backup target prune {target}`, or enlarge the storage",
         )
-    if error := access_error(failure) or _repository_error(failure):
+    # A request that restic has repeated with success must not hide the damage that it then found.
+    final = failure._replace(text=re.sub(".*retrying after.*", "", text))
+    if error := access_error(final) or _repository_error(failure) or access_error(failure):
         return error
     if failure.says(f"{UNWRITABLE}|Access ?Denied"):
-        return _permission_error(failure, in_pool=_SKIPPED_IN_POOL in errors)
+        return _permission_error(
+            failure, in_pool=_SKIPPED in errors and not failure.says(_REFUSED_READ)
+        )
     if code < 0:
         return VmUnavailableError(
             what,

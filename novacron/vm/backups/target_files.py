@@ -9,9 +9,10 @@ import contextlib
 import functools
 import os
 import re
+import subprocess
 import tempfile
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -26,6 +27,8 @@ from novacron.vm.errors import VmUnresponsiveError
 
 TIMEOUT_SECONDS = 20.0
 MAX_THREADS_PER_TARGET: Final = 4
+QUIET: Final = "ERROR"
+"""ssh's log level that hides a server's banner, whose words could pass for those of an error."""
 
 T = TypeVar("T")
 
@@ -177,40 +180,43 @@ class SftpFiles(TargetFiles):
 
     async def _run(self, *commands: str) -> str:
         """Return the output of sftp's *commands*. One that begins with a dash may fail."""
+        done = await self._run_sftp(commands, QUIET)
+        if done.returncode and re.fullmatch(rb"(Connection closed\.?\s*)*", done.stderr):
+            # ssh tells some causes, such as no common cipher, only where it shows banners too.
+            done = await self._run_sftp(commands, "INFO")
+        if done.returncode:
+            raise OSError(done.stderr.decode(errors="replace").strip() or "sftp has failed")
+        return done.stdout.decode(errors="replace")
+
+    async def _run_sftp(
+        self, commands: Sequence[str], log_level: str
+    ) -> subprocess.CompletedProcess[bytes]:
         server = self._location.sftp_server()
         assert server is not None
         script = [f"cd {_quoted(server.path)}", *commands]
+        destination = "-P", server.port, f"{server.user}@{server.host}"
         with contextlib.ExitStack() as stack:
-            options = await trio.to_thread.run_sync(ssh_options, self._location, stack)
-            done = await trio.run_process(
-                [
-                    "sftp",
-                    "-b-",
-                    "-Fnone",
-                    *options,
-                    "-P",
-                    server.port,
-                    f"{server.user}@{server.host}",
-                ],
+            options = await trio.to_thread.run_sync(ssh_options, self._location, stack, log_level)
+            return await trio.run_process(
+                ["sftp", "-b-", "-Fnone", *options, *destination],
                 stdin="".join(f"@{line}\n" for line in script).encode(),
                 capture_stdout=True,
                 capture_stderr=True,
                 check=False,
                 env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C.UTF-8"},
             )
-        if done.returncode:
-            raise OSError(done.stderr.decode(errors="replace").strip() or "sftp has failed")
-        return done.stdout.decode(errors="replace")
 
 
-def ssh_options(location: Location, stack: contextlib.ExitStack) -> list[str]:
+def ssh_options(
+    location: Location, stack: contextlib.ExitStack, log_level: str = QUIET
+) -> list[str]:
     """Return the options of ssh and sftp, whose files last as long as *stack*. Blocks."""
     settings = (
         f"IdentityFile={key_file(location.ssh_key, stack)}",
         f"UserKnownHostsFile={key_file(location.ssh_known_hosts, stack)}",
         *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes"),
         *("UpdateHostKeys=no", "ConnectTimeout=15", "ServerAliveInterval=30"),
-        "LogLevel=ERROR",  # hides the server's banner, whose words could pass for an error's
+        f"LogLevel={log_level}",
     )
     return [f"-o{one}" for one in settings]
 

@@ -77,7 +77,7 @@ def ssh_key(path: Path, passphrase: str = "") -> str:
     return path.read_text()
 
 
-def start_openssh(namespace, folder: Path) -> dict[str, str]:
+def start_openssh(namespace, folder: Path, **more: str) -> dict[str, str]:
     """Return the fields of a location on OpenSSH, whose banner has words of restic's errors.
 
     It is conda-forge's, because Debian's package starts a server for the whole machine.
@@ -92,6 +92,7 @@ def start_openssh(namespace, folder: Path) -> dict[str, str]:
         "StrictModes": "no",
         "PidFile": "none",
         "PerSourcePenalties": "no",
+        **more,
     }
     (folder / "banner").write_text("Report damaged files, and any quota exceeded, to the desk.\n")
     (folder / "sshd_config").write_text("".join(f"{k} {v}\n" for k, v in settings.items()))

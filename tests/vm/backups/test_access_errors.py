@@ -68,11 +68,26 @@ async def test_openssh_names_each_fault_of_the_connection_and_the_login(namespac
 
 @needs_lab
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "cause", "remedy"),
+    [
+        ({"Ciphers": "aes128-cbc"}, "no matching cipher", "update the server"),
+        ({"Subsystem": "other internal-sftp"}, "starts no SFTP session", "sshd_config"),
+    ],
+)
+async def test_an_unfit_ssh_server_is_named(namespace, tmp_path, settings, cause, remedy):
+    await assert_named(tmp_path, start_openssh(namespace, tmp_path, **settings), cause, remedy)
+
+
+@needs_lab
+@pytest.mark.slow
 async def test_openssh_holds_backups_and_tells_permissions_from_damage(namespace, tmp_path):
     fields = start_openssh(namespace, tmp_path)
     fields["ssh_key"] = fields["ssh_key"].replace("\n", "\r\n")
     vault, data, folder = opened(tmp_path, **fields), os.urandom(MIB), tmp_path / "vault"
+    assert isinstance(await error_of(vault.free_bytes()), VmNotFoundError)
     folder.mkdir(0o555)
+    assert isinstance(await error_of(vault.free_bytes()), VmNotFoundError)
     missing = await error_of(vault.open(create=False))
     assert isinstance(missing, VmNotFoundError)
     assert f"{folder} exists on 127.0.0.1" in missing.remedy
@@ -155,13 +170,13 @@ async def test_s3_names_each_fault_of_the_connection_and_the_login(namespace, tm
             "certificate is not trusted",
         ),
         (
-            "sftp:backup@nas:/vault",
-            "subsystem request failed on channel 0\r\nConnection closed",
-            "starts no SFTP session",
+            "s3:https://s3.example/vault",
+            "Load(<data/0123abcd>) returned error, retrying after 1s: i/o timeout\nno progress for 600 s",
+            "the connection to the server failed",
         ),
         (
             "/mnt/vault",
-            "Load(<data/0123abcd>) returned error: stale NFS file handle\nFatal: repository contains errors",
+            "pack 0123abcd failed to download: stale NFS file handle\nFatal: repository contains errors",
             "a mount has lost its file server",
         ),
     ],
@@ -171,6 +186,16 @@ def test_a_fault_on_the_way_is_not_blamed_on_the_repository(url, output, cause):
     error = error_from_output("cannot read", 1, output, "vault", location, "node-a")
     assert type(error) is VmUnavailableError
     assert cause in error.why
+
+
+def test_a_request_that_was_repeated_hides_no_damage():
+    location = Location(url="s3:https://s3.example/vault", password="secret")
+    output = (
+        "Load(<data/0123abcd>) returned error, retrying after 1s: connection reset by peer\n"
+        "Pack ID does not match, want 4567cdef, got 89abcdef\nFatal: repository contains errors\n"
+    )
+    error = error_from_output("cannot verify", 1, output, "vault", location, "node-a")
+    assert isinstance(error, BackupDamagedError)
 
 
 def test_a_pool_that_refuses_a_restore_is_not_blamed_on_the_sftp_server():

@@ -107,7 +107,7 @@ async def test_damage_is_an_error_and_never_data(directory, server, disk, tmp_pa
     ("start", "secret", "cause"),
     [
         (start_s3, "s3_secret_key", "refuses the secret key"),
-        (start_sftp, "ssh_known_hosts", "SSH host key"),
+        (start_sftp, "ssh_known_hosts", "no SSH host key"),
     ],
 )
 async def test_a_backup_is_served_from_a_server(

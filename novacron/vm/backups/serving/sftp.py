@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import select
 import struct
 import subprocess
@@ -36,7 +37,7 @@ class SftpStorage:
             f"IdentityFile={_file_in_memory(location['ssh_key'])}",
             f"UserKnownHostsFile={_file_in_memory(location['ssh_known_hosts'])}",
             *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes"),
-            *("UpdateHostKeys=no", "ConnectTimeout=15", "LogLevel=ERROR"),
+            *("UpdateHostKeys=no", "ConnectTimeout=15"),
         )
         options = (f"-o{one}" for one in settings)
         self._command = ["ssh", "-F", "none", *options, *destination, "-s", "sftp"]
@@ -148,10 +149,16 @@ class _Session:
             if not select.select([self._ssh.stdout], [], [], NETWORK_TIMEOUT_SECONDS)[0]:
                 raise TimeoutError(f"the sftp server was silent for {NETWORK_TIMEOUT_SECONDS:g} s")
             if not (piece := self._ssh.stdout.read(count - len(data))):
-                said = os.pread(self._errors.fileno(), 4096, 0).decode(errors="replace").strip()
-                raise ConnectionError(said.rpartition("\n")[2] or "ssh has exited")
+                said = os.pread(self._errors.fileno(), 65536, 0).decode(errors="replace")
+                raise ConnectionError(_cause(said))
             data += piece
         return data
+
+
+def _cause(said: str) -> str:
+    """Return ssh's last line, after what it said of the host key. The rest may be a banner."""
+    host_key = re.findall(r"(?m)^(?:No \S+ host key is known|SHA256:[\w+/]+)", said)
+    return "; ".join([*host_key, said.strip().rpartition("\n")[2] or "ssh has exited"])
 
 
 def _file_in_memory(text: str) -> str:
