@@ -37,8 +37,8 @@ _MAX_NAME_BYTES = 1023
 _MAX_L1_BYTES = 32 * MIB
 _SAMPLED_TABLE_BYTES = 2 * MIB
 _SAMPLED_PIECES, _PIECE_BYTES = 64, 16 * 1024
-_LOCK = struct.Struct("hhqqi4x")
-_QEMU_LOCK_BYTES = (100, 200)  # start and length of the range that QEMU locks in its open files
+LOCK_REQUEST = struct.Struct("hhqqi4x")
+QEMU_LOCK_BYTES = (100, 200)  # start and length of the range that QEMU locks in its open files
 
 
 class Qcow2Header(Record):
@@ -157,13 +157,13 @@ def is_in_use(path: Path) -> bool:
 
 
 def _is_locked_by_qemu(file: BinaryIO, command: int) -> bool:
-    request = _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, *_QEMU_LOCK_BYTES, 0)
+    request = LOCK_REQUEST.pack(fcntl.F_WRLCK, os.SEEK_SET, *QEMU_LOCK_BYTES, 0)
     try:
         found = fcntl.fcntl(file, command, request)
     except OSError as exc:
         # Any other error: the file system has no locks, and QEMU holds none either.
         return exc.errno in (errno.EAGAIN, errno.EACCES)
-    return command == fcntl.F_OFD_GETLK and _LOCK.unpack(found)[0] != fcntl.F_UNLCK
+    return command == fcntl.F_OFD_GETLK and LOCK_REQUEST.unpack(found)[0] != fcntl.F_UNLCK
 
 
 def growth_bytes(source: Path, target: Path, *, overwrite: bool) -> int:
