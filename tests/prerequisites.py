@@ -74,6 +74,25 @@ def tmpfs(folder: Path, size: int | str) -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
+@contextmanager
+def overlay(directory: Path, folder: Path) -> Iterator[Path]:
+    """Yield a mount below *folder* with the files of *directory*, but with file locks of its own."""
+    require_root("mounts a file system")
+    lower, work, point = places = [folder / name for name in ("lower", "work", "mount")]
+    for place in places:
+        place.mkdir(parents=True)
+    # With an index, the kernel refuses a second mount of the same upper directory.
+    options = f"lowerdir={lower},upperdir={directory},workdir={work},index=off"
+    mount = ["mount", "-t", "overlay", "-o", options, "overlay", str(point)]
+    done = subprocess.run(mount, capture_output=True, text=True)
+    if done.returncode:
+        unavailable(f"cannot mount a file system: {done.stderr.strip()}")
+    try:
+        yield point
+    finally:
+        subprocess.run(["umount", "--lazy", str(point)], check=True)
+
+
 @cache
 def missing_programs() -> dict[str, str]:
     """Those of tests/install-packages that are not installed, each with its Debian package."""

@@ -311,10 +311,22 @@ class Pool(TypedDict):
     """directory, or rbd for a pool in Ceph."""
 
 
+class PoolLockResult(TypedDict):
+    """Whether a node's host shares its file locks in a pool with the other hosts."""
+
+    node: str
+    result: Literal["passed", "local", "unsupported", "untested"]
+    """local: a lock did not stop another host; unsupported: the file system has no locks."""
+    why: Annotated[str, "Why the node is untested; otherwise empty."]
+
+
 class AddedPool(Pool):
     """A shared directory that was added; `nodes` are those that use it."""
 
     notes: Annotated[list[str], "A sentence about each node that does not use it yet."]
+    locks: NotRequired[Annotated[list[PoolLockResult], "The test of file locks, for each node."]]
+    warnings: NotRequired[list[str]]
+    """Where file locks do not work or were not tested, and what to do."""
 
 
 class PoolList(TypedDict):

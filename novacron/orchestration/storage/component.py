@@ -15,7 +15,13 @@ if TYPE_CHECKING:
 class Storage(Feature["StorageServices"]):
     name: ClassVar[str] = "storage"
     loads: ClassVar[Loads] = Loads.AFTER_READY
-    peer_calls: ClassVar[tuple[str, ...]] = ("pool.identity", "pool.probe", "pool.check_shared")
+    peer_calls: ClassVar[tuple[str, ...]] = (
+        "pool.identity",
+        "pool.probe",
+        "pool.check_shared",
+        "pool.hold_lock",
+        "pool.try_lock",
+    )
 
     def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
         super().__init__(orchestration, vms)

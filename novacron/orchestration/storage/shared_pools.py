@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -35,6 +35,7 @@ from novacron.vm.storage.pool import Pool, PoolUnavailableError, pool_unavailabl
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.orchestration.storage.pool_locks import PoolLocks
 
 log = logging.getLogger("novacron.vm")
 
@@ -69,10 +70,13 @@ POOL_CHECK_SHARED: Final = PeerCall("pool.check_shared", CheckRequest, CheckResp
 
 
 class SharedPools:
-    def __init__(self, host: Host, context: NodeContext, service: PoolService) -> None:
+    def __init__(
+        self, host: Host, context: NodeContext, service: PoolService, locks: Callable[[], PoolLocks]
+    ) -> None:
         self._records = host.records
         self._pools = host.pools
         self._service = service
+        self._locks = locks
         self._own = context.own
         self._peers = context.peers
         self._cluster = cluster = context.cluster
@@ -127,7 +131,7 @@ class SharedPools:
             raise VmConflictError(
                 what, why=f"{path} is already the pool {taken[found]}", remedy="use that pool"
             )
-        checked, unchecked = await self._check_on_other_nodes(what, pool, path)
+        checked, unreachable = await self._check_on_other_nodes(what, pool, path)
         id, stamp = await self._pools.in_thread(pool, shared_directory.initialize)
 
         def replace(old: SharedPool | None) -> SharedPool:
@@ -143,18 +147,32 @@ class SharedPools:
                 while not await self._uses_pool(node, name, id):  # noqa: ASYNC110
                     await trio.sleep(0.1)
                 del waiting[node.id]
-        unchecked += [
+        notes = [
+            f"{node.name} runs an older release; it checks and adds the pool once upgraded"
+            if isinstance(error, UnknownRequestError)
+            else f"{node.name} does not respond; it checks and adds the pool when it returns"
+            for node, error in unreachable.items()
+        ]
+        notes += [
             f"{node.name} passed the check, but does not use the pool yet"
             for node in waiting.values()
         ]
         nodes = sorted(node.name for node in (self._own, *checked) if node.id not in waiting)
         view = await self._service.describe_pool(self._pools.configured()[name])
-        return {**view, "nodes": nodes, "notes": sorted(unchecked)}
+        # Last: it refuses nothing, and a node clears a crash's probe file only from a saved pool.
+        locks = await self._locks().probe(name, unreachable)
+        return {
+            **view,
+            "nodes": nodes,
+            "notes": sorted(notes),
+            "locks": locks.results,
+            "warnings": locks.warnings(name, path),
+        }
 
     async def _check_on_other_nodes(
         self, what: str, pool: Pool, path: str
-    ) -> tuple[list[Node], list[str]]:
-        """Return the nodes that share the directory, and a note on each that cannot be asked."""
+    ) -> tuple[list[Node], dict[Node, NovaCronError]]:
+        """Return the nodes that share the directory, and the error of each that cannot be asked."""
         async with self._probing(pool, path) as request:
             checked, failures = await ask_each(
                 self._peers.all_nodes(), lambda node: self._ask(node, request)
@@ -167,13 +185,7 @@ class SharedPools:
                 why="; ".join(sorted(problems)),
                 remedy=f"mount the same storage at {path} on every host, with the same user ids",
             )
-        unchecked = [
-            f"{node.name} runs an older release; it checks and adds the pool once upgraded"
-            if isinstance(error, UnknownRequestError)
-            else f"{node.name} does not respond; it checks and adds the pool when it returns"
-            for node, error in failures.items()
-        ]
-        return list(checked), unchecked
+        return list(checked), failures
 
     @contextlib.asynccontextmanager
     async def _probing(self, pool: Pool, path: str) -> AsyncIterator[CheckRequest]:

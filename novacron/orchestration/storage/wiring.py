@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from novacron.orchestration.controller import BackgroundWork
@@ -28,7 +28,9 @@ from novacron.orchestration.storage.trash_recovery import FolderRecovery
 from novacron.orchestration.vms.wiring import VmServices
 
 if TYPE_CHECKING:
+    from novacron.component import JsonObject
     from novacron.orchestration.storage.lost_pools import LostPools
+    from novacron.orchestration.storage.pool_locks import PoolLocks
 
 
 class StorageServices(FeatureServices):
@@ -38,7 +40,9 @@ class StorageServices(FeatureServices):
         self.sharing = PoolSharing(host.pools, context.peers)
         self.proofs = PoolSharingProofs(host.records, host.pools, self.sharing, context.peers)
         self.pools = PoolService(host, context, overlays, store, self.sharing, self.proofs)
-        self.shared_pools = SharedPools(host, context, self.pools)
+        self.shared_pools = SharedPools(host, context, self.pools, lambda: self.pool_locks)
+        for method in ("pool.hold_lock", "pool.try_lock"):
+            context.peers.register_handler(method, partial(self._serve_lock_probe, method))
         self.restores = VmRestores(host, overlays, store, reservations)
         self.snapshots = Snapshots(host, overlays, self.restores)
         self.disks = Disks(host, overlays, self.restores, store)
@@ -63,6 +67,15 @@ class StorageServices(FeatureServices):
         from novacron.orchestration.storage.lost_pools import LostPools  # Here, to keep boot fast.
 
         return LostPools(self._host, self.vms.trash_store, self._context)
+
+    @cached_property
+    def pool_locks(self) -> PoolLocks:
+        from novacron.orchestration.storage.pool_locks import PoolLocks  # Here, to keep boot fast.
+
+        return PoolLocks(self._host.pools, self._context.peers, self._context.own)
+
+    async def _serve_lock_probe(self, method: str, node: str, body: JsonObject) -> JsonObject:
+        return await self.pool_locks.handlers[method](node, body)
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (

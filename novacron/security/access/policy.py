@@ -310,6 +310,9 @@ RULES: dict[str, Rule] = {
     "pool.identity": Rule(None, node=True),
     "pool.check_shared": Rule(None, node=True),
     "pool.probe": Rule(None, node=True),
+    # Whether a file lock on one host stops the others.
+    "pool.hold_lock": Rule(None, node=True),
+    "pool.try_lock": Rule(None, node=True),
     # Whether a node can use a backup target, and whether a restic of its own holds a lock there.
     "backup.probe": Rule(None, node=True),
     "backup.lock_holders": Rule(None, node=True),

@@ -6,13 +6,15 @@ from functools import partial
 
 import pytest
 
+from novacron.api.operations.response_models import AddedPool
 from novacron.orchestration.storage.requests import AddSharedPool
 from novacron.orchestration.storage.shared_pools import SHARED_POOLS
 from novacron.vm.errors import VmConflictError
-from novacron.vm.storage import shared_directory
-from novacron.vm.storage.pool import Pool, PoolUnavailableError
+from novacron.vm.storage import pool_identity, shared_directory
+from novacron.vm.storage.pool import Pool, PoolUnavailableError, ensure_writable_pool_directories
 from tests.orchestration.qemu_host import create, until
 from tests.orchestration.sharing import cluster_of
+from tests.prerequisites import overlay
 
 
 @pytest.fixture
@@ -39,6 +41,7 @@ async def test_a_pool_reaches_nodes_that_were_down_and_leaves_all_once_it_is_emp
         await c.stop()
         added = await add(a, f"{nfs}/")
         assert (added["nodes"], [note[0] for note in added["notes"]]) == (["a", "b"], ["c"])
+        assert [one["result"] for one in added["locks"]] == ["passed", "passed", "untested"]
         assert (await add(b, nfs))["id"] == added["id"]
         await c.boot()
         await until(lambda: has(c))
@@ -134,3 +137,22 @@ async def test_a_pool_of_the_configuration_can_be_handed_over_to_the_cluster(clu
         await b.boot()
         await b.parts.pools.require_present(["team"])
         assert b.parts.pools.get("team").shared
+
+
+async def test_a_pool_whose_locks_are_only_local_on_one_host_is_added_with_a_warning(
+    cluster, nfs, tmp_path
+):
+    # An overlay would remember that these were missing.
+    pool_identity.create_identity(nfs)
+    ensure_writable_pool_directories(Pool("nfs", nfs))
+    with overlay(nfs, tmp_path / "overlay") as mount:
+        wrong = {"pools": {"nfs": str(mount)}, "shared_pools": ("nfs",)}
+        async with cluster("abc", a=wrong) as (a, b, _):
+            added = await add(a, nfs)
+            assert added["nodes"] == ["a", "b", "c"]
+            assert [one["result"] for one in added["locks"]] == ["local", "passed", "passed"]
+            [warning] = added["warnings"]
+            assert "only local on a:" in warning
+            AddedPool.model_validate(added)
+            assert (await b.parts.pool_service.check("nfs"))["clean"]
+    assert not list((nfs / "incoming").iterdir())
