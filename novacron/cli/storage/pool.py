@@ -10,7 +10,7 @@ from novacron.cli.client import client_for
 from novacron.cli.command import Command, Group
 from novacron.cli.options import argument, flag, one_of, option
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.result import print_result
+from novacron.cli.output.result import print_result, print_warning
 from novacron.cli.output.tables import cell, table
 from novacron.cli.storage import give_up
 from novacron.cli.stored import ArgumentError
@@ -50,7 +50,9 @@ def add_pool(args: argparse.Namespace) -> int:
         text += (
             f"; that name was given up, so run `novacron pool accept {pool['name']}` on each node"
         )
-    return print_result(args, pool, "\n".join(map(cell, (text, *pool.get("notes", ())))))
+    status = print_result(args, pool, "\n".join(map(cell, (text, *pool.get("notes", ())))))
+    print_warning(args, (f"novacron: warning: {cell(one)}" for one in pool.get("warnings", ())))
+    return status
 
 
 def _format_removed(args: argparse.Namespace, response: responses.Deleted) -> str:
@@ -126,7 +128,7 @@ COMMANDS = [
         *give_up.COMMANDS,
         Command(
             "add - Add a shared directory or a pool in Ceph",
-            "Add a pool to all nodes, also to those that are down or join later. Each node checks that a shared\ndirectory is the same storage. Adding a Ceph pool again updates its monitors and key.",
+            "Add a pool to all nodes, also to those that are down or join later. Each node checks that a shared\ndirectory is the same storage, and a warning names the hosts that do not share their file locks.\nAdding a Ceph pool again updates its monitors and key.",
             {
                 "novacron pool add team --shared /mnt/team": "a directory that every host mounts",
                 "novacron pool add fast --rbd vms --ceph-config ceph.conf --keyring novacron.keyring": "",
