@@ -9,10 +9,12 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from novacron.api.operations import condition
 from novacron.cluster.maintenance import why_stop_costs_quorum
 from novacron.cluster.state.component import StateComponent
 from novacron.environment.host_boot import host_uptime_seconds
 from novacron.environment.host_files import HostFiles
+from tests.api.conftest import PEER_SECONDS
 from tests.integration.commands import run_here
 
 
@@ -70,6 +72,27 @@ async def test_real_nodes_are_maintained_and_keep_their_vms(pair, web_on_b, tmp_
     assert [vm["name"] for vm in (await pair.b.get("vms"))["vms"]] == ["web"]
     assert (await novacron(pair.a, "node", "drain", "b")).status == 0
     assert "web" in (await novacron(pair.a, "node", "undrain", "b")).out
+
+
+async def test_a_real_voter_with_a_full_disk_stops_the_run(pair, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setattr("novacron.cli.cluster.maintain.rollout.CLAIM_SECONDS", 0)
+    monkeypatch.setattr("novacron.cli.cluster.maintain.rollout.CHECK_SECONDS", 0)
+    monkeypatch.setattr(condition, "MEASURE_SECONDS", PEER_SECONDS)
+    full = condition.measure_space(str(tmp_path))._replace(free_bytes=0)
+    monkeypatch.setattr(condition, "measure_space", lambda path: full)
+
+    async def miss_the_deadline(*args):
+        """Leave the peers' conditions out of the list, so that the command must ask for them."""
+
+    monkeypatch.setattr(condition.PeerConditions, "query", miss_the_deadline)
+    words = ("cluster", "maintain", "b", "--run", f"touch {tmp_path}/ran")
+    for node in (pair.a, pair.b):
+        done = await novacron(node, *words)
+        assert (done.status, (tmp_path / "ran").exists()) == (1, False)
+        assert "voter a is critical: the data directory's disk is full" in done.err
+    done = await novacron(pair.a, *words, "--ignore-critical", "a")
+    assert (done.status, (tmp_path / "ran").exists()) == (0, True), done.err
 
 
 async def test_only_one_run_can_claim_a_node_but_the_operator_can_end_the_claim(node):

@@ -24,6 +24,10 @@ class Node:
     is_off: bool = False
     is_voter: bool = True
     degraded: list[dict[str, Any]] = field(default_factory=list)
+    reasons: list[dict[str, str]] = field(default_factory=list)
+    listed_as: str = ""
+    """The code that the list of nodes has in place of the node's own reasons."""
+    condition_error: Exception | None = None
 
 
 @dataclass
@@ -85,6 +89,10 @@ class SimulatedCluster:
         node, path = self._route(path)
         if path.startswith("vms/"):
             return {"possible_loss_seconds": self.now - self._copied_at(self.vms[path[4:]])}
+        if path == "condition":
+            if node.condition_error:
+                raise node.condition_error
+            return {"reasons": node.reasons}
         booted_at = max(at for at in node.boots if at <= self.now)
         boot = {
             "host_boot_id": f"{node.name}{booted_at}",
@@ -146,12 +154,21 @@ class SimulatedCluster:
         return self.nodes[name], path
 
     def _node_view(self, node: Node) -> dict[str, Any]:
-        return {
-            "node_id": next(id for id, one in self.nodes.items() if one is node),
-            "name": node.name,
-            "status": "up" if node.name not in self.nodes or self.is_up(node.name) else "unknown",
-            "cordoned": node.cordon is not None,
-        } | (node.cordon or {"reason": "", "until": None})
+        unknown = {"code": node.listed_as, "severity": "unknown", "text": "unknown", "remedy": ""}
+        condition = {"condition": {"reasons": [unknown] if node.listed_as else node.reasons}}
+        relay = next(iter(self.nodes.values()))
+        return (
+            ({} if relay.is_older else condition)
+            | {
+                "node_id": next(id for id, one in self.nodes.items() if one is node),
+                "name": node.name,
+                "status": "up"
+                if node.name not in self.nodes or self.is_up(node.name)
+                else "unknown",
+                "cordoned": node.cordon is not None,
+            }
+            | (node.cordon or {"reason": "", "until": None})
+        )
 
     def _cluster_view(self) -> dict[str, Any]:
         voters = [

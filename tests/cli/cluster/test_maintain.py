@@ -7,10 +7,12 @@ import subprocess
 
 import pytest
 
+from novacron.cli.client_errors import NodeBusyError, NodeDeniedError
 from novacron.cli.cluster.maintain import checks, host_command, rollout
 from novacron.cli.cluster.maintain import run as run_module
 from novacron.cli.cluster.maintain.errors import HostNameError
 from novacron.cli.cluster.maintain.progress import ProgressFile
+from novacron.orchestration.nodes import condition
 from novacron.system import rights
 from tests.cli.cluster.simulated_cluster import ROUND_SECONDS, Node, SimulatedCluster, Vm
 
@@ -114,6 +116,124 @@ def test_a_replica_whose_rounds_outlast_its_interval_counts_as_current(cluster, 
 def test_a_voter_that_fails_during_the_drain_keeps_the_command_from_running(cluster, maintain):
     cluster.after_change = lambda change: setattr(cluster.nodes["c"], "is_off", change == "drain b")
     assert (maintain(), cluster.commands) == (BLOCKED, [])
+
+
+def reasons_of(found):
+    return condition.verdict(found)["reasons"]
+
+
+def full(name, kind, size_bytes=1000):
+    store = condition.Store(name, kind, False, size_bytes, 0)
+    return reasons_of(condition.space_reasons(store, 10, "free space"))
+
+
+def critical(code):
+    return reasons_of([condition.Reason(code, "critical", "it is broken: really")])
+
+
+FULL_DISK = full("/data", "data")
+HUNG_DISK = reasons_of(condition.component_reasons([{"name": "resources", "why": "hangs"}], ()))
+NO_ETCD = critical("cluster.state")
+
+
+@pytest.mark.parametrize(
+    "reasons", [FULL_DISK, HUNG_DISK, NO_ETCD, full("team", "pool"), critical("of.a_later_release")]
+)
+def test_a_critical_voter_stops_the_maintenance_of_the_others_only(cluster, maintain, reasons):
+    cluster.nodes["c"].reasons = reasons
+    assert (maintain(), cluster.changes) == (BLOCKED, [])
+    for words in ("voter c", reasons[0]["text"], reasons[0]["remedy"], "--ignore-critical c"):
+        assert words in maintain.err
+    assert maintain("--dry-run", "--json") == 1
+    plans = json.loads(maintain.out)["hosts"]
+    assert [plan["node"] for plan in plans if plan["obstacles"]] == ["b", "a"]
+    assert (maintain("c"), cluster.commands) == (0, ["c"])
+
+
+def test_a_voter_that_becomes_critical_during_the_drain_keeps_the_host_up(cluster, maintain):
+    voter = cluster.nodes["c"]
+    cluster.after_change = lambda change: change == "drain b" and voter.reasons.extend(FULL_DISK)
+    assert (maintain(), cluster.commands) == (BLOCKED, [])
+    assert "novacron node undrain b" in maintain.err
+    assert (maintain("--ignore-critical=c"), cluster.commands) == (0, [*"bca"])
+    assert maintain.err.count("warning: voter c is critical") == 1
+    assert is_as_before(cluster)
+
+
+def test_ignoring_a_voter_covers_neither_another_nor_the_quorum(cluster, maintain):
+    cluster.nodes["a"].reasons = cluster.nodes["c"].reasons = FULL_DISK
+    assert maintain("--ignore-critical=c") == BLOCKED
+    both = ("--ignore-critical=c", "--ignore-critical=a")
+    assert maintain(*both, "--dry-run") == 0
+    cluster.nodes["c"].is_off = True
+    assert maintain(*both) == BLOCKED
+    assert (maintain("--ignore-critical=z"), cluster.changes) == ("cli.not_found", [])
+
+
+@pytest.mark.parametrize("code", ["vm.down", "vm.paused", "alert.firing"])
+def test_a_voters_vms_and_alerts_only_warn(cluster, maintain, code):
+    cluster.nodes["c"].reasons = critical(code)
+    assert maintain() == 0
+    assert maintain.err.count("warning: voter c is critical") == 1
+
+
+def test_a_warning_and_a_critical_node_without_a_vote_are_no_obstacles(cluster, maintain):
+    cluster.nodes["d"] = Node("d", is_voter=False, reasons=FULL_DISK)
+    cluster.nodes["c"].reasons = reasons_of([condition.Reason("disk.filling", "warning", "soon")])
+    assert maintain() == 0
+    assert "critical" not in maintain.err
+
+
+def test_a_fault_of_all_hosts_is_cured_host_by_host(cluster, maintain):
+    for number, node in enumerate(cluster.nodes.values(), 1):
+        node.reasons = full("team", "pool", 1000 * number)
+    cluster.after_change = lambda change: (
+        change.startswith("drain") and cluster.nodes[change[-1]].reasons.clear()
+    )
+    assert (maintain(), cluster.commands) == (0, [*"bca"])
+
+
+@pytest.mark.parametrize(
+    ("own", "other"),
+    [
+        *((one, one) for one in (FULL_DISK, HUNG_DISK, NO_ETCD)),
+        (full("fast", "pool"), full("team", "pool")),
+    ],
+)
+def test_the_hosts_own_fault_excuses_no_other_and_none_of_the_vote(cluster, maintain, own, other):
+    cluster.nodes["b"].reasons, cluster.nodes["c"].reasons = own, other
+    assert (maintain(), cluster.changes) == (BLOCKED, [])
+
+
+@pytest.mark.parametrize(("seconds", "result"), [(90, 0), (1e6, BLOCKED)])
+def test_a_voter_gets_time_to_recover_from_its_own_reboot(cluster, maintain, seconds, result):
+    node, sleep = cluster.nodes["b"], cluster.sleep
+
+    def recover(pause):
+        sleep(pause)
+        node.reasons = [] if cluster.is_up("b", seconds) else NO_ETCD
+
+    cluster.sleep = recover
+    assert maintain() == result
+
+
+def test_a_voter_that_is_too_slow_for_the_list_is_asked_directly(cluster, maintain):
+    voter = cluster.nodes["c"]
+    voter.listed_as, voter.reasons = "node.unreachable", FULL_DISK
+    assert maintain("b") == BLOCKED
+    voter.reasons, voter.condition_error = [], NodeBusyError("c did not respond")
+    assert (maintain("b"), maintain("b", "--ignore-critical=c")) == (BLOCKED, 0)
+    voter.condition_error = None
+    assert maintain("b") == 0
+
+
+@pytest.mark.parametrize("cause", ["node.older", "node.unchecked", "older relay"])
+def test_a_condition_that_cannot_be_read_only_warns(cluster, maintain, cause):
+    cluster.nodes["a"].is_older = cause == "older relay"
+    cluster.nodes["c"].listed_as = cause
+    cluster.nodes["c"].condition_error = NodeDeniedError("not allowed")
+    assert maintain("b") == 0
+    assert maintain.err.count("cannot check whether voter c is critical") == 1
 
 
 @pytest.mark.parametrize(("status", "reboot"), [(100, True), (255, True), (0, True), (255, False)])

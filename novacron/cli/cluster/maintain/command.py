@@ -27,7 +27,7 @@ def maintain_cluster(args: argparse.Namespace) -> int:
 COMMANDS = [
     Command(
         "maintain - Update or reboot all hosts, one at a time",
-        "For one host after another: check that the quorum, the capacity and the replicas allow it, drain\nthe node, run a command on this machine, wait until the node is back and its replicas are current,\nand undrain it. The run stops at the first failure; the same command resumes it.",
+        "For one host after another: check that the quorum, the capacity and the replicas allow it, drain\nthe node, run a command on this machine, wait until the node is back and its replicas are current,\nand undrain it. The run stops at the first failure, and while another voter is critical; the same\ncommand resumes it.",
         {
             "novacron cluster maintain --reboot --run 'ssh {host} \"sudo apt upgrade -y && sudo reboot\"'": "",
             "novacron cluster maintain --run './update {host}' --dry-run": "only check",
@@ -50,6 +50,13 @@ COMMANDS = [
             "limit of each wait for a host or for replicas (default: 30m)",
             type=parse_duration,
             default=DEFAULT_TIMEOUT_SECONDS,
+        ),
+        option(
+            "--ignore-critical NODE",
+            "take other hosts down although this voter is critical; repeatable",
+            action="append",
+            default=[],
+            newer=True,
         ),
         flag("--dry-run", "check each host and show the plan; change nothing"),
         one_of(

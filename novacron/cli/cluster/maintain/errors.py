@@ -6,7 +6,7 @@ RESUME = "run the same command again to resume"
 
 
 class MaintenanceBlockedError(ApiError, UnavailableError):
-    """The quorum, the capacity or a replica does not allow taking a host down."""
+    """The quorum, a voter, the capacity or a replica does not allow taking a host down."""
 
     code = "cli.maintenance_blocked"
 
@@ -33,3 +33,8 @@ class ProgressFileError(ApiError, UnavailableError):
     """The run's progress cannot be read or saved."""
 
     code = "cli.maintenance_progress"
+
+
+def describe_error(error: ApiError) -> str:
+    """Return what failed and why, for use within another message."""
+    return ": ".join(filter(None, (error.what, error.why)))

@@ -26,11 +26,13 @@ from novacron.cli.cluster.maintain.checks import (
     degraded_components,
     refuse_foreign_claim,
 )
+from novacron.cli.cluster.maintain.critical import CriticalVoters
 from novacron.cli.cluster.maintain.errors import (
     RESUME,
     MaintenanceBlockedError,
     MaintenanceConflictError,
     MaintenanceFailedError,
+    describe_error,
 )
 from novacron.cli.cluster.maintain.progress import HostProgress, Progress, ProgressFile
 from novacron.cli.output.progress import format_seconds
@@ -53,6 +55,8 @@ GO_DOWN_SECONDS = 180.0
 """ssh reports a failure to connect as it does a dropped connection; then the node just stays up."""
 RETURN_SECONDS = 120.0
 """A node that has just started refuses VMs until its pools and networks are ready."""
+SETTLE_SECONDS = 120.0
+"""A voter that the run has just restarted may be critical until it has found its quorum and pools."""
 
 Check = Callable[[], str]
 
@@ -74,7 +78,7 @@ def wait_for(args: argparse.Namespace, check: Check, seconds: float) -> str:
                 raise
             except ApiError as error:
                 # The host, or the node that relays to it, is down or starting.
-                why = ": ".join(filter(None, (error.what, error.why)))
+                why = describe_error(error)
             if not why or time.monotonic() >= deadline:
                 return why
             display.show(f"waiting: {why}")
@@ -83,13 +87,19 @@ def wait_for(args: argparse.Namespace, check: Check, seconds: float) -> str:
 
 class HostMaintenance:
     def __init__(
-        self, args: argparse.Namespace, file: ProgressFile, progress: Progress, host: Host
+        self,
+        args: argparse.Namespace,
+        file: ProgressFile,
+        progress: Progress,
+        host: Host,
+        voters: CriticalVoters,
     ) -> None:
         self._args = args
         self._cluster = ClusterChecks(partial(client_for, args))
         self._file = file
         self._progress = progress
         self._host = host
+        self._voters = voters
         self._state = progress.host or HostProgress(host.id)
 
     def run(self) -> None:
@@ -125,11 +135,14 @@ class HostMaintenance:
     def _check_and_claim(self) -> None:
         cluster, host, state = self._cluster, self._host, self._state
         self._say("checking the quorum, the capacity and the replicas")
+        if done := self._progress.done:
+            wait_for(self._args, partial(self._voters.why_critical, host, done), SETTLE_SECONDS)
         # In a small cluster, the VMs that have left can have a replica only after the undrain.
         replicas = ReplicaWatch(cluster, lambda vm: vm["id"] not in state.vms)
         self._require_allowed(
             lambda: (
                 cluster.why_cluster_cannot_spare(host, self._progress.claim)
+                or self._voters.why_critical(host)
                 or replicas.why_behind()
                 or cluster.why_still_draining(host)
                 or cluster.why_vms_cannot_leave(host)
@@ -189,7 +202,10 @@ class HostMaintenance:
             return f"VMs have arrived since the drain: {', '.join(names)}" if names else ""
 
         # A drain can take hours, so the first check says little by now.
-        self._require_allowed(lambda: self._why_not_alone() or why_not_empty())
+        self._require_allowed(
+            lambda: self._why_not_alone() or self._voters.why_critical(host) or why_not_empty(),
+            is_drained=True,
+        )
 
     def _run_command(self) -> None:
         host, state = self._host, self._state
@@ -308,10 +324,15 @@ class HostMaintenance:
             raise task_error(task)
         return task
 
-    def _require_allowed(self, check: Check) -> None:
+    def _require_allowed(self, check: Check, *, is_drained: bool = False) -> None:
+        host = self._host
         if why := wait_for(self._args, check, CHECK_SECONDS):
             raise MaintenanceBlockedError(
-                f"cannot take {self._host.name} down", why=why, remedy=f"fix the cause and {RESUME}"
+                f"cannot take {host.name} down",
+                why=why,
+                remedy=f"{host.name} stays drained. Fix the cause and {RESUME}, or give up with `novacron node undrain {host.name}`"
+                if is_drained
+                else f"fix the cause and {RESUME}",
             )
 
     def _require(self, failure: str, check: Check, seconds: float = float("inf")) -> None:

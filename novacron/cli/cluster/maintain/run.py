@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from novacron.cli.client import client_for
 from novacron.cli.client_errors import NodeDeniedError, ResourceMissingError
 from novacron.cli.cluster.maintain.checks import ClusterChecks, Host, ReplicaWatch, why_plan_fails
+from novacron.cli.cluster.maintain.critical import CriticalVoters
 from novacron.cli.cluster.maintain.errors import RESUME, HostNameError, MaintenanceConflictError
 from novacron.cli.cluster.maintain.host_command import command_for, names_host
 from novacron.cli.cluster.maintain.progress import Progress, ProgressFile, new_progress
@@ -55,6 +56,8 @@ class ClusterMaintenance:
                     status: responses.NodeStatus = self._cluster.get(host.path("status"))
                     self._boot_ids[host] = status.get("host_boot_id")
         self._file = ProgressFile([host.id for host in self._hosts])
+        ignored = {self._find_host(one).id for one in args.ignore_critical}
+        self._voters = CriticalVoters(self._cluster, ignored)
 
     def run(self) -> int:
         with self._file.locked():
@@ -67,7 +70,7 @@ class ClusterMaintenance:
                     may_have_rebooted = progress.host and progress.host.step != "drain"
                     if self._args.reboot and self._is_this_machine(host) and not may_have_rebooted:
                         warn(f"{host.name} is this machine: after its reboot, {RESUME}")
-                    HostMaintenance(self._args, self._file, progress, host).run()
+                    HostMaintenance(self._args, self._file, progress, host, self._voters).run()
             except KeyboardInterrupt:
                 print(f"\nnovacron: interrupted; {RESUME}", file=sys.stderr)
                 raise
@@ -95,7 +98,11 @@ class ClusterMaintenance:
         return EXIT_FAILED if any(plan["obstacles"] for plan in plans) else 0
 
     def _plan_host(self, host: Host, progress: Progress, replicas_behind: str) -> JsonObject:
-        obstacles = [self._cluster.why_cluster_cannot_spare(host, progress.claim), replicas_behind]
+        obstacles = [
+            self._cluster.why_cluster_cannot_spare(host, progress.claim),
+            self._voters.why_critical(host),
+            replicas_behind,
+        ]
         moves = []
         try:
             drain: responses.DrainPlan = self._cluster.post(host.path("node/drain/plan"), {})
