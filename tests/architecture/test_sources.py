@@ -92,6 +92,7 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/node/logs.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/cluster/setup.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/cluster/maintain/rollout.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/cluster/maintain/waiting.py", "time.sleep"): "a command has no event loop",
     (
         "novacron/cli/cluster/maintain/host_command.py",
         "subprocess.call",

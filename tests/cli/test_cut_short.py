@@ -137,6 +137,7 @@ WAITING_MODULES = {
     "cluster/backup.py": "a test below",
     "sites/protection.py": "CHANGES, and a test below",
     "cluster/maintain/rollout.py": "tests/cli/cluster/test_maintain.py",
+    "cluster/maintain/waiting.py": "tests/cli/cluster/test_maintain.py",
     "security/audit.py": "pages through a RetryingClient",
     "node/logs.py": "reads files, whether or not the node runs",
     "cluster/setup.py": "`join` is done when it waits, and warns",

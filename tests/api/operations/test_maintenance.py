@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from novacron.api.operations import condition
+from novacron.cli.cluster.maintain import host_watch
 from novacron.cluster.maintenance import why_stop_costs_quorum
 from novacron.cluster.state.component import StateComponent
 from novacron.environment.host_boot import host_uptime_seconds
@@ -93,6 +94,26 @@ async def test_a_real_voter_with_a_full_disk_stops_the_run(pair, tmp_path, monke
         assert "voter a is critical: the data directory's disk is full" in done.err
     done = await novacron(pair.a, *words, "--ignore-critical", "a")
     assert (done.status, (tmp_path / "ran").exists()) == (0, True), done.err
+
+
+async def test_a_real_node_that_stops_during_its_drain_is_reported(
+    pair, web_on_b, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setattr("novacron.cli.cluster.maintain.rollout.CLAIM_SECONDS", 0)
+    monkeypatch.setattr(host_watch, "RECONNECT_TIMEOUT_SECONDS", 4.0)
+    follow = host_watch.HostWatch.follow
+
+    def stop_and_follow(watch, task):
+        trio.from_thread.run(pair.b.real.stop)
+        return follow(watch, task)
+
+    monkeypatch.setattr(host_watch.HostWatch, "follow", stop_and_follow)
+    done = await novacron(pair.a, "cluster", "maintain", "b", "--run", f"touch {tmp_path}/ran")
+    assert (done.status, (tmp_path / "ran").exists()) == (1, False)
+    assert "b is down: no other node sees it" in done.out
+    for words in ("novacron: b is down", "VM web: ", "run the same command again to resume"):
+        assert words in done.err
 
 
 async def test_only_one_run_can_claim_a_node_but_the_operator_can_end_the_claim(node):

@@ -12,6 +12,7 @@ REBOOT_DELAY_SECONDS = 10
 REBOOT_SECONDS = 100
 ETCD_START_SECONDS = 10
 ROUND_SECONDS = 20
+FAILOVER_SECONDS = 40
 
 
 @dataclass
@@ -28,6 +29,8 @@ class Node:
     listed_as: str = ""
     """The code that the list of nodes has in place of the node's own reasons."""
     condition_error: Exception | None = None
+    seen_by: list[str] = field(default_factory=list)
+    """The nodes that keep a session with it while it does not respond."""
 
 
 @dataclass
@@ -41,6 +44,8 @@ class Vm:
     copied_at: float | None = None
     """None: a round has just ended."""
     exposed: str = ""
+    on_node_loss: str = "restart"
+    taken_from: str = ""
 
 
 class SimulatedCluster:
@@ -55,6 +60,10 @@ class SimulatedCluster:
         self.on_command: Callable[[str], int] = self.reboot
         self.before_change: Callable[[str], None] = lambda change: None
         self.after_change: Callable[[str], None] = lambda change: None
+        self.before_read: Callable[[str], None] = lambda path: None
+        self._task: tuple[str, dict[str, Any]] = ("", {})
+        """The node of the last task, and the task as it has ended."""
+        self._power_cuts: dict[str, float] = {}
 
     def time(self) -> float:
         return self.now
@@ -63,6 +72,19 @@ class SimulatedCluster:
 
     def sleep(self, seconds: float) -> None:
         self.now += seconds
+        for vm in self.vms.values():
+            cut_at = self._power_cuts.get(vm.node, self.now)
+            if self.now - cut_at >= FAILOVER_SECONDS and vm.on_node_loss == "restart":
+                vm.taken_from, vm.node = vm.node, next(filter(self.is_up, self.nodes))
+
+    def cut_power(self, name: str) -> None:
+        self.nodes[name].is_off = True
+        self._power_cuts[name] = self.now
+
+    def power_on(self, name: str) -> None:
+        self.nodes[name].is_off = False
+        self.nodes[name].boots.append(max(self.now, self.nodes[name].boots[-1]))
+        del self._power_cuts[name]
 
     def run_command(self, command: str, **options: bool) -> int:
         name = command.split()[-1]
@@ -86,7 +108,12 @@ class SimulatedCluster:
         return {vm.name: vm.node for vm in self.vms.values()}
 
     def get(self, path: str, *action: str, **options: float) -> Any:
+        self.before_read(path)
         node, path = self._route(path)
+        if path.startswith("tasks/"):
+            owner, task = self._task
+            self._route(f"nodes/{owner}/{path}")
+            return task
         if path.startswith("vms/"):
             return {"possible_loss_seconds": self.now - self._copied_at(self.vms[path[4:]])}
         if path == "condition":
@@ -143,7 +170,11 @@ class SimulatedCluster:
             vm.node, vm.drained_from = body["to"], ""
         self.changes.append(change)
         self.after_change(change)
-        return {"task": {"state": "done", "result": {"moved": [vm.name for vm in own]}}}
+        task = {"id": "1", "kind": path.replace("/", "."), "subject": "", "version": 1}
+        result = {"moved": [vm.name for vm in own]}
+        self._task = (node.name, task | {"state": "done", "result": result})
+        progress = {"text": "", "done": 0, "total": 0, "unit": ""}
+        return {"task": task | {"state": "running", "progress": progress}}
 
     def _route(self, path: str) -> tuple[Node, str]:
         name = relay = next(iter(self.nodes))
@@ -166,6 +197,10 @@ class SimulatedCluster:
                 if node.name not in self.nodes or self.is_up(node.name)
                 else "unknown",
                 "cordoned": node.cordon is not None,
+                "seen_by": node.seen_by,
+                "taken_vms": {
+                    vm.name: vm.node for vm in self.vms.values() if vm.taken_from == node.name
+                },
             }
             | (node.cordon or {"reason": "", "until": None})
         )
@@ -196,8 +231,9 @@ class SimulatedCluster:
             "id": vm.name,
             "name": vm.name,
             "node": vm.node,
-            "state": "running",
-            "on_node_loss": "restart",
+            "state": "unknown" if vm.node in self._power_cuts else "running",
+            "wanted": "running",
+            "on_node_loss": vm.on_node_loss,
             "exposed": vm.exposed,
             "replicate_seconds": 60,
             "replica": replica,

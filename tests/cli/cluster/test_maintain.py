@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from novacron.cli.client_errors import NodeBusyError, NodeDeniedError
-from novacron.cli.cluster.maintain import checks, host_command, rollout
+from novacron.cli.cluster.maintain import checks, host_command, host_watch, rollout, waiting
 from novacron.cli.cluster.maintain import run as run_module
 from novacron.cli.cluster.maintain.errors import HostNameError
 from novacron.cli.cluster.maintain.progress import ProgressFile
@@ -26,9 +26,10 @@ FAILED = "cli.maintenance_failed"
 def cluster(monkeypatch, tmp_path):
     cluster = SimulatedCluster()
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    for module in (rollout.__name__, run_module.__name__, "novacron.cli.follower"):
-        monkeypatch.setattr(f"{module}.client_for", lambda args: cluster)
-    for module in (rollout, checks):
+    for module in (rollout, run_module):
+        monkeypatch.setattr(module, "client_for", lambda args: cluster)
+    monkeypatch.setattr(host_watch, "RECONNECT_TIMEOUT_SECONDS", 120.0)
+    for module in (rollout, checks, host_watch, waiting):
         monkeypatch.setattr(module, "time", cluster)
     monkeypatch.setattr(host_command, "run_command", cluster.run_command)
     return cluster

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
 from novacron.cli.calls import quote_segment
-from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient
+from novacron.cli.client import TIMEOUT_SECONDS, WRITE_TIMEOUT_SECONDS, NodeClient
 from novacron.cli.cluster.maintain.errors import MaintenanceConflictError
 from novacron.cli.cluster.maintain.progress import HostProgress
 from novacron.cli.output.progress import format_seconds
@@ -36,8 +36,8 @@ class ClusterChecks:
     def __init__(self, connect: Callable[[], NodeClient]) -> None:
         self._connect = connect
 
-    def get(self, path: str) -> Any:
-        return self._connect().get(path, "", timeout_seconds=WRITE_TIMEOUT_SECONDS)
+    def get(self, path: str, timeout_seconds: float = WRITE_TIMEOUT_SECONDS) -> Any:
+        return self._connect().get(path, "", timeout_seconds=timeout_seconds)
 
     def post(self, path: str, body: Mapping[str, object] | None = None) -> Any:
         return self._connect().post(path, body)
@@ -87,6 +87,10 @@ class ClusterChecks:
             uptime = status["host_uptime_seconds"]
             rebooted = uptime is not None and uptime < since_command
         return "" if rebooted else f"{host.name} has not rebooted yet"
+
+    def why_not_up(self, host: Host) -> str:
+        status: responses.NodeStatus = self.get(host.path("status"), TIMEOUT_SECONDS)
+        return "" if status["state"] in ("ready", "degraded") else f"the node is {status['state']}"
 
     def why_not_back(self, host: Host, before: HostProgress) -> str:
         """Check that the node works as well as it did, and that its vote counts."""

@@ -8,16 +8,15 @@ node that is down, and stops.
 from __future__ import annotations
 
 import argparse
-import sys
+import math
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from novacron.cli.calls import quote_segment
 from novacron.cli.client import client_for
-from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.cluster.maintain import host_command
 from novacron.cli.cluster.maintain.checks import (
     ClusterChecks,
@@ -32,21 +31,19 @@ from novacron.cli.cluster.maintain.errors import (
     MaintenanceBlockedError,
     MaintenanceConflictError,
     MaintenanceFailedError,
-    describe_error,
 )
+from novacron.cli.cluster.maintain.host_watch import HostWatch
 from novacron.cli.cluster.maintain.progress import HostProgress, Progress, ProgressFile
+from novacron.cli.cluster.maintain.waiting import Check, say, wait_for
 from novacron.cli.output.progress import format_seconds
-from novacron.cli.output.progress_bar import ProgressDisplay
-from novacron.cli.output.result import is_quiet, prints_json
-from novacron.cli.output.tables import cell
-from novacron.cli.task_progress import TaskRunner, task_error
+from novacron.cli.output.result import prints_json
+from novacron.cli.task_progress import task_error
 from novacron.errors import ApiError
 
 if TYPE_CHECKING:
     from novacron import responses
 
 
-POLL_SECONDS = 2.0
 CHECK_SECONDS = 30.0
 """Outlasts an election or a slow answer; a lasting obstacle is reported soon."""
 CLAIM_SECONDS = 2.0
@@ -58,32 +55,6 @@ RETURN_SECONDS = 120.0
 SETTLE_SECONDS = 120.0
 """A voter that the run has just restarted may be critical until it has found its quorum and pools."""
 
-Check = Callable[[], str]
-
-
-def say(args: argparse.Namespace, text: str) -> None:
-    """Print a line of progress; with --json, standard output is left to the result."""
-    if not is_quiet(args):
-        print(cell(text), file=sys.stderr if prints_json(args) else sys.stdout, flush=True)
-
-
-def wait_for(args: argparse.Namespace, check: Check, seconds: float) -> str:
-    """Repeat *check* until it finds no obstacle; return the last one if the time runs out."""
-    deadline = time.monotonic() + min(seconds, args.timeout)
-    with ProgressDisplay(silent=is_quiet(args)) as display:
-        while True:
-            try:
-                why = check()
-            except (NodeDeniedError, MaintenanceConflictError):
-                raise
-            except ApiError as error:
-                # The host, or the node that relays to it, is down or starting.
-                why = describe_error(error)
-            if not why or time.monotonic() >= deadline:
-                return why
-            display.show(f"waiting: {why}")
-            time.sleep(POLL_SECONDS)
-
 
 class HostMaintenance:
     def __init__(
@@ -92,6 +63,7 @@ class HostMaintenance:
         file: ProgressFile,
         progress: Progress,
         host: Host,
+        connected: Host,
         voters: CriticalVoters,
     ) -> None:
         self._args = args
@@ -101,20 +73,22 @@ class HostMaintenance:
         self._host = host
         self._voters = voters
         self._state = progress.host or HostProgress(host.id)
+        self._watch = HostWatch(args, self._cluster, host, connected, self._state)
 
     def run(self) -> None:
         """Do the steps that an earlier run has not done. Raises ApiError at the first failure."""
         state = self._state
-        if self._progress.host is not None:
-            self._prepare_resuming()
-        if state.step == "drain":
-            self._check_and_claim()
-            self._drain()
-            self._run_command()
-        if state.step == "wait":
-            self._wait_until_back()
-        self._undrain()
-        self._wait_until_protected()
+        with self._watch.explaining_failures():
+            if self._progress.host is not None:
+                self._prepare_resuming()
+            if state.step == "drain":
+                self._check_and_claim()
+                self._drain()
+                self._run_command()
+            if state.step == "wait":
+                self._wait_until_back()
+            self._undrain()
+            self._wait_until_protected()
         self._progress.done.append(self._host.id)
         self._progress.host = None
         self._file.save(self._progress)
@@ -123,7 +97,7 @@ class HostMaintenance:
     def _prepare_resuming(self) -> None:
         """Decide whether the command has done its work; if that is unknown, it runs again."""
         host, state = self._host, self._state
-        self._require("did not come back", partial(self._cluster.why_still_draining, host))
+        self._await_return("did not come back", partial(self._cluster.why_still_draining, host))
         if state.step in ("command", "wait") and self._args.reboot:
             rebooted = not self._cluster.why_not_rebooted(host, state)
             if rebooted:
@@ -136,7 +110,7 @@ class HostMaintenance:
         cluster, host, state = self._cluster, self._host, self._state
         self._say("checking the quorum, the capacity and the replicas")
         if done := self._progress.done:
-            wait_for(self._args, partial(self._voters.why_critical, host, done), SETTLE_SECONDS)
+            self._watch.wait_for(partial(self._voters.why_critical, host, done), SETTLE_SECONDS)
         # In a small cluster, the VMs that have left can have a replica only after the undrain.
         replicas = ReplicaWatch(cluster, lambda vm: vm["id"] not in state.vms)
         self._require_allowed(
@@ -243,9 +217,9 @@ class HostMaintenance:
         cluster, host, state = self._cluster, self._host, self._state
         if self._args.reboot:
             self._say("waiting for the reboot")
-            self._require("did not reboot", partial(cluster.why_not_rebooted, host, state))
+            self._await_return("did not reboot", partial(cluster.why_not_rebooted, host, state))
         self._say("waiting for the node and its replicas")
-        self._require("did not come back", partial(cluster.why_not_back, host, state))
+        self._await_return("did not come back", partial(cluster.why_not_back, host, state))
         replicas = ReplicaWatch(
             cluster, lambda vm: (held := vm["replica"]) is not None and held["node"] == host.name
         )
@@ -284,13 +258,21 @@ class HostMaintenance:
                     self._run_task(f"vms/{quote_segment(vm['id'])}/migrate", {"to": self._host.id})
                 except ApiError as error:
                     failures.append(f"{vm['name']}: {error.why or error.what}")
+                    # Each further VM would wait for its own timeout.
+                    if (outage := self._watch.check_and_report()) and outage.is_certain:
+                        break
         return "; ".join(failures)
 
     def _wait_until_protected(self) -> None:
         replicas = ReplicaWatch(self._cluster, lambda vm: True)
         self._require(
             "is back, but not all VMs are protected again",
-            lambda: replicas.why_behind() or self._cluster.why_unprotected(self._state.protected),
+            lambda: (
+                # The VMs of a host that has died are not listed as running, so none looks exposed.
+                self._cluster.why_not_up(self._host)
+                or replicas.why_behind()
+                or self._cluster.why_unprotected(self._state.protected)
+            ),
         )
 
     def _read_capacity(self) -> responses.Capacity:
@@ -318,15 +300,14 @@ class HostMaintenance:
             self._cluster.post(self._host.path("node/cordon"), cordon)
 
     def _run_task(self, path: str, body: Mapping[str, object] | None = None) -> responses.Task:
-        with TaskRunner(self._args) as runner:
-            task = runner.wait_for(runner.client.post(path, body)["task"])
+        task = self._watch.follow(self._cluster.post(path, body)["task"])
         if task["state"] != "done":
             raise task_error(task)
         return task
 
     def _require_allowed(self, check: Check, *, is_drained: bool = False) -> None:
         host = self._host
-        if why := wait_for(self._args, check, CHECK_SECONDS):
+        if why := self._watch.wait_for(check, CHECK_SECONDS):
             raise MaintenanceBlockedError(
                 f"cannot take {host.name} down",
                 why=why,
@@ -335,9 +316,16 @@ class HostMaintenance:
                 else f"fix the cause and {RESUME}",
             )
 
-    def _require(self, failure: str, check: Check, seconds: float = float("inf")) -> None:
-        if why := wait_for(self._args, check, seconds):
-            waited = format_seconds(min(seconds, self._args.timeout))
+    def _await_return(self, failure: str, check: Check) -> None:
+        """Wait for a host that is expected to be down for a while."""
+        self._require(failure, check, may_be_down=True)
+
+    def _require(
+        self, failure: str, check: Check, seconds: float = math.inf, *, may_be_down: bool = False
+    ) -> None:
+        began = time.monotonic()
+        if why := self._watch.wait_for(check, seconds, may_be_down=may_be_down):
+            waited = format_seconds(time.monotonic() - began)
             raise MaintenanceFailedError(
                 f"{self._host.name} {failure}",
                 why=f"after {waited}: {why}",

@@ -17,7 +17,8 @@ from novacron.cli.cluster.maintain.critical import CriticalVoters
 from novacron.cli.cluster.maintain.errors import RESUME, HostNameError, MaintenanceConflictError
 from novacron.cli.cluster.maintain.host_command import command_for, names_host
 from novacron.cli.cluster.maintain.progress import Progress, ProgressFile, new_progress
-from novacron.cli.cluster.maintain.rollout import CHECK_SECONDS, HostMaintenance, say, wait_for
+from novacron.cli.cluster.maintain.rollout import CHECK_SECONDS, HostMaintenance
+from novacron.cli.cluster.maintain.waiting import say, wait_for
 from novacron.cli.cluster_wide import warn
 from novacron.cli.context_file import LOCAL
 from novacron.cli.output.result import print_result, prints_json
@@ -70,7 +71,9 @@ class ClusterMaintenance:
                     may_have_rebooted = progress.host and progress.host.step != "drain"
                     if self._args.reboot and self._is_this_machine(host) and not may_have_rebooted:
                         warn(f"{host.name} is this machine: after its reboot, {RESUME}")
-                    HostMaintenance(self._args, self._file, progress, host, self._voters).run()
+                    HostMaintenance(
+                        self._args, self._file, progress, host, self._connected, self._voters
+                    ).run()
             except KeyboardInterrupt:
                 print(f"\nnovacron: interrupted; {RESUME}", file=sys.stderr)
                 raise
