@@ -68,6 +68,10 @@ def test_all_hosts_reboot_in_turn_and_the_connected_one_last(cluster, maintain):
     assert cluster.commands == [*"bca", "c"], "a finished run leaves nothing to resume"
 
 
+def test_named_hosts_keep_their_order_but_the_connected_one_comes_last(cluster, maintain):
+    assert (maintain("c", "a", "b", "c"), cluster.commands) == (0, [*"cba"])
+
+
 def test_a_host_is_undrained_only_after_its_replicas_have_caught_up(cluster, maintain):
     caught_up = {}
     cluster.before_change = lambda change: caught_up.update(

@@ -33,7 +33,12 @@ COMMANDS = [
             "novacron cluster maintain --run './update {host}' --dry-run": "only check",
         },
         maintain_cluster,
-        argument("NODE", "node names or ids (default: all nodes)", dest="nodes", nargs="*"),
+        argument(
+            "NODE",
+            "node names or ids, in the order to take them; the connected node and this machine come last (default: all nodes)",
+            dest="nodes",
+            nargs="*",
+        ),
         option(
             "--run COMMAND",
             "shell command to run on this machine for each host; {host} is the node's name",

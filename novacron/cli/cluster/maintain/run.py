@@ -162,7 +162,8 @@ class ClusterMaintenance:
     def _hosts_due(self, progress: Progress) -> list[Host]:
         """Return the hosts in their order. Raises before the first if a name is unusable."""
         claimed = progress.host.id if progress.host else None
-        chosen = {self._find_host(one) for one in self._args.nodes} or set(self._hosts)
+        named = [self._find_host(one) for one in self._args.nodes]
+        chosen = set(named or self._hosts)
         due = [
             host
             for host in self._hosts
@@ -185,6 +186,7 @@ class ClusterMaintenance:
                 host.id != claimed,
                 self._is_this_machine(host),
                 host == self._connected,
+                named.index(host) if host in named else 0,
                 host.name.lower(),
             ),
         )
