@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from novacron.cli.client_errors import NodeBusyError
 from novacron.cli.cluster.maintain.errors import RESUME
 from tests.cli.cluster.simulated_cluster import Vm
 from tests.cli.cluster.test_maintain import FAILED, PLACES, is_as_before
@@ -129,6 +130,17 @@ def test_a_run_outlasts_a_short_outage(cluster, maintain):
     assert "c is down" in maintain.out
     assert "c: the outage is over; VM app: running on a" in maintain.out
     assert is_as_before(cluster)
+
+
+def test_a_busy_connected_node_does_not_end_the_outage(cluster, maintain):
+    def refuse(path):
+        if path == "cluster/nodes" and 20 <= cluster.now < 30:
+            raise NodeBusyError("too many requests")
+
+    cluster.before_read = refuse
+    cut_power_at(cluster, "after_change", "drain c", "c")
+    assert maintain("c") == FAILED
+    assert "the outage is over" not in maintain.out
 
 
 def test_a_planned_reboot_is_not_reported_as_an_outage(cluster, maintain):

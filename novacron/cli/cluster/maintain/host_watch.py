@@ -57,6 +57,7 @@ class HostWatch:
         self._connected = connected
         self._state = state
         self._limit_seconds: float = min(RECONNECT_TIMEOUT_SECONDS, args.timeout)
+        self._outage: Outage | None = None
         self._down_since: float | None = None
         self._reported: set[str] = set()
         """The lines that were printed about the present outage."""
@@ -67,7 +68,7 @@ class HostWatch:
         def watched() -> str:
             why = obstacle_of(check)
             if not (why or self._reported):
-                self._down_since = None
+                self._outage, self._down_since = None, None
                 return ""
             outage = self._check() if may_be_down else self.check_and_report()
             return outage.summary if why and outage and outage.is_certain else why
@@ -169,12 +170,13 @@ class HostWatch:
         )
 
     def _check(self) -> Outage | None:
-        outage = find_outage(self._cluster, self._host, self._connected)
-        if outage is None:
+        with suppress(ApiError):  # A busy node does not show that an outage is over.
+            self._outage = find_outage(self._cluster, self._host, self._connected)
+        if self._outage is None:
             self._down_since = None
         elif self._down_since is None:
             self._down_since = time.monotonic()
-        return outage
+        return self._outage
 
     def _is_overdue(self) -> bool:
         since = self._down_since

@@ -40,19 +40,20 @@ class VmPlaces(Record):
 
 
 def find_outage(cluster: ClusterChecks, host: Host, connected: Host) -> Outage | None:
-    """Return the outage of *host* or of the *connected* node, if there is evidence of one."""
+    """Return the outage of *host* or of the *connected* node, if there is one.
+
+    Raises ApiError if that node responds, but not with the list of nodes.
+    """
     try:
         listed: responses.ClusterNodes = cluster.get("cluster/nodes", TIMEOUT_SECONDS)
     except NodeBusyError:
-        return None  # The node itself has sent that.
+        raise  # The node itself has sent that.
     except (NodeUnreachableError, NodeNotRunningError) as error:
         return Outage(
             f"{connected.name} is down or unreachable, and the command is connected to it",
             describe_error(error),
             hides_cluster=True,
         )
-    except ApiError:
-        return None
     node = next((one for one in listed["nodes"] if one["node_id"] == host.id), None)
     if node is None or node["status"] != "unknown":
         return None
