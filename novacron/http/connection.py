@@ -21,7 +21,9 @@ from novacron.http.asgi import AsgiApp, Message, Server, problem_document
 
 if TYPE_CHECKING:
     import ssl
+    from collections.abc import Callable
 
+    from novacron.http.client_hello import ClientHello
     from novacron.http.http2 import Http2Connection
 
 READ_BYTES = 64 * 1024
@@ -36,17 +38,20 @@ class HttpConnection:
     """One accepted connection. A client's DER is in ``scope["state"]["client_certificate"]``."""
 
     def __init__(
-        self, app: AsgiApp, server: Server, socket: trio.SocketStream, tls: ssl.SSLContext | None
+        self,
+        app: AsgiApp,
+        server: Server,
+        socket: trio.SocketStream,
+        tls: ssl.SSLContext | None,
+        choose_tls: Callable[[ClientHello], ssl.SSLContext | None] | None = None,
     ) -> None:
         self._app = app
         self._server = server
         self._socket = socket
-        self._tls = tls is not None
-        self._stream: trio.abc.Stream = (
-            socket
-            if tls is None
-            else trio.SSLStream(socket, tls, server_side=True, https_compatible=True)
-        )
+        self._tls = tls
+        self._choose_tls = choose_tls
+        self._stream: trio.abc.Stream = socket
+        """The socket, or the TLS stream on it once the handshake has begun."""
         self._http = h11.Connection(
             h11.SERVER, max_incomplete_event_size=server.limits.max_head_bytes
         )
@@ -70,7 +75,7 @@ class HttpConnection:
             raw = self._socket.socket
             ends = {"client": raw.getpeername()[:2], "server": raw.getsockname()[:2]}
             self._client = ends["client"][0]
-            if self._tls and not await self._do_tls_handshake(state):
+            if self._tls and not await self._do_tls_handshake(self._tls, state):
                 return
             while request := await self._next_request():
                 if (
@@ -280,15 +285,22 @@ class HttpConnection:
             )
             self.abort()
 
-    async def _do_tls_handshake(self, state: dict[str, Any]) -> bool:
-        assert isinstance(self._stream, trio.SSLStream)
+    async def _do_tls_handshake(self, context: ssl.SSLContext, state: dict[str, Any]) -> bool:
+        transport = self._stream
         try:
             with trio.fail_after(self._server.limits.handshake_timeout):
-                await self._stream.do_handshake()
+                if self._choose_tls is not None:
+                    from novacron.http.client_hello import read_client_hello
+
+                    hello, transport = await read_client_hello(transport)
+                    context = self._choose_tls(hello) or context
+                stream = trio.SSLStream(transport, context, server_side=True, https_compatible=True)
+                self._stream = stream
+                await stream.do_handshake()
         except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             return False
         self.established = True
-        state["client_certificate"] = self._stream.getpeercert(binary_form=True)
+        state["client_certificate"] = stream.getpeercert(binary_form=True)
         return True
 
     async def _close_socket(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import logging
 import ssl
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import trio
@@ -14,6 +15,7 @@ from novacron.environment.ports import ListeningSockets
 from novacron.http.asgi import AsgiApp, HttpLimits, Message, Receive, Scope, Send, StopSignal
 
 if TYPE_CHECKING:
+    from novacron.http.client_hello import ClientHello
     from novacron.http.connection import HttpConnection
 
 log = logging.getLogger("novacron.http")
@@ -61,6 +63,8 @@ class HttpServer:
         self.app = app
         self.limits = limits
         self._tls = tls
+        self.choose_tls: Callable[[ClientHello], ssl.SSLContext | None] | None = None
+        """If set, asked at each new TLS connection for a context to use instead of *tls*."""
         self.log = log.getChild(name)
         self.stopping = StopSignal()
         self._listener: ListeningSockets | None = None
@@ -113,7 +117,7 @@ class HttpServer:
                 await trio.sleep(0.1)
                 continue
             connection = HttpConnection(
-                self._handle_request, self, trio.SocketStream(accepted), self._tls
+                self._handle_request, self, trio.SocketStream(accepted), self._tls, self.choose_tls
             )
             self._live.add(connection)
             if self._all_closed.is_set():
