@@ -36,6 +36,7 @@ DEFAULT_PORT = 7400  # The default of api.port, used for an address without sche
 # For WebSockets and for the probe of a certificate's dates.
 _CONNECT_TIMEOUT_SECONDS = hang_timeout(10.0)
 _NAME_MISMATCH = (62, 64)  # OpenSSL's verification codes for a host name or IP address mismatch.
+_UNKNOWN_ISSUER = (2, 18, 19, 20, 21)  # Its codes for a chain that leads to no trusted CA.
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
 _OLD_TLS = ("TLSV1_ALERT_PROTOCOL_VERSION", "UNSUPPORTED_PROTOCOL")
 
@@ -74,6 +75,7 @@ class ApiEndpoint:
         self.proxy = ""  # A proxy's URL, `env`, or empty to connect directly.
         self.ca_file = ca_file
         self.ca_pem = ""  # The contents of ca_file, if this process cannot read the file itself.
+        self._offers_alpn = False  # See _try_other_certificate.
 
     @property
     def scheme(self) -> str:
@@ -96,6 +98,8 @@ class ApiEndpoint:
         try:
             return self._open_http_connection(context, timeout_seconds)
         except (OSError, UnicodeError) as exc:
+            if self._try_other_certificate(exc):
+                return self.connect(timeout_seconds)
             raise self._connect_error(exc, context, timeout_seconds) from exc
 
     async def connect_stream(self) -> trio.SocketStream | trio.SSLStream[trio.SocketStream]:
@@ -131,6 +135,8 @@ class ApiEndpoint:
             cause = exc.__cause__ or exc
         except (OSError, UnicodeError) as exc:
             cause = exc
+        if self._try_other_certificate(cause):
+            return await self.connect_stream()
         raise await trio.to_thread.run_sync(
             self._connect_error, cause, context, _CONNECT_TIMEOUT_SECONDS, abandon_on_cancel=True
         ) from cause
@@ -217,6 +223,23 @@ class ApiEndpoint:
             *split_address(self.address), context, self._proxy(), timeout_seconds
         )
 
+    def _try_other_certificate(self, exc: BaseException) -> bool:
+        """Return whether to connect again after *exc*, and ask for the node's ``api.certificate``.
+
+        Under a name that both of its certificates have, a node shows a client without ALPN the
+        cluster's, because that is what earlier releases have pinned. Both are verified alike.
+        """
+        if self._offers_alpn or getattr(exc, "verify_code", 0) not in _UNKNOWN_ISSUER:
+            self._offers_alpn = False  # The next call tries both again.
+            return False
+        import ipaddress
+
+        try:
+            ipaddress.ip_address(split_address(self.address)[0])
+        except ValueError:
+            self._offers_alpn = True
+        return self._offers_alpn
+
     def _connect_error(
         self, exc: BaseException, context: ssl.SSLContext | None, timeout_seconds: float
     ) -> ApiError:
@@ -267,7 +290,7 @@ class ApiEndpoint:
             if getattr(exc, "verify_code", 0) in _NAME_MISMATCH:
                 return message, "use an address that is listed in the certificate"
             return message, (
-                "check --ca-file: use the cluster's pki/ca.pem, or the gateway's CA if a gateway terminates TLS"
+                "check --ca-file: use the cluster's pki/ca.pem, or the gateway's CA if a gateway terminates TLS; for a name in the node's api.certificate, use that certificate's CA, or a context without --ca-file if the system trusts it"
             )
         reason = getattr(exc, "reason", None)
         if reason in _NOT_TLS:
@@ -300,7 +323,10 @@ class ApiEndpoint:
                 why=getattr(exc, "strerror", None) or "not a PEM certificate",
                 remedy="pass the correct file with --ca-file",
             ) from exc
+        # A node recognizes the command line by TLS 1.3 alone, without ALPN.
         context.minimum_version = ssl.TLSVersion.TLSv1_3
+        if self._offers_alpn:
+            context.set_alpn_protocols(["http/1.1"])
         return context
 
 

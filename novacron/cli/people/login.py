@@ -237,6 +237,7 @@ COMMANDS = [
         "Log in through the cluster's identity provider if it has one, or as a local user. The login is\nsaved in a context, which becomes the current one. Without a terminal, the user name, the password\nand the code are read from standard input, one a line.",
         {
             "novacron login https://node-a:7400 --ca-file ca.pem": "the first time",
+            "novacron login https://node-a.example.org:7400": "if the system trusts its certificate",
             "novacron login": "renew the current context's login",
             "novacron login --user ada": "with a password, although there is a provider",
         },
