@@ -437,6 +437,24 @@ groups:
           description: The certificate was not renewed. Once it expires, other nodes reject this node.
           runbook: docs/runbook/expired-certificate.md
 
+      - alert: NovaCronApiCertificateExpiring
+        expr: novacron_api_certificate_expiring == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "the certificate of the page and the API on {{ $labels.instance }} was not renewed"
+          description: Once it expires, browsers and programs reject it. `novacron doctor` shows the date.
+          runbook: docs/runbook/expired-certificate.md#the-pages-certificate
+
+      - alert: NovaCronApiCertificateUnusable
+        expr: novacron_api_certificate_unusable == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the files of api.certificate"
+          description: The node serves the previous certificate or the cluster's. `novacron doctor` shows the cause.
+          runbook: docs/runbook/expired-certificate.md#the-pages-certificate
+
       - alert: NovaCronClockStepped
         expr: novacron_clock_step_seconds != 0
         labels: {severity: warning}

@@ -114,6 +114,7 @@ nav:
       - guide/sites-apply.md
   - Secure a cluster:
       - guide/security.md
+      - guide/certificate.md
       - guide/secrets.md
       - guide/confinement.md
   - Integrate and tune:

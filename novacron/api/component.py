@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
@@ -19,6 +19,7 @@ from novacron.cluster.trust.component import ClusterTrust
 from novacron.component import (
     Component,
     Criticality,
+    FileChange,
     Health,
     HealthDepth,
     HealthState,
@@ -47,8 +48,10 @@ from novacron.security import Security
 if TYPE_CHECKING:
     from novacron.api.logins.wiring import LoginServices
     from novacron.cluster.tokens.component import ClusterTokens
+    from novacron.http.client_hello import ClientHello
     from novacron.http.reverse_proxy import ReverseProxy
     from novacron.network.session import PeerSession
+    from novacron.security.pki.api_certificate import ApiCertificate
 
 FORWARDED_CALLS = ("operation.call", "operation.stream")
 RELAYED_CALL = "login.relay"
@@ -69,8 +72,12 @@ class Api(ReloadableComponent, ObservableComponent):
             "api.shutdown_delay",
             "api.trusted_proxies",
             "api.path_prefix",
+            "api.certificate",
+            "api.certificate_key",
         }
     )
+    # The certificate is read together with its key.
+    file_keys: ClassVar[Sequence[str]] = ("api.certificate",)
 
     def __init__(
         self,
@@ -118,6 +125,8 @@ class Api(ReloadableComponent, ObservableComponent):
         self._gate: ApiGate
         self._front: Frontend | None = None
         self._server: HttpServer | None = None
+        self._nursery: trio.Nursery | None = None
+        self._certificate: ApiCertificate | None = None
         self._address = ""
         self._port = 0
 
@@ -129,6 +138,8 @@ class Api(ReloadableComponent, ObservableComponent):
             :func:`~novacron.environment.ports.open_listening`.
           PolicyError: an operation declares no role; the release is broken.
         """
+        self._nursery = nursery
+        await self._use_certificate(self._build_certificate(self._settings))
         settings = self._settings
         tls = self._server_tls_context()
         listener = await open_listening(
@@ -155,6 +166,7 @@ class Api(ReloadableComponent, ObservableComponent):
             max_connections=settings.max_connections, max_streams=MAX_STREAMS_PER_CONNECTION
         )
         self._server = HttpServer("api", front, limits, tls)
+        self._server.choose_tls = self._choose_tls if self._certificate else None
         await nursery.start(self._server.serve, listener)
         self._node.publish_address("rest", self._address)
 
@@ -194,11 +206,25 @@ class Api(ReloadableComponent, ObservableComponent):
         peers: Peers = serve_on_demand(orchestration.context.peers, FORWARDED_CALLS, prepare)
 
     async def reload(self, settings: ApiSettings) -> None:
-        """Apply changed rate limits, shutdown delay and reverse proxy settings."""
+        """Apply changed rate limits, shutdown delay, reverse proxy settings and certificate.
+
+        Raises:
+          CertificateError: The newly named files are unusable; nothing was changed.
+        """
+        before = self._settings.certificate, self._settings.certificate_key
+        if self._nursery and before != (settings.certificate, settings.certificate_key):
+            if certificate := self._build_certificate(settings):
+                await certificate.load()
+            await self._use_certificate(certificate)
         self._settings = settings
         self._buckets.set_limits(settings.rate_limit, settings.rate_burst)
         if self._front is not None:
             self._front.reverse_proxy = reverse_proxy_from_settings(settings)
+
+    async def reread(self, key: str) -> FileChange:
+        """Load a renewed certificate now. Raises CertificateError, and keeps the previous one."""
+        changed = self._certificate is not None and await self._certificate.refresh()
+        return FileChange(applied=[key] if changed else [])
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Check that the API is listening; a deep check also connects to its port."""
@@ -231,7 +257,8 @@ class Api(ReloadableComponent, ObservableComponent):
         """Stop the HTTP server and abort its remaining connections."""
         if self._server is not None:
             self._server.abort()
-        self._server = self._front = None
+        self._server = self._front = self._nursery = None
+        await self._use_certificate(None)
 
     @property
     def _uses_tls(self) -> bool:
@@ -246,6 +273,34 @@ class Api(ReloadableComponent, ObservableComponent):
         context = self._security.certificates.api_context()
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         return context
+
+    def _build_certificate(self, settings: ApiSettings) -> ApiCertificate | None:
+        if not (settings.certificate or settings.certificate_key):
+            return None
+        from novacron.security.pki.api_certificate import ApiCertificate
+
+        security = self._security
+        return ApiCertificate(
+            settings, security.certificates, self._node, security.now, has_tls=self._uses_tls
+        )
+
+    async def _use_certificate(self, certificate: ApiCertificate | None) -> None:
+        """Serve the operator's *certificate*, or none, from the next connection on."""
+        if self._certificate is not None:
+            self._certificate.close()
+        self._certificate = self._security.api_certificate = certificate
+        if self._server is not None:
+            self._server.choose_tls = self._choose_tls if certificate else None
+        if certificate is not None and self._nursery is not None:
+            await certificate.start(self._nursery)
+
+    def _choose_tls(self, hello: ClientHello) -> ssl.SSLContext | None:
+        if self._certificate is None:
+            return None
+        # The command line of every release begins like this. Browsers, curl and gRPC offer ALPN,
+        # and `openssl s_client` offers TLS 1.2.
+        is_command_line = hello.offers_only_tls_1_3 and not hello.offers_alpn
+        return self._certificate.context_for(hello.server_name, is_command_line=is_command_line)
 
     async def _check_listener_accepts_connections(self) -> Health:
         with trio.move_on_after(PROBE_TIMEOUT_SECONDS):

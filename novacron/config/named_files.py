@@ -24,6 +24,8 @@ _KEYS = {
         "security.ca_certificate",
         "security.certificate",
         "security.private_key",
+        "api.certificate",
+        "api.certificate_key",
         "monitoring.alerts.rule_files",
     ),
     OnChange.RESTART: ("dwcp.hde.dictionary",),

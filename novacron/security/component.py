@@ -50,6 +50,7 @@ from novacron.security.pki.names import certificate_names
 from novacron.security.storage import make_directories
 
 if TYPE_CHECKING:
+    from novacron.security.pki.api_certificate import ApiCertificate
     from novacron.security.pki.issuer import CertificateIssuer
     from novacron.security.pki.join_tokens import JoinTokens
 
@@ -108,6 +109,8 @@ class Security(ObservableComponent, ReloadableComponent):
         self.certificates = Certificates(
             directory, settings, self.keyring, names, seeds=network.seeds, now=now
         )
+        self.api_certificate: ApiCertificate | None = None
+        """The operator's own certificate for the API, if there is one; set by the API component."""
         self.tokens = NodeTokens(directory, now=now)
         self.audit = AuditLog.from_settings(settings, directory, now=now)
         self.clock = ClockRecord(directory, now=now)

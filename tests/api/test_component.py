@@ -191,7 +191,7 @@ async def test_new_rate_limits_apply_without_a_restart(node: Node) -> None:
     assert Api.reloadable_keys == {
         f"api.{key}"
         for key in ("rate_limit", "rate_burst", "shutdown_delay", "trusted_proxies", "path_prefix")
-    }
+    } | {"api.certificate", "api.certificate_key"}
 
 
 async def test_kept_boot_reports_can_be_listed_and_read(node: Node) -> None:

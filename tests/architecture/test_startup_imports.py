@@ -36,6 +36,7 @@ NOT_AT_BOOT = (
     *("novacron.api.logins", "novacron.api.operations.login_requests"),
     *("novacron.api.grpc", "novacron.api.websocket", "novacron.cluster.state.etcd"),
     *("novacron._native.pages", "novacron.dwcp.guest_memory", "novacron.dwcp.amst.links.v1"),
+    *("novacron.security.pki.api_certificate", "novacron.http.client_hello"),
 )
 FEATURES_AT_BOOT = {"host", "metrics", "vms"}
 """Of all other packages of orchestration, a single node imports only the component."""

@@ -118,6 +118,8 @@ def test_reloadable_keys_are_the_declared_subset() -> None:
         "api.shutdown_delay",
         "api.trusted_proxies",
         "api.path_prefix",
+        "api.certificate",
+        "api.certificate_key",
         "boot.health.interval",
         "boot.health.deep_interval",
         "boot.health.cache",

@@ -90,6 +90,8 @@ SERIES = {
     'novacron_guest_network_obstacle{code="path.blocked",cause="ufw",remedy="open"}': gauge(0, 1),
     'novacron_guest_network_obstacle{code="network.port_in_use",cause="80"}': gauge(0, 1),
     "novacron_certificate_expiry_timestamp_seconds": gauge(9e6, 2e5),
+    "novacron_api_certificate_expiring": gauge(0, 1),
+    "novacron_api_certificate_unusable": gauge(0, 1),
     'novacron_alert_deliveries_total{receiver="mail",outcome="failed"}': counter(1),
     'novacron_trace_spans_total{outcome="dropped"}': counter(100),
 }

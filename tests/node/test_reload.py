@@ -194,7 +194,11 @@ def test_components_declare_the_keys_and_files_that_the_schema_promises() -> Non
     }
     assert paths == ON_CHANGE.keys(), "say in config/named_files.py what a changed file does"
     compared = {key for one in reloadable for key in one.file_keys}
-    with_the_certificate = {"security.ca_certificate", "security.private_key"}
+    with_the_certificate = {
+        "security.ca_certificate",
+        "security.private_key",
+        "api.certificate_key",
+    }
     assert compared | with_the_certificate == {
         key for key, effect in ON_CHANGE.items() if effect in (OnChange.REREAD, OnChange.RESTART)
     }

@@ -36,6 +36,7 @@ class OutsideAuthority:
         ends: timedelta = 50 * DAY,
         key: Key | None = None,
         usages: Sequence[x509.ObjectIdentifier] = (),
+        hosts: Sequence[str] = (),
     ) -> tuple[x509.Certificate, Key]:
         key = key or ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "a node")])
@@ -45,8 +46,7 @@ class OutsideAuthority:
         )
         if usages:
             builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        if uris:
-            names = [x509.UniformResourceIdentifier(uri) for uri in uris]
+        if names := [*map(x509.UniformResourceIdentifier, uris), *map(x509.DNSName, hosts)]:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         return builder.sign(self.key, hashes.SHA256()), key
 

@@ -74,4 +74,5 @@ class Node(Group):
 
         Starts and removes a small test VM. Failed checks are reported as findings, not errors.
         """
-        return await (await self._use(HostDoctor)).run_host_checks(request.timeout_seconds)
+        doctor, security = await self._use(HostDoctor), self._services.security
+        return await doctor.run_host_checks(request.timeout_seconds, security.api_certificate)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from novacron.files.disk_reserve import DiskReserve
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.containment import contained
+from novacron.orchestration.doctor.api_certificate import check_api_certificate
 from novacron.orchestration.doctor.backup_targets import target_checks
 from novacron.orchestration.doctor.confinement import check_running_vms
 from novacron.orchestration.doctor.disk import check_disk
@@ -31,6 +32,7 @@ from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.security.pki.api_certificate import ApiCertificate
 
 
 class DoctorServices(FeatureServices):
@@ -58,7 +60,9 @@ class DoctorServices(FeatureServices):
         with contained("remove leftovers of the doctor's tests"):
             await self._doctor.remove_leftovers()
 
-    async def run_host_checks(self, timeout_seconds: float) -> responses.DoctorReport:
+    async def run_host_checks(
+        self, timeout_seconds: float, certificate: ApiCertificate | None
+    ) -> responses.DoctorReport:
         await _to_check(self._networks)
         backups = await _to_check(self._backups)
         targets = {} if backups is None else await target_checks(backups.probes)
@@ -66,6 +70,8 @@ class DoctorServices(FeatureServices):
             targets = {**targets, **project_checks(projects, self._cluster)}
         if sites := await _to_check(self._sites):
             targets = {**targets, **site_checks(sites.administration)}
+        if certificate is not None:
+            targets = {**targets, "api-certificate": partial(check_api_certificate, certificate)}
         return await self._doctor.run_host_checks(timeout_seconds, targets)
 
     def _more_checks(self) -> Mapping[str, Check]:

@@ -446,23 +446,27 @@ class Certificates:
     def _get_or_create_tls_context(self, kind: str) -> ssl.SSLContext:
         context = self._contexts.get(kind)
         if context is None:
-            context = ssl.SSLContext(
-                ssl.PROTOCOL_TLS_CLIENT if kind == "client" else ssl.PROTOCOL_TLS_SERVER
-            )
-            if kind == "client":
-                context.check_hostname = False
-            else:
-                context.num_tickets = 0
-            context.minimum_version = (
-                ssl.TLSVersion.TLSv1_2 if kind == "api" else ssl.TLSVersion.TLSv1_3
-            )
-            context.verify_mode = ssl.CERT_OPTIONAL if kind == "api" else ssl.CERT_REQUIRED
-            if kind == "api":
-                # Order matters: clients that offer both, such as browsers, get HTTP/1.1.
-                context.set_alpn_protocols(["http/1.1", "h2"])
+            context = new_tls_context(kind)
             _load_certs_into_context(context, self.material)
             self._contexts[kind] = context
         return context
+
+
+def new_tls_context(kind: str) -> ssl.SSLContext:
+    """Return a context without certificates for a peer ``client``, a peer ``server`` or the ``api``."""
+    context = ssl.SSLContext(
+        ssl.PROTOCOL_TLS_CLIENT if kind == "client" else ssl.PROTOCOL_TLS_SERVER
+    )
+    if kind == "client":
+        context.check_hostname = False
+    else:
+        context.num_tickets = 0
+    context.minimum_version = ssl.TLSVersion.TLSv1_2 if kind == "api" else ssl.TLSVersion.TLSv1_3
+    context.verify_mode = ssl.CERT_OPTIONAL if kind == "api" else ssl.CERT_REQUIRED
+    if kind == "api":
+        # Order matters: clients that offer both, such as browsers, get HTTP/1.1.
+        context.set_alpn_protocols(["http/1.1", "h2"])
+    return context
 
 
 def _key_type(material: Material) -> type[object]:
