@@ -125,7 +125,7 @@ def check_rules(settings: Settings, merged: Layer) -> list[ConfigProblem]:
     if network.advertise_address is not None:
         addresses.append(("network.advertise_address", network.advertise_address))
     for key, address in addresses:
-        if not _is_host_and_port(address):
+        if not is_host_and_port(address):
             report_violation(
                 (key,),
                 f"{address!r} is not host:port",
@@ -265,17 +265,22 @@ def _check_alert_receivers(alerts: AlertSettings, report: ReportViolation) -> No
         if bool(getattr(mail, one)) != bool(getattr(mail, other)):
             both = (f"{prefix}.{one}", f"{prefix}.{other}")
             report(both, "must be set as a pair", f"both {' and '.join(both)}, or neither")
-    if mail.server and not _is_host_and_port(mail.server):
+    if mail.server and not is_host_and_port(mail.server):
         report((f"{prefix}.server",), "invalid server address", "host:port")
     if mail.password and mail.tls == "off":
         report((f"{prefix}.tls",), "the password would be sent unencrypted", "starttls or implicit")
     for key, address in [("sender", mail.sender), *(("to", one) for one in mail.to)]:
-        plain = r"[\w.+'=%-]+@[\w-]+(\.[\w-]+)*"
-        if address is not None and not re.fullmatch(rf"{plain}|[\w -]*<{plain}>", address):
+        if address is not None and not is_email_address(address):
             report((f"{prefix}.{key}",), f"{address!r} is not an email address", "name@example.org")
 
 
-def _is_host_and_port(text: str) -> bool:
+def is_email_address(text: str) -> bool:
+    """Return whether *text* is ``name@example.org`` or ``Name <name@example.org>``."""
+    plain = r"[\w.+'=%-]+@[\w-]+(\.[\w-]+)*"
+    return bool(re.fullmatch(rf"{plain}|[\w -]*<{plain}>", text))
+
+
+def is_host_and_port(text: str) -> bool:
     return is_address(text) and not set(text) & set("/@ \t")
 
 
