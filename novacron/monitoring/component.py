@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import trio
 
 from novacron import observe
+from novacron.cluster.state.component import StateComponent
 from novacron.component import (
     HEALTHY,
     Criticality,
@@ -84,7 +85,9 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         node: NodeView,
         identity: Identity,
         data: DataDirectory,
+        state: StateComponent | None = None,
     ) -> None:
+        self._state = state
         self._data = data
         self._identity = identity
         self._settings = settings
@@ -243,6 +246,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
 
     def _create_alerting_service(self) -> Alerting:
         from novacron.monitoring.alerts.service import Alerting
+        from novacron.orchestration.cluster_records import ClusterRecords
 
         name = self._identity.node_name
         return Alerting(
@@ -252,6 +256,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
             lambda: snapshot(self._node),
             self._data.alerts,
             self._rule_set,
+            cluster=ClusterRecords(self._state),
         )
 
     async def _measure_event_loop_lag(self) -> None:

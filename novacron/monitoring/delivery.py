@@ -15,7 +15,7 @@ from urllib.parse import quote
 import trio
 
 from novacron import __version__
-from novacron.config.schema import URL
+from novacron.config.schema import URL, MonitoringSettings
 from novacron.egress import outbound, proxies
 from novacron.errors import MonitoringError, UnavailableError
 from novacron.files import documents
@@ -52,9 +52,11 @@ def read_secret_line(reference: str, key: str) -> str:
     return line
 
 
-def tls_context(ca_certificate: str | None) -> ssl.SSLContext:
-    """Create a TLS context that trusts the system's CAs and those of a file. Blocks."""
+def tls_context(ca_certificate: str | None, ca_pem: str = "") -> ssl.SSLContext:
+    """Create a TLS context that trusts the system's CAs, those of a file, and *ca_pem*. Blocks."""
     context = ssl.create_default_context()
+    if ca_pem:
+        context.load_verify_locations(cadata=ca_pem)
     if ca_certificate:
         try:
             context.load_verify_locations(ca_certificate)
@@ -107,9 +109,11 @@ class Endpoint:
         proxy: str | None = None,
     ) -> None:
         self._proxy = proxy
+        self._ca_pem = ""
         self._retries = retries
-        self._url = url
+        self.url = url
         self._key = key
+        self._authorization_key = key and f"{key}_authorization"
         self._authorization = authorization
         self._ca_certificate = ca_certificate
         self._path = path
@@ -122,16 +126,41 @@ class Endpoint:
         await trio.to_thread.run_sync(import_module, "novacron.http.client")
         await deliver(partial(self._send_http_post, body, content_type), self.name, self._key)
 
-    def _prepare(self) -> tuple[urls.Url, dict[str, str], ssl.SSLContext | None]:
-        """Return the URL, headers and TLS context. Blocks on the disk."""
+    def destination(self) -> tuple[str, ...]:
+        """Return what is equal for endpoints that post the same request. Blocks on the disk.
+
+        It has the authorization, by which some services choose the channel, and so is a secret.
+        """
+        url, authorization = self._resolve()
+        return url.scheme, url.authority, self._request_target(url), authorization
+
+    def _read_secret(self, value: str, key: str) -> str:
+        return read_secret_line(value, key)
+
+    def _resolve(self) -> tuple[urls.Url, str]:
+        """Return the URL and the Authorization header, which may be empty. Blocks on the disk."""
         what, key = f"cannot send to {self.name}", self._key
-        written = self._url if self._url.startswith("http") else read_secret_line(self._url, key)
+        written = self.url if self.url.startswith("http") else self._read_secret(self.url, key)
         if not re.fullmatch(URL, written):
             raise DeliveryError(what, why="the value is not an http:// or https:// URL", key=key)
-        url, headers = urls.parse(written), {"User-Agent": f"novacron/{__version__}"}
-        if self._authorization:
-            login = read_secret_line(self._authorization, f"{key}_authorization")
-            headers["Authorization"] = login if " " in login else f"Bearer {login}".strip()
+        url = urls.parse(written)
+        if not self._authorization:
+            return url, ""
+        login = self._read_secret(self._authorization, self._authorization_key)
+        return url, login if " " in login else f"Bearer {login}".strip()
+
+    def _request_target(self, url: urls.Url) -> str:
+        path = url.path or "/"
+        if self._path:
+            path = path.rstrip("/").removesuffix(self._path) + self._path
+        return quote(f"{path}?{url.query}".removesuffix("?"), safe=punctuation)
+
+    def _prepare(self) -> tuple[urls.Url, dict[str, str], ssl.SSLContext | None]:
+        """Return the URL, headers and TLS context. Blocks on the disk."""
+        url, authorization = self._resolve()
+        headers = {"User-Agent": f"novacron/{__version__}"}
+        if authorization:
+            headers["Authorization"] = authorization
         return url, headers, self._tls_context() if url.scheme == "https" else None
 
     async def _send_http_post(self, body: bytes, content_type: str) -> None:
@@ -139,10 +168,7 @@ class Endpoint:
 
         url, headers, tls = await trio.to_thread.run_sync(self._prepare, abandon_on_cancel=True)
         headers |= {"Content-Type": content_type, "Content-Length": str(len(body))}
-        path = url.path or "/"
-        if self._path:
-            path = path.rstrip("/").removesuffix(self._path) + self._path
-        target = quote(f"{path}?{url.query}".removesuffix("?"), safe=punctuation)
+        target = self._request_target(url)
         what, key = f"cannot send to {self.name}", self._key
         proxy, seconds = None, TIMEOUT_SECONDS * _CONNECT_SHARE
         try:
@@ -173,7 +199,7 @@ class Endpoint:
         why = f"{party} responded with {outbound.status_text(status)}"
         error = DeliveryError if self._retries(status) else RejectedError
         if status in (401, 403):
-            raise error(what, why=why, remedy="check the credentials", key=f"{key}_authorization")
+            raise error(what, why=why, remedy="check the credentials", key=self._authorization_key)
         if status >= 300:
             raise error(what, why=why, remedy="check the URL, and that server's log", key=key)
 
@@ -181,5 +207,23 @@ class Endpoint:
         """Return the TLS context, cached until the CA file changes."""
         stamp = documents.file_stamp(Path(self._ca_certificate)) if self._ca_certificate else None
         if self._tls is None or stamp != self._ca_stamp:
-            self._tls, self._ca_stamp = tls_context(self._ca_certificate), stamp
+            self._tls, self._ca_stamp = tls_context(self._ca_certificate, self._ca_pem), stamp
         return self._tls
+
+
+class LiteralEndpoint(Endpoint):
+    """An endpoint that came through the API, whose *url* and *authorization* are never references.
+
+    Otherwise its author could have the node post its own files. *ca_pem* is trusted too.
+    """
+
+    def __init__(
+        self, url: str, authorization: str, ca_pem: str, path: str, settings: MonitoringSettings
+    ) -> None:
+        super().__init__(
+            url, "", authorization, settings.ca_certificate, path, proxy=settings.proxy
+        )
+        self._ca_pem = ca_pem
+
+    def _read_secret(self, value: str, key: str) -> str:
+        return value

@@ -1,6 +1,6 @@
 """Responses for alerts, alert rules and receivers."""
 
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from novacron.responses.fields import Timestamp
 
@@ -26,6 +26,22 @@ class AlertReceiver(TypedDict):
     target: str
     sent_at: Timestamp | None
     error: Annotated[str, "Why the last delivery failed; empty if it succeeded."]
+    name: NotRequired[Annotated[str, "Absent for a receiver in the node's configuration."]]
+
+
+class StoredAlertReceiver(TypedDict):
+    """An alert receiver of all nodes, without its secrets."""
+
+    name: str
+    kind: Literal["webhook", "mail", "alertmanager"]
+    server: Annotated[str, "The host, with its port if one was given. A URL's path is not shown."]
+    to: Annotated[list[str], "The recipients of mail."]
+
+
+class StoredAlertReceiverList(TypedDict):
+    """The cluster's alert receivers, by name."""
+
+    receivers: list[StoredAlertReceiver]
 
 
 class AlertDelivery(TypedDict):

@@ -20,7 +20,7 @@ from tests.waiting import wait_until
 
 
 class Inbox(HTTPServer):
-    """A webhook at /hook, and a collector of OTLP at /v1/traces."""
+    """A webhook below /hook, the intake of an Alertmanager, and a collector of OTLP at /v1/traces."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -28,6 +28,8 @@ class Inbox(HTTPServer):
         self.status = 200
         self.authorization: str | None = None
         self.messages: list[Any] = []
+        self.managed: list[Any] = []
+        """The alerts that it got as an Alertmanager."""
         self.spans: list[tuple[str, Any]] = []
         """Each with the name of its node."""
 
@@ -44,8 +46,10 @@ class Inbox(HTTPServer):
     def take(self, path: str, content_type: str, body: bytes) -> int:
         if self.status != 200:
             return self.status
-        if (path, content_type) == ("/hook", "application/json"):
+        if (path.split("/")[1], content_type) == ("hook", "application/json"):
             self.messages.append(json.loads(body))
+        elif (path, content_type) == ("/api/v2/alerts", "application/json"):
+            self.managed += json.loads(body)
         elif (path, content_type) == ("/v1/traces", "application/x-protobuf"):
             for batch in ExportTraceServiceRequest.FromString(body).resource_spans:
                 node = attributes(batch.resource)["host.name"]

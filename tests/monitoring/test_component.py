@@ -184,6 +184,7 @@ def test_the_constructor_names_its_dependencies_by_type() -> None:
         "node",
         "identity",
         "data",
+        "state",
     ]
     assert hints["network"] is Network
     assert hints["settings"] is MonitoringSettings

@@ -1,4 +1,4 @@
-"""Operations on the alerts that a node evaluates itself."""
+"""Operations on the alerts that a node evaluates itself, and on the cluster's receivers."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
+    from novacron.monitoring.alerts.receiver_store import ReceiverStore
+    from novacron.monitoring.alerts.requests import AddAlertReceiver, OfAlertReceiver
     from novacron.monitoring.alerts.service import Alerting
 
 
@@ -32,6 +34,39 @@ class Alerts(Group):
     async def test(self, caller: Caller, request: Nothing) -> responses.AlertDelivery:
         """Send a test alert to each configured receiver and report the results."""
         return await (await self._require_alerting_service()).test(str(caller))
+
+    @operation("alert.receiver.list", "GET /alerts/receivers", action="alert.read")
+    @closed()
+    async def list_receivers(
+        self, caller: Caller, request: Nothing
+    ) -> responses.StoredAlertReceiverList:
+        """List the cluster's alert receivers, without their secrets."""
+        return await self._receiver_store().list()
+
+    @operation("alert.receiver.add", "POST /alerts/receivers", creates=True)
+    @closed()
+    async def add_receiver(
+        self, caller: Caller, request: AddAlertReceiver
+    ) -> responses.StoredAlertReceiver:
+        """Add a receiver to which every node sends its alerts, or replace the one with that name.
+        It is stored encrypted. No field is read as a reference to a file."""
+        added = await self._receiver_store().add(request)
+        caller.facts.update(name=added["name"], kind=added["kind"], server=added["server"])
+        return added
+
+    @operation("alert.receiver.remove", "DELETE /alerts/receivers/{receiver}")
+    @closed()
+    async def remove_receiver(self, caller: Caller, request: OfAlertReceiver) -> responses.Deleted:
+        """Remove an alert receiver and its secrets from the cluster."""
+        return await self._receiver_store().remove(request.receiver)
+
+    def _receiver_store(self) -> ReceiverStore:
+        """Return the cluster's receivers, which a node with disabled alerts can change too."""
+        # Imported lazily to keep boot fast.
+        from novacron.monitoring.alerts.receiver_store import ReceiverStore
+        from novacron.orchestration.cluster_records import ClusterRecords
+
+        return ReceiverStore(ClusterRecords(self._services.state))
 
     async def _require_alerting_service(self) -> Alerting:
         monitoring = self._services.monitoring

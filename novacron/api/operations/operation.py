@@ -66,6 +66,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.sites.pairing.requests",
     "novacron.orchestration.doctor.requests",
     "novacron.api.operations.login_requests",
+    "novacron.monitoring.alerts.requests",
 )
 RESPONSE_MODULE = "novacron.api.operations.response_models"
 

@@ -10,19 +10,20 @@ import math
 import smtplib
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from email.message import EmailMessage
-from email.utils import formatdate, make_msgid
+from email.utils import formatdate, make_msgid, parseaddr
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Literal
+from typing import TYPE_CHECKING, Literal
 
 import trio
 
 from novacron import observe
 from novacron.component import JsonObject
-from novacron.config.schema import MonitoringSettings
+from novacron.config.schema import MailSettings, MonitoringSettings
 from novacron.errors import NovaCronError
 from novacron.log.formatters import timestamp
+from novacron.log.redaction import mask
 from novacron.monitoring import delivery
 from novacron.monitoring.alerts.core import SEVERITIES, Alert
 from novacron.monitoring.alerts.promql import Labels
@@ -36,6 +37,11 @@ log = logging.getLogger("novacron.alerts")
 
 MAX_UNSENT = 1000  # changes queued for an unavailable receiver; older ones are dropped
 RESEND_SECONDS = 60.0
+ALERTMANAGER_PATH = "/api/v2/alerts"
+
+Kind = Literal["webhook", "mail", "alertmanager"]
+Destination = tuple[str, ...]
+"""Where a message ends up, however a receiver spells it. It may hold secrets."""
 
 _deliveries = observe.Counter(
     "novacron_alert_deliveries_total",
@@ -47,7 +53,8 @@ _deliveries = observe.Counter(
 class AlertReceiver(ABC):
     """A destination for alerts. Undelivered alerts are retried with the next update."""
 
-    kind: ClassVar[Literal["webhook", "mail", "alertmanager"]]
+    kind: Kind
+    name = ""  # only a receiver of the cluster has one
 
     def __init__(self, settings: MonitoringSettings, node: str, target: str, url: str = "") -> None:
         # Key in the state file; a digest, since a URL may be a secret.
@@ -65,12 +72,23 @@ class AlertReceiver(ABC):
 
     def view(self) -> responses.AlertReceiver:
         """Return the receiver's target, last delivery time and error, for the API."""
-        return {
+        view: responses.AlertReceiver = {
             "kind": self.kind,
             "target": self._target,
             "sent_at": self._sent_at,
             "error": self._failure,
         }
+        if self.name:
+            view["name"] = self.name
+        return view
+
+    @abstractmethod
+    def destinations(self) -> set[Destination]:
+        """Return where it delivers. With references it blocks, and raises as a delivery does."""
+
+    def leave_out(self, served: Collection[Destination]) -> bool:
+        """Skip the destinations that other receivers have; return whether it has anything to do."""
+        return not self.destinations().issubset(served)
 
     def persistent_state(self) -> ReceiverState:
         """Return the receiver's unsent alerts and last notification time, for saving."""
@@ -112,9 +130,12 @@ class AlertReceiver(ABC):
         try:
             await self._deliver_alerts(alerts)
         except NovaCronError as exc:
-            if str(exc) != self._failure:
-                log.warning("cannot deliver alerts: %s", exc)
-            self._failure = str(exc)
+            failure = mask(str(exc))  # It may quote a server that repeats what it was sent.
+            if failure != self._failure:
+                log.warning(
+                    "cannot deliver alerts%s: %s", self.name and f" to {self.name}", failure
+                )
+            self._failure = failure
         else:
             self._sent_at, self._failure = time.time(), ""
         _deliveries.inc(self.kind, "failed" if self._failure else "sent")
@@ -133,14 +154,23 @@ class AlertReceiver(ABC):
         }
 
 
-class Webhook(AlertReceiver):
+class HttpReceiver(AlertReceiver):
+    """A receiver that posts to one endpoint."""
+
+    def __init__(
+        self, settings: MonitoringSettings, node: str, endpoint: delivery.Endpoint
+    ) -> None:
+        super().__init__(settings, node, endpoint.name, endpoint.url)
+        self._endpoint = endpoint
+
+    def destinations(self) -> set[Destination]:
+        return {(self.kind, *self._endpoint.destination())}
+
+
+class Webhook(HttpReceiver):
     """Posts Alertmanager's webhook format, plus a ``text`` field for chat services."""
 
     kind = "webhook"
-
-    def __init__(self, settings: MonitoringSettings, node: str, url: str) -> None:
-        self._endpoint = _make_alert_http_endpoint(settings, url, "webhook")
-        super().__init__(settings, node, self._endpoint.name, url)
 
     async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None:
         records = []
@@ -170,14 +200,15 @@ class Webhook(AlertReceiver):
         await self._endpoint.post(json.dumps(message).encode(), "application/json")
 
 
-class Alertmanager(AlertReceiver):
+class Alertmanager(HttpReceiver):
     """Sends all severities to an Alertmanager, and repeats them so that they do not expire."""
 
     kind = "alertmanager"
 
-    def __init__(self, settings: MonitoringSettings, node: str, url: str) -> None:
-        self._endpoint = _make_alert_http_endpoint(settings, url, "alertmanagers", "/api/v2/alerts")
-        super().__init__(settings, node, self._endpoint.name, url)
+    def __init__(
+        self, settings: MonitoringSettings, node: str, endpoint: delivery.Endpoint
+    ) -> None:
+        super().__init__(settings, node, endpoint)
         self._repeat_seconds, self._min_rank = RESEND_SECONDS, 0
 
     def persistent_state(self) -> ReceiverState:
@@ -192,19 +223,48 @@ class Alertmanager(AlertReceiver):
 
 
 class MailReceiver(AlertReceiver):
+    """Sends mail as *mail* says, but for the password, which *read_password* returns in a thread."""
+
     kind = "mail"
 
+    def __init__(
+        self,
+        settings: MonitoringSettings,
+        node: str,
+        mail: MailSettings,
+        read_password: Callable[[], str],
+        ca_pem: str = "",
+    ) -> None:
+        super().__init__(settings, node, ", ".join(mail.to))
+        self._mail = mail
+        self._read_password = read_password
+        self._ca_pem = ca_pem
+        self._recipients = list(mail.to)
+
+    def destinations(self) -> set[Destination]:
+        return set(map(self._destination_of, self._mail.to))
+
+    def leave_out(self, served: Collection[Destination]) -> bool:
+        self._recipients = [to for to in self._mail.to if self._destination_of(to) not in served]
+        return bool(self._recipients)
+
+    def _destination_of(self, recipient: str) -> Destination:
+        return self.kind, str(self._mail.server).lower(), parseaddr(recipient)[1].lower()
+
+    def _configuration_key(self, field: str) -> str:
+        return "" if self.name else f"monitoring.alerts.mail.{field}"
+
     async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None:
-        server, key = self._settings.alerts.mail.server, "monitoring.alerts.mail.server"
+        server, key = self._mail.server, self._configuration_key("server")
         send = partial(trio.to_thread.run_sync, self._send_mail, alerts, abandon_on_cancel=True)
         await delivery.deliver(send, str(server), key)
 
     def _compose_alert_email(self, alerts: Sequence[Alert]) -> EmailMessage:
-        mail, message = self._settings.alerts.mail, EmailMessage()
+        mail, message = self._mail, EmailMessage()
         more = f" (and {len(alerts) - 1} more)" if alerts[1:] else ""
         message["Subject"] = _format_alert_headline(alerts[0])[:200] + more
         message["From"] = mail.sender or f"novacron@{self._node}"
-        message["To"] = ", ".join(mail.to)
+        message["To"] = ", ".join(self._recipients)
         message["Date"] = formatdate()
         message["Message-ID"] = make_msgid(domain=self._node)
         message["Auto-Submitted"] = "auto-generated"
@@ -221,17 +281,16 @@ class MailReceiver(AlertReceiver):
         return message
 
     def _send_mail(self, alerts: Sequence[Alert]) -> None:
-        mail = self._settings.alerts.mail
+        mail, ca_file = self._mail, self._settings.ca_certificate
         host, port = split_address(str(mail.server))
-        tls = None if mail.tls == "off" else delivery.tls_context(self._settings.ca_certificate)
+        tls = None if mail.tls == "off" else delivery.tls_context(ca_file, self._ca_pem)
         connect = partial(smtplib.SMTP_SSL, context=tls) if mail.tls == "implicit" else smtplib.SMTP
         try:
             with connect(host, port, self._node, timeout=delivery.TIMEOUT_SECONDS) as smtp:
                 if mail.tls == "starttls":
                     smtp.starttls(context=tls)
-                if mail.user and mail.password:
-                    key = "monitoring.alerts.mail.password"
-                    smtp.login(mail.user, delivery.read_secret_line(mail.password, key))
+                if mail.user:
+                    smtp.login(mail.user, self._read_password())
                 # Not a failure: a retry would send the other recipients duplicates.
                 for address in smtp.send_message(self._compose_alert_email(alerts)):
                     log.warning("mail server %s rejected recipient %s", mail.server, address)
@@ -247,17 +306,23 @@ class MailReceiver(AlertReceiver):
             raise self._delivery_error(str(exc).rstrip("."), "tls") from exc
 
     def _delivery_error(self, why: str, key: str) -> NovaCronError:
-        what = f"cannot send to {self._settings.alerts.mail.server}"
-        return delivery.DeliveryError(what, why=why, key=f"monitoring.alerts.mail.{key}")
+        what = f"cannot send to {self._mail.server}"
+        return delivery.DeliveryError(what, why=why, key=self._configuration_key(key))
 
 
 def configured_alert_receivers(settings: MonitoringSettings, node: str) -> list[AlertReceiver]:
     alerts = settings.alerts
-    found: list[AlertReceiver] = [Alertmanager(settings, node, url) for url in alerts.alertmanagers]
+    endpoint = partial(_make_alert_http_endpoint, settings)
+    found: list[AlertReceiver] = [
+        Alertmanager(settings, node, endpoint(url, "alertmanagers", ALERTMANAGER_PATH))
+        for url in alerts.alertmanagers
+    ]
     if alerts.webhook:
-        found.append(Webhook(settings, node, alerts.webhook))
+        found.append(Webhook(settings, node, endpoint(alerts.webhook, "webhook")))
     if alerts.mail.to:
-        found.append(MailReceiver(settings, node, ", ".join(alerts.mail.to)))
+        key = "monitoring.alerts.mail.password"
+        read_password = partial(delivery.read_secret_line, alerts.mail.password or "", key)
+        found.append(MailReceiver(settings, node, alerts.mail, read_password))
     return found
 
 

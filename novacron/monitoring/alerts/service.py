@@ -14,10 +14,12 @@ from novacron.config.schema import MonitoringSettings
 from novacron.errors import ConflictError, MonitoringError
 from novacron.monitoring import exposition
 from novacron.monitoring.alerts import receivers, rules
+from novacron.monitoring.alerts.cluster_receivers import ClusterReceivers
 from novacron.monitoring.alerts.core import Alert, AlertEvaluator
 from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import AlertState, AlertStateFile
 from novacron.monitoring.series import Series
+from novacron.orchestration.cluster_records import ClusterRecords
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -39,6 +41,7 @@ class Alerting:
     """Evaluates and delivers the alerts of a *node* that started at *since*.
 
     The constructor blocks, reading the saved alerts and, unless *rule_set* is given, the rules.
+    The receivers are those of *settings*, and those in the records of *cluster*.
     """
 
     def __init__(
@@ -49,6 +52,8 @@ class Alerting:
         series: Callable[[], list[Series]],
         state_path: Path,
         rule_set: rules.RuleSet | None = None,
+        *,
+        cluster: ClusterRecords | None = None,
     ) -> None:
         self._interval = settings.alerts.interval
         self._node = node
@@ -58,15 +63,19 @@ class Alerting:
         )
         self._evaluation = AlertEvaluator(found, since)
         self._metrics = {name for rule in found for name in rule.query.ranges}
-        self._receivers = receivers.configured_alert_receivers(settings, node)
+        self._configured = receivers.configured_alert_receivers(settings, node)
+        self._receivers = self._configured
         self._evaluated = trio.Event()
         self._evaluated_at = since
         self._file = AlertStateFile(state_path)
         self._restored = self._file.load()
         self._evaluation.active = {alert.key: alert for alert in self._restored.active}
+        self._cluster_receivers = ClusterReceivers(
+            cluster or ClusterRecords(None), settings, node, self._restored.receivers
+        )
         self._warm_at: float | None = None
         self._stepping = trio.Lock()
-        self._rules_replaced = trio.Event()
+        self._wakeup = trio.Event()
 
     async def replace_rules(self, rule_set: rules.RuleSet) -> None:
         """Replace the alert rules and evaluate them at once."""
@@ -74,12 +83,17 @@ class Alerting:
             found, self.problems = rule_set
             self._evaluation.replace_rules(found)
             self._metrics = {name for rule in found for name in rule.query.ranges}
-        self._rules_replaced.set()
+        self._wakeup.set()
 
     async def run(self) -> None:
         """Evaluate the alert rules at each interval and deliver the alerts, forever."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cluster_receivers.follow, lambda: self._wakeup.set())
+            await self._evaluate_and_deliver_forever()
+
+    async def _evaluate_and_deliver_forever(self) -> None:
         while True:
-            self._rules_replaced = trio.Event()
+            self._wakeup = trio.Event()
             await self.evaluate()
             # Before the delivery: a crash may repeat a message, but loses none.
             await self._save_alert_state()
@@ -87,7 +101,11 @@ class Alerting:
                 for receiver in self._receivers:
                     nursery.start_soon(self._send_alerts_to_receiver, receiver)
                 with trio.move_on_after(self._interval):
-                    await self._rules_replaced.wait()
+                    await self._wakeup.wait()
+
+    async def _refresh_receivers(self) -> None:
+        of_cluster = await self._cluster_receivers.beside(self._configured)
+        self._receivers = [*self._configured, *of_cluster]
 
     async def _send_alerts_to_receiver(self, receiver: receivers.AlertReceiver) -> None:
         await receiver.update(self._evaluation.firing_alerts())
@@ -99,13 +117,14 @@ class Alerting:
 
     def _restore_receivers(self) -> float:
         """Restore the receivers' saved state; return when the warm-up ends, on Trio's clock."""
-        for receiver in self._receivers:
+        for receiver in self._configured:
             if (state := self._restored.receivers.get(receiver.id)) is not None:
                 receiver.restore(state)
         return trio.current_time() + max(MIN_WARM_UP_SECONDS, 2 * self._interval)
 
     async def evaluate(self) -> list[Alert]:
         """Evaluate the rules once; queue and return the alerts that changed."""
+        await self._refresh_receivers()
         if self._warm_at is None:
             self._warm_at = self._restore_receivers()
         warming = trio.current_time() < self._warm_at
@@ -190,19 +209,21 @@ class Alerting:
 
     async def test(self, caller: str) -> responses.AlertDelivery:
         """Send a test alert to each receiver. Raises NoReceiverError."""
-        if not self._receivers:
+        await self._cluster_receivers.fetch_keys()
+        await self._refresh_receivers()
+        if not (tested := self._receivers):
             raise NoReceiverError(
                 "cannot send a test alert",
                 why="no receiver is configured",
-                remedy="set monitoring.alerts.webhook, .alertmanagers or .mail, and restart the node",
+                remedy="add one with `novacron alerts receiver add`",
             )
         labels = {"alertname": "NovaCronTest", "severity": "warning", "job": "novacron"}
         summary = f"test alert from {self._node}, requested by {caller}; no action is needed"
         alert = Alert(labels, {"summary": summary}, "firing", time.time())
         async with trio.open_nursery() as nursery:
-            for receiver in self._receivers:
+            for receiver in tested:
                 nursery.start_soon(receiver.test, alert)
-        return {"receivers": [receiver.view() for receiver in self._receivers]}
+        return {"receivers": [receiver.view() for receiver in tested]}
 
 
 def _scraped_labels(exposed: Mapping[str, str], target: Mapping[str, str]) -> Labels:

@@ -48,6 +48,8 @@ RULES: dict[str, Rule] = {
     "boot.read": Rule(Role.VIEWER),
     "alert.read": Rule(Role.VIEWER),
     "alert.test": Rule(Role.OPERATOR, changes=True),
+    "alert.receiver.add": Rule(Role.ADMIN, changes=True),
+    "alert.receiver.remove": Rule(Role.ADMIN, changes=True),
     # Addresses, paths and secret references are not secret, but would help an intruder.
     "configuration.read": Rule(Role.OPERATOR),
     "environment.read": Rule(Role.VIEWER),
@@ -354,6 +356,7 @@ FREES_SPACE = frozenset(
 
 CONFIDENTIAL_ACTIONS = frozenset(
     {"login.password", "login.provider", "account.change", "user.add", "user.reset", "provider.set"}
+    | {"alert.receiver.add"}
 )
 """The actions that carry a password or its like, and so need TLS except on loopback."""
 

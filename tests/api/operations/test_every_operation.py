@@ -194,6 +194,10 @@ async def the_node(call: Rest) -> None:
     await call("configuration.read", key="api.port")
     for name in ("environment.refresh", "alert.test", "certificate.renew", "node.doctor"):
         await call(name)
+    await call("alert.receiver.add", name="chat", kind="webhook", url="http://127.0.0.1:1/chat")
+    assert [one["name"] for one in (await call("alert.receiver.list"))["receivers"]] == ["chat"]
+    assert (await call("alert.test"))["receivers"][-1]["name"] == "chat"
+    await call("alert.receiver.remove", receiver="chat")
     await call("node.cordon", reason="repairs")
     await call("node.uncordon")
     await call("ml.read", model="bandwidth")

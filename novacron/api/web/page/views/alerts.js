@@ -44,7 +44,7 @@ export default () => {
         heading("Alerts", nodeFilter(nodes, chosen, choose)),
         missingNodeWarnings(missing, "alerts"),
         filterByNode(problems, chosen).map(({ node, problem }) => warning(`${node}: ${problem}`)),
-        filterByNode(receivers, chosen).map(({ node, kind, error }) => error && warning(`${node}: ${kind}: ${error}`)),
+        filterByNode(receivers, chosen).map(({ node, kind, name, error }) => error && warning(`${node}: ${kind}${name ? ` ${name}` : ""}: ${error}`)),
         listing.render(filterByNode(alerts, chosen), missing.length ? "No alerts on the nodes that responded." : "No alerts."),
       ];
     },
