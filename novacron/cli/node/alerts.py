@@ -1,4 +1,4 @@
-"""``novacron alerts``: list a node's alerts and rules, and test its receivers."""
+"""``novacron alerts``: list a node's alerts and rules, and set and test receivers."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from novacron.cli.calls import Call, Columns
 from novacron.cli.client import client_for
 from novacron.cli.cluster_wide import all_nodes_option, missing_notes, read_cluster
 from novacron.cli.command import CONNECTED_NODE, POLLED, Command, Group
+from novacron.cli.node import alert_receivers
 from novacron.cli.options import option
 from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.result import print_result
@@ -47,7 +48,7 @@ def _format_alerts(
         for one in response["problems"]
     ]
     failures = [
-        (f"{one.get('node')}: " if merged else "") + f"{one['kind']}: {one['error']}"
+        (f"{one.get('node')}: " if merged else "") + f"{_receiver_label(one)}: {one['error']}"
         for one in response["receivers"]
         if one["error"]
     ]
@@ -59,8 +60,12 @@ def _rule_row(one: responses.AlertRule) -> list[object]:
     return [one["name"], one["severity"], f"{one['for_seconds']:g} s", one["expression"]]
 
 
+def _receiver_label(receiver: responses.AlertReceiver) -> str:
+    return f"{receiver['kind']} {receiver.get('name', '')}".rstrip()
+
+
 def _receiver_row(one: responses.AlertReceiver) -> list[object]:
-    return [one["kind"], one["target"], one["error"] or "sent"]
+    return [_receiver_label(one), one["target"], one["error"] or "sent"]
 
 
 def _reached_all(delivery: responses.AlertDelivery) -> bool:
@@ -69,7 +74,7 @@ def _reached_all(delivery: responses.AlertDelivery) -> bool:
 
 COMMANDS = [
     Group(
-        "alerts - List alerts and test alert receivers",
+        "alerts - List alerts, and set and test their receivers",
         "Show the alerts of a node, which evaluates the same rules as Prometheus would.",
         {"novacron alerts": ""},
         Command(
@@ -87,10 +92,11 @@ COMMANDS = [
             {"novacron alerts rules": "with their conditions"},
             Call("GET /alerts/rules", Columns("rules", "alert severity for condition", _rule_row)),
         ),
+        *alert_receivers.COMMANDS,
         Command(
             "test - Send a test alert to each receiver",
-            "Send the alert NovaCronTest to each configured webhook, mail recipient and Alertmanager.\nFails unless all of them accept it.",
-            {"novacron alerts test": "after setting monitoring.alerts.webhook"},
+            "Send the alert NovaCronTest from this node to the cluster's receivers and its own.\nFails unless all of them accept it.",
+            {"novacron alerts test": "after adding a receiver"},
             Call(
                 "POST /alerts/test",
                 Columns("receivers", "receiver target result", _receiver_row),

@@ -88,6 +88,10 @@ LINES = {
         "vault nowhere --password-file ./admin.token --s3-secret-key-file ./admin.token --s3-ca-file ./ca.pem"
         " --ssh-key-file ./key.pub --ssh-known-hosts-file ./key.pub"
     ],
+    "alerts receiver add": [
+        "nothing webhook --url-file ./admin.token --authorization-file ./admin.token"
+        " --password-file ./admin.token --server-ca-file ./ca.pem"
+    ],
     "backup restore": ["nothing"],
     "trash purge": ["nothing", "--all"],
     "image import": ["./disk.raw --name {who} --sha256 ./SHA256SUMS"],
