@@ -340,6 +340,7 @@ NOT_RUN: dict[str, dict[str, str]] = {
     },
     "shutdown.md": {"With a UPS": "the cluster is off by then"},
     "backups.md": {"Without NovaCron": "tests/orchestration/backups/test_creation.py runs it"},
+    "monitoring.md": {"Receivers": "needs servers; tests/api/operations/test_alerts.py has them"},
     "secrets.md": {"": "needs the data of an earlier release"},
     "api.md": {"": "tests/integration/test_programs.py runs its programs"},
     "security.md": {"Hardware modules": "needs a PKCS#11 module"},
