@@ -34,11 +34,20 @@ class Failure(Record):
 
 def access_error(failure: Failure) -> VmError | None:
     """Return None if the failure has another cause."""
+    return login_error(failure) or connection_error(failure)
+
+
+def login_error(failure: Failure) -> VmError | None:
+    """Return a fault of keys or certificates, which no retry cures."""
     if server := failure.location.sftp_server():
-        found = _host_key_error(failure, server) or _ssh_login_error(failure, server)
-        return found or _network_error(failure)
-    if failure.location.is_s3:
-        return _s3_login_error(failure) or _tls_error(failure) or _network_error(failure)
+        return _host_key_error(failure, server) or _ssh_login_error(failure, server)
+    return (_s3_login_error(failure) or _tls_error(failure)) if failure.location.is_s3 else None
+
+
+def connection_error(failure: Failure) -> VmError | None:
+    """Return a fault on the way to the target, which may have passed."""
+    if not failure.location.is_directory:
+        return _network_error(failure)
     if failure.says("stale (NFS )?file handle|transport endpoint is not connected|host is down"):
         return VmUnavailableError(
             failure.what,

@@ -7,7 +7,7 @@ import json
 import re
 from typing import Final
 
-from novacron.vm.backups.access_errors import Failure, access_error
+from novacron.vm.backups.access_errors import Failure, connection_error, login_error
 from novacron.vm.backups.location import Location
 from novacron.vm.errors import (
     VmCapacityError,
@@ -58,7 +58,8 @@ def error_from_output(
         )
     # A request that restic has repeated with success must not hide the damage that it then found.
     final = failure._replace(text=re.sub(".*retrying after.*", "", text))
-    if error := access_error(final) or _repository_error(failure) or access_error(failure):
+    error = login_error(failure) or connection_error(final) or _repository_error(failure)
+    if error := error or connection_error(failure):
         return error
     if failure.says(f"{UNWRITABLE}|Access ?Denied"):
         return _permission_error(

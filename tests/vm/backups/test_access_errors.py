@@ -175,6 +175,11 @@ async def test_s3_names_each_fault_of_the_connection_and_the_login(namespace, tm
             "the connection to the server failed",
         ),
         (
+            "s3:https://s3.example/vault",
+            "Stat(<config/>) returned error, retrying after 1s: Stat: The Access Key Id you provided does not exist in our records.",
+            "does not know the access key",
+        ),
+        (
             "/mnt/vault",
             "pack 0123abcd failed to download: stale NFS file handle\nFatal: repository contains errors",
             "a mount has lost its file server",
