@@ -83,6 +83,11 @@ class ClusterReceivers:
         self._state_started = trio.Event()
         self._edited = trio.Event()
 
+    @property
+    def are_unknown(self) -> bool:
+        """Whether the cluster may have receivers that this node cannot read."""
+        return self._cluster.is_starting
+
     async def follow(self, changed: Callable[[], None]) -> None:
         """Call *changed* whenever the records have changed, until cancelled."""
         await Loop("follow the cluster's alert receivers", partial(self._follow, changed)).run()
@@ -121,8 +126,11 @@ class ClusterReceivers:
         if self._receivers and self._cluster.is_starting:
             return list(self._receivers.values())
         served = await _destinations_of(configured) if self._cluster.view(RECEIVERS) else set()
-        current = {}
-        for name, record in sorted(self._cluster.view(RECEIVERS).items()):
+        records, current = self._cluster.view(RECEIVERS), {}
+        if not self._cluster.is_complete:
+            # A lost replica is empty until a quorum responds, and the queues must outlast that.
+            current = {name: one for name, one in self._receivers.items() if name not in records}
+        for name, record in sorted(records.items()):
             receiver = self._receiver_for(name, record)
             if receiver.leave_out(served):
                 served |= receiver.destinations()
@@ -135,11 +143,7 @@ class ClusterReceivers:
         if self._is_restored:  # A test alert may have overtaken the first evaluation.
             return
         self._is_restored = True
-        cause = DeliveryError(
-            "cannot read the cluster's alert receivers",
-            why="the cluster state has not started on this node",
-            remedy="see `novacron components`",
-        )
+        cause = not_loaded_error()
         for id, state in self._saved.items():
             kind, _, rest = id.partition("/")
             if rest and (kinds := [one for one in get_args(Kind) if one == kind]):
@@ -199,6 +203,14 @@ class ClusterReceivers:
         if given.kind == "webhook":
             return Webhook(settings, node, endpoint("", settings))
         return Alertmanager(settings, node, endpoint(ALERTMANAGER_PATH, settings))
+
+
+def not_loaded_error() -> DeliveryError:
+    return DeliveryError(
+        "cannot read the cluster's alert receivers",
+        why="the cluster state has not started on this node, or has not got them yet",
+        remedy="see `novacron components` and `novacron cluster status`",
+    )
 
 
 async def _destinations_of(configured: Sequence[AlertReceiver]) -> set[Destination]:

@@ -90,7 +90,9 @@ class ReceiverDefinition(BaseModel):
             yield "the URL is not one http:// or https:// URL without user and password"
         else:
             try:
-                urls.parse(self.url)
+                _ = urls.parse(self.url).authority
+            except UnicodeError:
+                yield "the URL's host is no valid DNS name; it may have an invisible character"
             except ValueError as exc:
                 yield str(exc)
 

@@ -14,7 +14,7 @@ from novacron.config.schema import MonitoringSettings
 from novacron.errors import ConflictError, MonitoringError
 from novacron.monitoring import exposition
 from novacron.monitoring.alerts import receivers, rules
-from novacron.monitoring.alerts.cluster_receivers import ClusterReceivers
+from novacron.monitoring.alerts.cluster_receivers import ClusterReceivers, not_loaded_error
 from novacron.monitoring.alerts.core import Alert, AlertEvaluator
 from novacron.monitoring.alerts.promql import Labels
 from novacron.monitoring.alerts.state_file import AlertState, AlertStateFile
@@ -212,6 +212,8 @@ class Alerting:
         await self._cluster_receivers.fetch_keys()
         await self._refresh_receivers()
         if not (tested := self._receivers):
+            if self._cluster_receivers.are_unknown:
+                raise not_loaded_error()
             raise NoReceiverError(
                 "cannot send a test alert",
                 why="no receiver is configured",

@@ -22,6 +22,7 @@ from novacron.monitoring import Monitoring
 from novacron.monitoring.alerts import receiver_store, receivers, rules
 from novacron.monitoring.alerts.records import RECEIVERS
 from novacron.network import Network
+from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.security import Role
 from tests.api.calling import calling, on_record
 from tests.api.nodes import Node, running
@@ -212,6 +213,8 @@ async def test_a_receiver_that_cannot_work_is_refused_without_quoting_it(node: N
         (hook | {"url": f"http://u:{TOKEN}@127.0.0.1/"}, "without user and password"),
         (hook | {"url": f"http://127.0.0.1:{TOKEN}/"}, "port"),
         (hook | {"url": f"http://127.0.0.1/{TOKEN * 200}"}, "at most 2048"),
+        (hook | {"url": f"http://hooks.invalid\u200e/{TOKEN}"}, "no valid DNS name"),
+        (hook | {"url": f"http://bücher..invalid/{TOKEN}"}, "no valid DNS name"),
         (hook | {"authorization": f"{TOKEN}\r\nHost: x"}, "one line"),
         (hook | {"password": TOKEN}, "does not apply"),
         (hook | {"server_ca": TOKEN}, "PEM"),
@@ -361,3 +364,19 @@ async def test_a_restart_repeats_nothing_and_keeps_what_changes_before_the_recor
             may_start.set()
             expected = ["a Early firing", "a Early resolved", "a Late firing"]
             await until(lambda: heard(chat) == expected)
+
+
+async def test_a_node_without_the_records_says_so_and_keeps_its_queues(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(ClusterRecords, "is_starting", True)
+        patch.setattr("novacron.monitoring.alerts.cluster_receivers.LOCAL_READ_SECONDS", 0.0)
+        async with node.client() as client:
+            assert "cluster state has not started" in (await client.post("/alerts/test")).text
+    with Inbox() as chat:
+        await add(node, webhook(chat))
+        assert await send_test_alert(node) == {"chat": ""}
+        monkeypatch.setattr(ClusterRecords, "is_complete", False)
+        monkeypatch.setattr(ClusterRecords, "view", lambda self, collection: {})
+        assert await send_test_alert(node) == {"chat": ""}
