@@ -86,7 +86,7 @@ class ClusterReceivers:
     @property
     def are_unknown(self) -> bool:
         """Whether the cluster may have receivers that this node cannot read."""
-        return self._cluster.is_starting
+        return not self._cluster.is_complete
 
     async def follow(self, changed: Callable[[], None]) -> None:
         """Call *changed* whenever the records have changed, until cancelled."""

@@ -46,6 +46,12 @@ def login_error(failure: Failure) -> VmError | None:
 
 def connection_error(failure: Failure) -> VmError | None:
     """Return a fault on the way to the target, which may have passed."""
+    if failure.says("RequestTimeTooSkewed|difference between the request time"):
+        return VmUnavailableError(
+            failure.what,
+            why=f"the clocks of {failure.node} and the S3 server differ: {failure.why}",
+            remedy="synchronize both with NTP",
+        )
     if not failure.location.is_directory:
         return _network_error(failure)
     if failure.says("stale (NFS )?file handle|transport endpoint is not connected|host is down"):
@@ -138,12 +144,6 @@ def _s3_login_error(failure: Failure) -> VmError | None:
             failure.what,
             why=f"the S3 server refuses the secret key: {failure.why}",
             remedy=f"pass the access key's secret to `novacron backup target add {failure.target}` as --s3-secret-key-file",
-        )
-    if failure.says("RequestTimeTooSkewed|difference between the request time"):
-        return VmUnavailableError(
-            failure.what,
-            why=f"the clocks of {failure.node} and the S3 server differ: {failure.why}",
-            remedy="synchronize both with NTP",
         )
     if failure.says("AuthorizationHeaderMalformed|InvalidRegion|region .*is wrong"):
         return VmUnavailableError(

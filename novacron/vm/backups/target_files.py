@@ -29,7 +29,10 @@ TIMEOUT_SECONDS = 20.0
 MAX_THREADS_PER_TARGET: Final = 4
 QUIET: Final = "ERROR"
 """ssh's log level that hides a server's banner, whose words could pass for those of an error."""
-_CAUSE_OF_CLOSING: Final = rb"(?m)^(?:Unable to negotiate|Connection (?:closed|reset)|Timeout,).*"
+_SSH_FAILED: Final = 255
+_CAUSE_OF_CLOSING: Final = (
+    rb"(?m)^(?:Unable to negotiate|Connection (?:closed|reset|to )|Timeout,|Disconnected|ssh[:_]).*"
+)
 
 T = TypeVar("T")
 
@@ -185,7 +188,10 @@ class SftpFiles(TargetFiles):
         if done.returncode and re.fullmatch(rb"(Connection closed\.?\s*)*", done.stderr):
             # ssh tells some causes, such as no common cipher, only where it shows banners too.
             done = await self._run_sftp(commands, "INFO")
-            done.stderr = b"\n".join(re.findall(_CAUSE_OF_CLOSING, done.stderr))
+            if done.returncode == _SSH_FAILED:
+                done.stderr = b"\n".join(re.findall(_CAUSE_OF_CLOSING, done.stderr))
+            elif done.returncode:
+                done = await self._run_sftp(commands, QUIET)
         if done.returncode:
             raise OSError(done.stderr.decode(errors="replace").strip() or "sftp has failed")
         return done.stdout.decode(errors="replace")

@@ -370,8 +370,7 @@ async def test_a_node_without_the_records_says_so_and_keeps_its_queues(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(ClusterRecords, "is_starting", True)
-        patch.setattr("novacron.monitoring.alerts.cluster_receivers.LOCAL_READ_SECONDS", 0.0)
+        patch.setattr(ClusterRecords, "is_complete", False)
         async with node.client() as client:
             assert "cluster state has not started" in (await client.post("/alerts/test")).text
     with Inbox() as chat:
