@@ -46,6 +46,8 @@ class Host(Machine):
         cable = lab.veth(router, self.namespace)
         self.namespace.configure(f"route add default via {cable.address_a}")
         self.address = cable.address_b
+        self.former_log: list[Any] = []
+        """Of the last run that stopped cleanly, which alone can tell why that stop went wrong."""
         self.release: Path | None = None
         """The checkout that it runs, where that is not this one."""
         listens = dict.fromkeys(("api.listen_address", "network.listen_address"), self.address)
@@ -114,6 +116,7 @@ class Host(Machine):
     def stop(self) -> None:
         self.process.process.terminate()
         assert self.process.process.wait(PATIENCE) == 0
+        self.former_log = self.process.log()
         self.kill()
 
     @property
@@ -264,12 +267,12 @@ class Site:
         self.until_counting(self.hosts)
 
     def log(self) -> list[str]:
-        """What the nodes have warned of since they were started."""
+        """What the nodes have warned of since they were started, and in the run before a clean stop."""
         return [
             " ".join([host.name, *(str(record.get(key, "")) for key in SHOWN)])
             for host in self.hosts
             if host.process is not None
-            for record in host.process.log()
+            for record in (*host.former_log, *host.process.log())
             if record["level"].lower() != "info"
         ]
 

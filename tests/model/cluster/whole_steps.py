@@ -35,6 +35,7 @@ class WholeSteps(Steps):
     def __init__(self, site: WholeSite, only: Collection[str] = ()) -> None:
         super().__init__(site, only)
         self._protection = Protection(site)
+        self._are_backups_due = False
 
     def _create_vms(self) -> None:
         site, first = self.site, self.site.hosts[0]
@@ -64,7 +65,8 @@ class WholeSteps(Steps):
         return options + (["--on-host-shutdown", "migrate"] if name == "web" else [])
 
     def _take(self, step: str, random: Random) -> None:
-        if step not in LASTING and random.random() < 0.3:
+        self._are_backups_due = step not in LASTING and random.random() < 0.3
+        if self._are_backups_due:
             print("    the backups become due", flush=True)
             self.site.let_night_fall()
             self._is_unwatched = False  # The backups could end during that pause.
@@ -105,6 +107,32 @@ class WholeSteps(Steps):
         """Whoever restores a host's disk before its VMs have failed over asks for their old data."""
         has_disks = self.site.places()[REPLICATED] in victims
         return faults.wiped_state if fault is faults.restored and has_disks else fault
+
+    def _recover_if_forgotten(self, fault: Fault, victims: list[Host]) -> None:
+        """So does a fail-over VM whose host was lost while a backup's task had suspended that."""
+        super()._recover_if_forgotten(fault, victims)
+        if fault is not faults.restored or not self._are_backups_due:
+            return
+        [host] = victims
+        for name in sorted({*BACKED_UP} & {*self._protected_on(host)}):
+            if self._waits_for_recovery(name, host):
+                print(f"    {name} was in a backup's task, and needs vm recover", flush=True)
+                self.tally["vm recover after a backup's task"] += 1
+                host.run("vm", "recover", name, "--on", host.name)
+
+    def _waits_for_recovery(self, name: str, host: Host) -> bool:
+        """Wait until a node has the VM, or ``vm list`` on its restored *host* says what to do."""
+
+        def is_hosted() -> bool:
+            return any(name in one.vms() for one in self.site.hosts)
+
+        def is_listed_as_suspended() -> bool:
+            listed = host.ask("cluster/vms")["elsewhere"]
+            why = " ".join(vm.get("why") or "" for vm in listed if vm["name"] == name)
+            return "has no record" in why and "suspended, e.g. for a task" in why
+
+        self.site.until(lambda: is_hosted() or is_listed_as_suspended(), f"news of {name}", 1.0)
+        return not is_hosted()
 
     def _check_recovered(self) -> None:
         super()._check_recovered()
