@@ -67,6 +67,11 @@ class Arrivals:
         self._spent: dict[str, Revision] = {}
         """Tokens of unconfirmed hand-backs. Their commit may still apply, so no VM starts on one."""
 
+    @property
+    def is_adopting(self) -> bool:
+        """Whether a registration holds the owner lock, which may hang with its pool."""
+        return self._adopting is not None
+
     async def take(self, chosen: Mapping[str, Choice]) -> None:
         """Become the owner of all *chosen* VMs before the next node's turn, then register them."""
         self._chosen, items = chosen, list(chosen.items())

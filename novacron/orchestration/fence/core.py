@@ -12,6 +12,8 @@ RANK_DELAY_SECONDS: Final = 2.0
 BACKOFF_SECONDS: Final = 10.0
 """Initial delay before retrying a VM that failed to start here; doubles with each failure."""
 MAX_BACKOFF_SECONDS: Final = 600.0
+LEAVE_TIMEOUT_SECONDS: Final = 4.0
+"""Longer than an election: in an upgrade, the leader may have stopped a moment ago."""
 
 Step = Literal["none", "claim", "describe", "release", "adopt", "yield", "take"]
 

@@ -32,11 +32,12 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import Loop, loop_pass
 from novacron.orchestration.fence.arrivals import Arrivals
 from novacron.orchestration.fence.contract import LocalVms
-from novacron.orchestration.fence.core import VmView, next_step
+from novacron.orchestration.fence.core import LEAVE_TIMEOUT_SECONDS, VmView, next_step
 from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
 from novacron.orchestration.fence.lost_vms import LostVms
 from novacron.orchestration.fence.prolonging import LeaseProlonger
 from novacron.orchestration.fence.reclaim import VmReclaimer
+from novacron.orchestration.fence.taken_vms import drop_taken_vms
 from novacron.vm.errors import VmUnavailableError
 
 log = logging.getLogger("novacron.failover")
@@ -51,8 +52,6 @@ OWNER_POLL_SECONDS: Final = 10.0
 RECONCILE_SECONDS: Final = HEARTBEAT_SECONDS
 """Interval between passes over all VMs: changes of voters or owners raise no event."""
 RETRY_SECONDS: Final = 0.5
-LEAVE_TIMEOUT_SECONDS: Final = 4.0
-"""Longer than an election: in an upgrade, the leader may have stopped a moment ago."""
 
 
 class Failover:
@@ -185,6 +184,8 @@ class Failover:
             if not self.has_lease():
                 await self._reclaim.check()
             await self._heart.send(seconds)
+            if seconds == LEASE_SECONDS and self._awaits_long_lease():
+                await self._heart.send(SHUTDOWN_LEASE_SECONDS)
         if self._unconfirmed:
             await self._prolonger.run_beside(self._confirm_ownership, due)
         await self._renew_watchdog()
@@ -199,9 +200,13 @@ class Failover:
 
     def _next_lease_seconds(self) -> float | None:
         """Return the lease that the next heartbeat asks for; None once this node has left."""
-        if self._now() < self._extend_until:
+        if self._now() < self._extend_until or self._awaits_long_lease():
             return SHUTDOWN_LEASE_SECONDS
         return None if self._has_left else LEASE_SECONDS
+
+    def _awaits_long_lease(self) -> bool:
+        """Return whether the node stops, but could not ask for the long lease, as soon after a boot."""
+        return self._is_stopping and not self._has_left and bool(self._hosted.marked_ids())
 
     async def _prolong_lease(self) -> None:
         self._report_if_frozen()
@@ -253,12 +258,7 @@ class Failover:
             await self._read_vm_owners()
             self._prolonger.note_listed()
             claimed = self._owned.keys() | self._known.others.keys()
-            failures: list[NovaCronError] = []
-            async with trio.open_nursery() as nursery:
-                for entry in taken.entries:
-                    nursery.start_soon(self._drop_vm_taken_by_peer, entry.key, failures)
-            if failures:
-                raise failures[0]
+            await drop_taken_vms(self._store, self._hosted, taken.entries, self._owned)
             for id in set(self._hosted.marked_ids()) - claimed:
                 # The node was interrupted between marking the VM and claiming it.
                 await self._disarm_watchdog(id)
@@ -266,15 +266,6 @@ class Failover:
             self._unconfirmed = False
         # Already here: the caller first waits for a heartbeat in flight.
         await self._renew_watchdog()
-
-    async def _drop_vm_taken_by_peer(self, key: str, failures: list[NovaCronError]) -> None:
-        id = key.rpartition("/")[2]
-        try:
-            if id in self._hosted.marked_ids() and id not in self._owned:
-                await self._hosted.drop(id)
-            await self._store.delete(key)
-        except NovaCronError as exc:
-            failures.append(exc)
 
     async def _read_vm_owners(self) -> None:
         await self._known.read_all(self._prolonger.note_progress)
@@ -355,6 +346,9 @@ class Failover:
 
     async def _take_long_lease(self) -> None:
         await self._pass_on_long_lease()
+        with trio.move_on_after(LEAVE_TIMEOUT_SECONDS):
+            while self._is_ownership_in_flux():  # noqa: ASYNC110 - a failed change raises no event
+                await trio.sleep(RETRY_SECONDS / 5)
         if self._leave_done or not self.has_lease() or not self._owned:
             return
         self._has_left = True
@@ -379,6 +373,13 @@ class Failover:
             log.warning("cannot notify other nodes of the planned shutdown: %s", failure)
         else:
             log.info("fail-over of this node's VMs is suspended for %g s", SHUTDOWN_LEASE_SECONDS)
+
+    def _is_ownership_in_flux(self) -> bool:
+        """Return whether a claim or release is unfinished, so that its VM would miss the long lease."""
+        if self._has_left or self._heart.lease.short_seconds_left(self._now()) <= 0:
+            return False
+        is_changing = self._owner_lock.locked() and not self._arrivals.is_adopting
+        return is_changing or (self._unconfirmed and bool(self._hosted.marked_ids()))
 
     async def reconcile(self, ids: Collection[str]) -> None:
         """Publish changes to local VMs, and drop the VMs that other nodes own."""
@@ -424,8 +425,8 @@ class Failover:
         async with self._owner_lock:
             if not self.has_lease() or self._hosted.is_busy(id) or id not in self._hosted.vm_ids():
                 return
-            if self._has_left or self._now() < self._extend_until:
-                # A claim that the end of the quorum cuts off would freeze the VM.
+            if self.is_leaving():
+                # The VM would miss the long lease, or freeze if the end of the quorum cut this off.
                 return
             if self._hosted.is_running(id) and not await self._hosted.set_watchdog(
                 [id], self._lease_expiry()
@@ -482,6 +483,8 @@ class Failover:
                     why="it has failed over to another node",
                     remedy="find the VM with `novacron vm list`",
                 )
+            if self._is_stopping:  # A release that the stop cuts off would freeze the VM.
+                raise VmUnavailableError(f"cannot change {name} now", why="its node is stopping")
             async with self._watchdog_lock:
                 # No renewal shortens a long lease of this VM from here on, and the release may fail.
                 await self._hosted.set_watchdog([id], self.deadline(id, name))
@@ -490,7 +493,8 @@ class Failover:
             released = partial(self._owners.release, id, token, Delete(SPEC_PREFIX + id))
             if not await self._apply_change(released):
                 self.deadline(id, name)
-            await self._disarm_watchdog(id)
+            with trio.CancelScope(shield=True):  # During a stop, no claim would renew its deadline.
+                await self._disarm_watchdog(id)
             await self._hosted.unmark_for_failover(id)
             self._notify_settled()
 
