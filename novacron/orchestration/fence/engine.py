@@ -91,7 +91,7 @@ class Failover:
         self.is_frozen = False
         self.lost_vms = LostVms(store, node, hosted, self.detector, self._known, now)
         self._heartbeat_lock = trio.Lock()
-        self._is_stopping = False
+        self.is_stopping = False
         self._has_left = False
         self._leave_done = False
         self._extend_until = float("-inf")
@@ -123,7 +123,7 @@ class Failover:
 
     def is_leaving(self) -> bool:
         """Return whether this node or the quorum is about to stop, so that no takeover may begin."""
-        return self._is_stopping or self._now() < self._extend_until
+        return self.is_stopping or self._now() < self._extend_until
 
     def _lease_expiry(self) -> float:
         """Return a deadline that is safe without the watchdog's lock, whatever heartbeat follows."""
@@ -206,7 +206,9 @@ class Failover:
 
     def _awaits_long_lease(self) -> bool:
         """Return whether the node stops, but could not ask for the long lease, as soon after a boot."""
-        return self._is_stopping and not self._has_left and bool(self._hosted.marked_ids())
+        if self._unconfirmed and float("-inf") < self._watchdog_expiry <= self._now():
+            return False  # Its VMs are frozen, and had better fail over.
+        return self.is_stopping and not self._has_left and bool(self._hosted.marked_ids())
 
     async def _prolong_lease(self) -> None:
         self._report_if_frozen()
@@ -340,7 +342,7 @@ class Failover:
 
     async def leave(self) -> None:
         """Extend the lease before a planned shutdown, so that the VMs keep running. Idempotent."""
-        self._is_stopping = True
+        self.is_stopping = True
         await self._take_long_lease()
         await self._arrivals.hand_back_unregistered(is_stopping=True)
 
@@ -483,7 +485,7 @@ class Failover:
                     why="it has failed over to another node",
                     remedy="find the VM with `novacron vm list`",
                 )
-            if self._is_stopping:  # A release that the stop cuts off would freeze the VM.
+            if self.is_stopping:  # A release that the stop cuts off would freeze the VM.
                 raise VmUnavailableError(f"cannot change {name} now", why="its node is stopping")
             async with self._watchdog_lock:
                 # No renewal shortens a long lease of this VM from here on, and the release may fail.

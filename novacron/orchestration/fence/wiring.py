@@ -8,13 +8,17 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.cluster.state.tolerance import why_no_failover
-from novacron.component import JsonObject
+from novacron.component import JsonObject, NodeState
 from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.system import probe_virtualisation
 from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.feature import FeatureServices
-from novacron.orchestration.fence.cluster_fence import QUORUM_WAIT_SECONDS, ClusterFence
+from novacron.orchestration.fence.cluster_fence import (
+    ENGINE_POLL_SECONDS,
+    QUORUM_WAIT_SECONDS,
+    ClusterFence,
+)
 from novacron.orchestration.fence.engine import Failover
 from novacron.orchestration.fence.hosted import HostedVms
 from novacron.orchestration.fence.ownership import VmOwnership
@@ -104,6 +108,8 @@ class FenceServices(FeatureServices):
         engine.is_frozen = self.fence.engine is not None and self.fence.engine.is_frozen
         service.server.on_commit = engine.detector.note_revision
         self.fence.connect(engine)
+        if self._context.view.state is NodeState.STOPPING:
+            await engine.leave()  # The drain found no engine to tell.
         async with trio.open_nursery() as nursery:
             nursery.start_soon(engine.run)
             while True:
@@ -132,12 +138,21 @@ class FenceServices(FeatureServices):
                 self.fence.deadline(id, task.subject)
                 assert self.fence.engine is not None
                 if not keeps_failover(task.kind, vm):
-                    await self.fence.engine.release_vm(id, task.subject)
+                    await self._release_for_task(id, task.subject)
                 elif vm is not None and not vm.replicate_seconds:
                     # A node that takes it over must know that its volumes are changing.
                     await self.fence.engine.reconcile([id])
                     if self.fence.engine.is_spec_unpublished(id):
-                        await self.fence.engine.release_vm(id, task.subject)
+                        await self._release_for_task(id, task.subject)
+
+    async def _release_for_task(self, id: str, name: str) -> None:
+        """Wait out a stop, so that the task is interrupted like any other, or gets the next engine."""
+        assert self.fence.engine is not None
+        while self.fence.engine.is_stopping:
+            await trio.sleep(ENGINE_POLL_SECONDS)
+            with trio.move_on_after(QUORUM_WAIT_SECONDS):
+                await self.fence.wait_settled(id)
+        await self.fence.engine.release_vm(id, name)
 
     def fencing_limits(self) -> JsonObject:
         """Return the failures that fencing on this host misses, if any local VM relies on it."""

@@ -91,3 +91,20 @@ def test_a_stop_before_the_first_heartbeat_of_a_boot():
     for moment in range(6):
         world = World(moment, nodes=3, machines=1)
         world.play(partial(story, world, 0.001 + moment * 0.1))
+
+
+def test_vms_that_are_frozen_fail_over_when_their_node_is_stopped():
+    world = World(0, nodes=3, machines=1)
+    first = world.nodes[0]
+
+    @world.play
+    async def story(nursery):
+        # It cannot remove this mark, and so never finishes confirming what it owns.
+        first.full = True
+        first.marks.add("vm-gone")
+        first.failover._mark_ownership_unconfirmed()
+        await trio.sleep(13)
+        assert world.where("vm-0") == []
+        await first.failover.leave()
+        first.kill(host=False)
+        assert await world.all_run(within=30)
