@@ -28,6 +28,7 @@ from novacron.orchestration.fence.keys import SPEC_PREFIX
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import TakeSnapshot
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.storage import pool_identity
 from novacron.vm.storage.volumes import directory_of
@@ -319,6 +320,22 @@ async def test_a_round_to_another_site_waits_for_a_claim_that_is_under_way(
         await claim_again(parts, guest)
         await Fence(parts.context.hooks).confirm_lease(guest.id, guest.name)
         assert parts.fence.deadline(guest.id, guest.name)
+
+
+@pytest.mark.slow
+async def test_a_task_waits_for_the_engine_that_follows_a_stopping_one(
+    new_data_directory, tmp_path, etcd
+):
+    async with sharing(new_data_directory, tmp_path, etcd) as ((node, *_), _):
+        parts, fence = node.parts, node.parts.fence
+        fence.engine.is_stopping = True
+        fence.wait_settled = AsyncMock(wraps=fence.wait_settled)
+        request = TakeSnapshot(vm="web", name="before", memory=False)
+        task = await parts.snapshots.create(request, "test")
+        await until(lambda: fence.wait_settled.await_count > 2, "the task's wait")
+        assert parts.inventory.find_vm("web").id in fence.marked
+        fence.engine.is_stopping = False
+        assert (await parts.tasks.wait_ended(task.id)).state == "done"
 
 
 async def claim_again(parts, vm):
