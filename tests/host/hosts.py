@@ -306,8 +306,9 @@ class Site:
         self.shared_pool = directory / "team"
         self.shared_pool.mkdir()
         self._prefix = f"nc{uuid.uuid4().hex[:8]}"
-        self._switch = self.add_namespace("switch")
-        run("ip", "-n", self._switch, "link", "add", "switch", "up", "type", "bridge")
+        self.switches = Namespace(self.add_namespace("switch"))
+        """It has the bridge ``switch``, whose ports are named after the machines."""
+        self.switches.configure("link add switch up type bridge")
 
     def add_namespace(self, name: str) -> str:
         namespace = f"{self._prefix}-{name}"
@@ -352,11 +353,12 @@ class Site:
         return namespace
 
     def _plug_in(self, name: str, address: str) -> None:
-        namespace = f"{self._prefix}-{name}"
-        cable = ("type", "veth", "peer", "name", "eth0", "netns", namespace)
-        run("ip", "-n", self._switch, "link", "add", name, "up", "master", "switch", *cable)
-        run("ip", "-n", namespace, "address", "add", f"{address}/24", "dev", "eth0")
-        run("ip", "-n", namespace, "link", "set", "eth0", "up")
+        self.switches.configure(
+            f"link add {name} up master switch type veth peer name eth0 netns {self._prefix}-{name}"
+        )
+        Namespace(f"{self._prefix}-{name}").configure(
+            f"address add {address}/24 dev eth0", "link set eth0 up"
+        )
 
     def form_cluster(self) -> None:
         """Join the hosts as the installation guide says, with a shared pool and etcd."""

@@ -26,6 +26,7 @@ from tests.host.download import Download
 from tests.host.guests import wait_for_counting
 from tests.host.hosts import CLIENT_ADDRESS, DATA, DEADLINE_SECONDS, HOME, Host, Site, wait_for
 from tests.host.proxy import put_behind_nginx
+from tests.host.second_network import FIRST, TwoNetworks
 from tests.host.witnessed import Witnessed
 from tests.integration import member_visit
 from tests.model.cluster.site import fill
@@ -293,6 +294,21 @@ def test_a_host_whose_guests_use_all_its_cpus_keeps_its_lease(
         journal = host.run(f"sudo journalctl --unit novacron --since {since} --output cat")
         assert [line for line in journal.splitlines() if LEASE_TROUBLE.search(line)] == []
     witnessed.wait_until_protected()
+
+
+def test_no_guest_notices_the_loss_of_one_of_two_links(
+    site: Site, hosts: list[Host], witnessed: Witnessed
+) -> None:
+    """The other faults are in matrix/test_two_networks.py."""
+    networks = TwoNetworks(site)
+    with networks.no_guest_disturbed(witnessed):
+        networks.follow("2. Tell the nodes")
+        networks.wait_until_up()
+        with networks.silent(hosts[2], FIRST):
+            witnessed.wait_for_writes(PAST_THE_LEASE)
+        networks.wait_until_up()
+        for host in hosts:
+            host.novacron("node address --remove")
 
 
 def test_a_full_disk_pauses_its_guests_and_allows_the_remedies(

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from tests.host.hosts import DATA, Host, Site, wait_for
 from tests.model.cluster.protection import check_writes
-from tests.model.cluster.witness import Boot, Witness
+from tests.model.cluster.witness import Boot, Witness, stays
 
 
 class Witnessed:
@@ -38,6 +38,18 @@ class Witnessed:
 
     def places(self) -> dict[str, str]:
         return {vm: boots[-1].host for vm, boots in self.boots().items()}
+
+    def stays(self) -> dict[str, list[str]]:
+        """By VM, a host for each of its starts and migrations."""
+        return {vm: stays(boots) for vm, boots in self.boots().items()}
+
+    def wait_for_writes(self, count: int) -> None:
+        """Until every guest has written that many more numbers."""
+        goals = {vm: boots[-1].number + count for vm, boots in self.boots().items()}
+        wait_for(
+            lambda: all(boots[-1].number >= goals[vm] for vm, boots in self.boots().items()),
+            f"{count} more writes",
+        )
 
     def wait_until_protected(self) -> None:
         """Until every guest writes, and would fail over."""

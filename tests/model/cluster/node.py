@@ -11,12 +11,15 @@ import sys
 import time
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 from tests.model.cluster.plants import PLANTS
+from tests.model.plants import _replace
 
 _CLONE_NEWNS, _MS_BIND, _MS_REC_SLAVE = 0x20000, 0x1000, 0x84000
 BACKUP_RETRY_SECONDS = 10.0
 SCHEDULE_POLL_SECONDS = 1.0
+RECOVERY_SECONDS = 40.0
 
 
 def _use_boot_id(file: Path) -> None:
@@ -49,6 +52,26 @@ def _shorten_days(night: Path) -> None:
     runner.POLL_INTERVAL_SECONDS = min(runner.POLL_INTERVAL_SECONDS, SCHEDULE_POLL_SECONDS)
 
 
+def _shorten_recoveries() -> None:
+    """A host that has had a fault gets no VMs from another that still has it, for three minutes."""
+    from novacron.orchestration.outages import core
+
+    _replace(core, "RECOVERY_SECONDS", RECOVERY_SECONDS)
+
+
+def _evaluate_alerts_when_asked() -> None:
+    """Otherwise a step would be judged by the alerts from before it."""
+    from novacron.monitoring.alerts.service import Alerting
+
+    view = Alerting.view
+
+    async def fresh_view(self: Alerting) -> Any:
+        await self.evaluate()
+        return await view(self)
+
+    _replace(Alerting, "view", fresh_view)
+
+
 if __name__ == "__main__":
     directory, name, skew, plant, module = sys.argv[1:6]
     del sys.argv[1:6]
@@ -56,6 +79,8 @@ if __name__ == "__main__":
     _skew_clock(int(skew))
     if module == "novacron.boot" and (night := Path(directory, "night")).exists():
         _shorten_days(night)
+        _shorten_recoveries()
+        _evaluate_alerts_when_asked()
     if plant:
         PLANTS[plant]()
     runpy.run_module(module, run_name="__main__")

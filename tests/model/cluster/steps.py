@@ -136,13 +136,7 @@ class Steps:
         delay, seconds = random.uniform(0, 0.8), random.uniform(0, TAKEOVER_SECONDS[1])
         how = f"for {seconds:.1f} s, {delay:.2f} s into vm {' '.join(command)}"
         self._announce(fault.__name__, victims, how, kind="interrupted task")
-
-        def is_queued() -> bool:
-            done = owner.attempt("vm", *command, "--no-wait")
-            assert done.status == 0 or "wait for the backup" in done.err, done.err
-            return done.status == 0
-
-        self.site.until(is_queued, "the end of the backup", every=1.0)
+        self._submit(owner, *command)
         time.sleep(delay)
         with fault(self.site, victims):
             self._watch_guests(seconds)
@@ -193,6 +187,20 @@ class Steps:
         victim.run("cluster", "join", "--token-file", str(token))
         victim.back_up()
         boot([victim])
+        self._rejoined(victim)
+
+    def _rejoined(self, host: Host) -> None:
+        """Do what else an operator must do for a reinstalled host."""
+
+    def _submit(self, owner: Host, *command: str) -> None:
+        """Queue the task of a ``vm`` command."""
+
+        def is_queued() -> bool:
+            done = owner.attempt("vm", *command, "--no-wait")
+            assert done.status == 0 or "wait for the backup" in done.err, done.err
+            return done.status == 0
+
+        self.site.until(is_queued, "the end of the backup", every=1.0)
 
     def _wait_until_missed(self, dead: Host) -> None:
         """The first step of docs/runbook/dead-node.md, after which its commands must succeed."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import secrets
+from collections import Counter
+from itertools import product
 
 import pytest
 
@@ -19,16 +21,20 @@ def test_a_short_seeded_run_has_one_writer_and_loses_no_vm() -> None:
 
 
 @pytest.mark.parametrize("jobs", range(1, 7))
-def test_half_of_the_faults_befall_a_large_cluster(jobs: int) -> None:
-    shares = share_faults(200, jobs, None)
-    assert [sum(faults for one, faults in shares if one == size) for size in SIZES] == [100, 100]
+def test_each_size_gets_as_many_faults_with_one_network_as_with_two(jobs: int) -> None:
+    faults = Counter[tuple[str, int]]()
+    for share in share_faults(200, jobs, None, None):
+        faults[share.size, share.networks] += share.faults
+    assert faults == dict.fromkeys(product(SIZES, (1, 2)), 50)
 
 
 @soak_only
 @pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize("part", range(4))
 def test_a_long_run_on_a_fresh_seed_has_one_writer_and_loses_no_vm(part: int) -> None:
-    run(first_seed=secrets.randbelow(10**9), faults=50, size=SIZES[part % 2])
+    run(
+        first_seed=secrets.randbelow(10**9), faults=50, size=SIZES[part % 2], networks=1 + part // 2
+    )
 
 
 @soak_only

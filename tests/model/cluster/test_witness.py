@@ -46,6 +46,12 @@ def test_a_migration_copies_the_console_and_stays_one_boot(consoles: Consoles) -
     assert consoles.say("b", 1, 4, mark=".")[0].shut_down
 
 
+def test_a_boot_has_a_host_for_each_migration(consoles: Consoles) -> None:
+    consoles.say("b", 1, 1, 2, 3, 4, 5)
+    [boot] = consoles.say("a", 1, 4, 5, 6)
+    assert boot.hosts == ["node-a", "node-b", "node-a"]
+
+
 def test_both_ends_of_a_migration_going_on_are_two_writers(consoles: Consoles) -> None:
     consoles.say("b", 1, 4, stamp=1)
     with pytest.raises(AssertionError, match="two writers"):

@@ -23,7 +23,7 @@ from tests.trials.site import Host
 from tests.vm.backups.repositories import PASSWORD, quick_repository
 
 WEIGHTS = steps.WEIGHTS | {"quick_restarts": 4}
-LASTING = ("lose_host", "blackout", "reinstall")
+LASTING = ("lose_host", "blackout", "reinstall", "cut_both_links")
 """These wait for a fail-over, which a backup's snapshot would put off until the host returns."""
 
 

@@ -49,6 +49,13 @@ class Boot:
     shut_down: bool = False
     stamps: dict[int, bytes] = field(default_factory=dict)
     """By number. A line that a migration has copied has the same stamp, and was not said twice."""
+    hosts: list[str] = field(default_factory=list)
+    """Where it has written, with one more entry for each migration."""
+
+
+def stays(boots: list[Boot]) -> list[str]:
+    """A host for each of a VM's starts and migrations."""
+    return [host for boot in boots for host in boot.hosts]
 
 
 class Witness:
@@ -152,4 +159,6 @@ class Witness:
             boot.stamps[number] = stamp
             if number > boot.number:
                 boot.number, boot.host = number, host
+                if boot.hosts[-1:] != [host]:
+                    boot.hosts.append(host)
                 self._heard[id].append((time.time(), number))

@@ -8,9 +8,7 @@ from __future__ import annotations
 import runpy
 import sys
 from importlib import import_module
-from typing import Any
 
-from novacron.monitoring.alerts.service import Alerting
 from novacron.pacing.retry import RetryPolicy
 from tests.model.life.plants import PLANTS
 from tests.model.plants import _replace
@@ -30,19 +28,7 @@ PAUSES = {
 }
 
 
-def _evaluate_alerts_when_asked() -> None:
-    """Otherwise a step would be judged by the alerts from before it."""
-    view = Alerting.view
-
-    async def fresh_view(self: Alerting) -> Any:
-        await self.evaluate()
-        return await view(self)
-
-    _replace(Alerting, "view", fresh_view)
-
-
 if __name__ == "__main__":
-    _evaluate_alerts_when_asked()
     for path, pause in PAUSES.items():
         module, _, name = path.rpartition(".")
         _replace(import_module(f"novacron.orchestration.{module}"), name, pause)

@@ -1,0 +1,48 @@
+"""`novacron cluster test` passes under KVM: on a single node, and with migrations to a second."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.host import self_test
+from tests.host.hosts import Site, wait_for
+from tests.host.matrix.emulated_host import EmulatedHost
+from tests.host.matrix.test_kvm import SECOND, SECOND_NODE
+
+pytestmark = pytest.mark.timeout(3600)
+
+
+@pytest.fixture(scope="module")
+def host(site: Site) -> EmulatedHost:
+    """In real time, as in test_kvm_hardware.py, because the test's guest is Linux."""
+    template = site.add_host()
+    template.install()
+    self_test.install_guest(template)
+    template.configure(api={"tls": "on"})
+    template.run("sudo systemctl restart novacron")
+    template.path("/srv/second.yaml").write_text(SECOND_NODE + "vm: {accelerator: kvm}\n")
+    template.novacron("token create --role node --output join.token")
+    template.novacron(f"join 127.0.0.1:7400 {SECOND} --token-file join.token")
+    template.configure(vm={"accelerator": "kvm"})
+    template.shut_down()
+    return EmulatedHost(site, template, real_time=True)
+
+
+def test_a_single_node_passes_what_applies_and_leaves_nothing(host: EmulatedHost) -> None:
+    before = self_test.holdings(host)
+    result = self_test.run(host)
+    assert [one["accelerator"] for one in result["hosts"]] == ["kvm"]
+    assert {"boot", "cpu", "pool"} <= self_test.count(result, "passed").keys()
+    assert "migration" in self_test.count(result, "left_out")
+    assert self_test.holdings(host) == before
+
+
+def test_a_guest_under_load_migrates_to_a_second_node_and_back(host: EmulatedHost) -> None:
+    host.run(f"sudo systemd-run --unit second --service-type notify novacron boot {SECOND}")
+    wait_for(
+        lambda: [node["status"] for node in host.json("nodes")["nodes"]] == ["up"] * 2,
+        "the second node",
+    )
+    result = self_test.run(host, "--only migration")
+    assert [one["accelerator"] for one in result["hosts"]] == ["kvm"] * 2
+    assert self_test.count(result, "passed")["migration"] >= 2

@@ -1,0 +1,45 @@
+"""Runs `novacron cluster test`, and looks for what it has left."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+from novacron.cli.cluster.self_test import format_result
+
+from tests.host import builds
+from tests.host.hosts import DATA, Host, Shell
+
+
+def install_guest(host: Host) -> None:
+    host.put_package(builds.guest_package())
+    host.follow("The test guest")
+
+
+def run(host: Shell, options: str = "") -> dict[str, Any]:
+    """Return the result, in which no check may have failed."""
+    result = host.json(f"cluster test {options}")["result"]
+    print(*format_result(result, None), sep="\n")
+    assert result["failed"] == []
+    return result
+
+
+def count(result: dict[str, Any], status: str) -> Counter[str]:
+    """How often each kind of check has ended so."""
+    return Counter(one["check"] for one in result["checks"] if one["status"] == status)
+
+
+def holdings(host: Shell, *shared_pools: str) -> dict[str, list[str]]:
+    """All that the test could leave on a host: by the node's word, and in the host's system."""
+    vms = host.json("vm list")
+    pools = " ".join((f"{DATA}/vm/pool", *shared_pools))
+    files = f"sudo find {pools} -type f '(' -path '*/machines/*' -o -path '*/images/*' ')'"
+    found = {
+        "vms": [vm["name"] for vm in vms["vms"] + vms.get("elsewhere", [])],
+        "images": [image["name"] for image in host.json("image list")["images"]],
+        "projects": [project["name"] for project in host.json("project list")["projects"]],
+        "files": host.run(files).splitlines(),
+        "qemus": host.attempt("pgrep 'qemu-system|swtpm'").stdout.split(),
+        "taps": host.attempt("ip -brief link | grep -o '^nctap[^ ]*'").stdout.split(),
+    }
+    return {kind: sorted(names) for kind, names in found.items()}
