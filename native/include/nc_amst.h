@@ -111,6 +111,9 @@ int nc_amst_link_rdma(struct nc_amst_link *link, struct nc_rdma_channel *channel
                       uint32_t stream_id, struct nc_err *err);
 /* Drain a stream, then close it. Returns NOT_FOUND for an unknown ID. */
 int nc_amst_link_retire(struct nc_amst_link *link, uint32_t stream_id, struct nc_err *err);
+/* Close a stream at once, as if it were lost: for a network that is known to be down, on which a
+ * stream cannot drain. Ignores an unknown ID. */
+void nc_amst_link_drop(struct nc_amst_link *link, uint32_t stream_id);
 void nc_amst_link_limit(struct nc_amst_link *link, uint64_t limit_bps);
 /* Pace sending at `pace_bps` bytes/s (0: off), in addition to the rate limit. The kernel paces each
  * sending TCP stream at its share, and a token bucket bounds the total. RDMA is not paced. */

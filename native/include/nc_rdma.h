@@ -20,17 +20,22 @@ struct nc_rdma_options {
     const char *device;  /* NULL or "": the first with an active port */
     int port;            /* 0: the first active one */
     int gid_index;       /* -1: the first IPv4 or global IPv6 RoCE v2 GID, else the first GID */
+    /* NULL, or the 16 bytes of an IP address, IPv4 as ::ffff:a.b.c.d. Only a RoCE port that has it
+     * as a GID is opened, since a port has GIDs for each of its VLANs. RoCE v2 is preferred. */
+    const uint8_t *address;
 };
 
 /* Open an RDMA device and port. UNAVAILABLE: no library, kernel support, device or active port, or
- * iWARP. DENIED: permission. NOT_FOUND: unknown device, port or GID. Also fails if fork() would
- * need ibv_fork_init. While it is open, removing a device whose driver cannot detach its users
- * (Soft-RoCE) blocks, and every channel's poll reports the removal. */
+ * iWARP. DENIED: permission. NOT_FOUND: unknown device, port or GID, or no usable port has the
+ * address. Also fails if fork() would need ibv_fork_init. While it is open, removing a device whose
+ * driver cannot detach its users (Soft-RoCE) blocks, and every channel's poll reports that. */
 int nc_rdma_open(const struct nc_rdma_options *options, struct nc_rdma **ret_rdma,
                  struct nc_err *err);
 /* Release the device, which closes with its last channel. Accepts NULL. */
 void nc_rdma_close(struct nc_rdma *rdma);
 const char *nc_rdma_device_name(const struct nc_rdma *rdma);
+/* Return whether the port is InfiniBand, whose GIDs are no IP addresses. */
+int nc_rdma_is_infiniband(const struct nc_rdma *rdma);
 /* Return whether the device was removed or failed. If so, no channel can be opened on it, and it
  * should be closed once its channels are. Thread-safe. */
 int nc_rdma_lost(struct nc_rdma *rdma);

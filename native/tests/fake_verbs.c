@@ -1,9 +1,10 @@
 /* A libibverbs that needs no hardware: three devices, of which the first two can move data between
  * the queue pairs of one process (fake_rdma.c). FAKE_VERBS in the environment says what goes wrong:
  * enosys, enoent, eperm, empty, noopen, nodevice, noport, down, nogid, fork; what it may be for the
- * data path stands in fake_rdma.c; anything else: all works. FAKE_VERBS_SYSFS is a directory in
- * which rxe0/ports/1/gid_attrs/types/ is looked for. FAKE_WITHOUT_QUERY_PORT builds a library that
- * lacks a symbol, FAKE_WITHOUT_FORK one as old libraries are. */
+ * data path stands in fake_rdma.c; twice and loopback change the GIDs; anything else: all works.
+ * FAKE_VERBS_SYSFS is a directory in which rxe0/ports/1/gid_attrs/types/ is looked for.
+ * FAKE_WITHOUT_QUERY_PORT builds a library that lacks a symbol, FAKE_WITHOUT_FORK one as old
+ * libraries are. */
 #define _GNU_SOURCE /* pipe2 */
 
 #include "fake_verbs.h"
@@ -152,6 +153,12 @@ int ibv_query_gid(struct ibv_context *base, uint8_t port, int index, union ibv_g
         return 0;
     /* An InfiniBand port has its own GID first; the others are whatever was added. */
     memcpy(gid->raw, gids[context->number == 0 ? 0 : index], sizeof gid->raw);
+    /* One address for both RoCE versions, as a real driver lists it. */
+    if (fault("twice") && index == 3)
+        gid->raw[15] = 3;
+    /* An address that tests can connect from. */
+    if (fault("loopback") && gid->raw[15] == 4)
+        memcpy(gid->raw + 12, (const uint8_t[]){127, 0, 0, 1}, 4);
     return 0;
 }
 

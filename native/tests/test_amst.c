@@ -189,6 +189,47 @@ static void survive_dead_streams(int encrypt)
     free(to);
 }
 
+/* The far end of the first stream never reads, as on a network that is down. */
+static void resend_what_a_dropped_stream_held(void)
+{
+    struct engines pair;
+    size_t size = 8 * (size_t)CHUNK;
+    uint8_t *from = malloc(size);
+    uint8_t *to = calloc(1, size);
+    struct nc_amst_object *sent;
+    struct nc_amst_object *received;
+    struct nc_err err = {0};
+    struct nc_amst_target target = {
+        .number = 3, .fd = -1, .memory = to, .size = size, .chunk = CHUNK};
+    struct nc_amst_source source = {
+        .number = 3, .fd = -1, .memory = from, .size = size, .chunk = CHUNK};
+    int far;
+
+    fill(from, size, 78);
+    open_engines(&pair, 1, 2);
+    far = add_stream(&pair, 1);
+    CHECK(await(&pair.a, NC_AMST_STREAM_UP, 1));
+    CHECK(nc_amst_receive(pair.b.link, &target, &received, &err) == NC_ERR_OK);
+    far = dup(far); /* keeps the connection open after its engine has let go */
+    nc_amst_link_drop(pair.b.link, 1);
+    CHECK(await(&pair.b, NC_AMST_STREAM_LOST, 1));
+    CHECK(nc_amst_send(pair.a.link, &source, &sent, &err) == NC_ERR_OK);
+    CHECK(poll(&(struct pollfd){.fd = far, .events = POLLIN}, 1, 60000) == 1);
+    nc_amst_link_drop(pair.a.link, 7); /* unknown */
+    nc_amst_link_drop(pair.a.link, 1);
+    CHECK(await(&pair.a, NC_AMST_STREAM_LOST, 1));
+    (void)add_stream(&pair, 2);
+    CHECK(await(&pair.a, NC_AMST_OBJECT_DONE, 1));
+    CHECK(await(&pair.b, NC_AMST_OBJECT_DONE, 1));
+    CHECK(memcmp(from, to, size) == 0);
+    end_object(&pair.a, sent);
+    end_object(&pair.b, received);
+    close_engines(&pair);
+    (void)close(far);
+    free(from);
+    free(to);
+}
+
 static void pipe_through(int encrypt, size_t size, unsigned streams)
 {
     struct engines pair;
@@ -288,6 +329,7 @@ int main(void)
         pipe_through(encrypt, 5, 2);
         pipe_through(encrypt, 20u * 1024 * 1024 + 3, 4);
     }
+    resend_what_a_dropped_stream_held();
     refuse_what_cannot_be_written();
     change_keys(1);
 #ifndef __SANITIZE_THREAD__ /* the threads do the same as above, and it takes many seconds */

@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "../src/rdma/nc_rdma_immediate.h"
+#include "../src/rdma/nc_rdma_private.h"
 #include "check.h"
 #include "nc_err.h"
 #include "rdma_pair.h"
@@ -118,12 +119,14 @@ static void a_kernel_that_does_not_copy_dma_pages_on_fork_is_refused(void)
     nc_rdma_close(rdma);
 }
 
-/* Which of the false library's four GIDs a channel tells its peer: their last bytes are 1 to 4. */
-static int gid_with(const char *const types[4], int index)
+/* Which of the false library's four GIDs a channel tells its peer: their last bytes are 1 to 4.
+ * With an address, any device may be chosen. */
+static int gid_at(const char *const types[4], int index, const uint8_t *address, int *ret_index)
 {
     char directory[] = "/tmp/nc_rdma_XXXXXX";
     char path[128];
-    struct nc_rdma_options options = {.library = FAKE, .device = "rxe0", .gid_index = index};
+    struct nc_rdma_options options = {
+        .library = FAKE, .device = address ? "" : "rxe0", .gid_index = index, .address = address};
     struct nc_rdma *rdma = NULL;
     struct nc_rdma_channel *channel = NULL;
     struct nc_rdma_peer local = {0};
@@ -148,6 +151,8 @@ static int gid_with(const char *const types[4], int index)
     if (nc_rdma_open(&options, &rdma, NULL) == NC_ERR_OK &&
         nc_rdma_channel_open(rdma, 2, 4096, &channel, NULL) == NC_ERR_OK)
         nc_rdma_channel_local(channel, &local);
+    if (rdma != NULL && ret_index != NULL)
+        *ret_index = rdma->gid_index;
     nc_rdma_channel_close(channel);
     nc_rdma_close(rdma);
     for (int i = 0; i < 4; i++) {
@@ -161,6 +166,47 @@ static int gid_with(const char *const types[4], int index)
     CHECK(rmdir(directory) == 0);
     CHECK(unsetenv("FAKE_VERBS_SYSFS") == 0);
     return local.gid[15];
+}
+
+static int gid_with(const char *const types[4], int index)
+{
+    return gid_at(types, index, NULL, NULL);
+}
+
+static void the_device_and_the_gid_of_an_address_are_chosen(void)
+{
+    static const char *const soft[4] = {"RoCE v2", "RoCE v2", "RoCE v2", "RoCE v2"};
+    static const char *const both[4] = {"IB/RoCE v1", "RoCE v2", "IB/RoCE v1", "RoCE v2"};
+    uint8_t address[16] = {[10] = 0xff, 0xff, 10, 0, 0, 4};
+    struct nc_rdma_options options = {.library = FAKE, .gid_index = -1, .address = address};
+    struct nc_err err = {0};
+    struct nc_rdma *rdma;
+    int index = -1;
+
+    /* Without an address, these would be the first device and the third GID. */
+    CHECK(nc_rdma_open(&options, &rdma, &err) == NC_ERR_OK);
+    CHECK_TEXT(nc_rdma_device_name(rdma), "rxe0");
+    CHECK(!nc_rdma_is_infiniband(rdma));
+    nc_rdma_close(rdma);
+    CHECK(gid_at(soft, -1, address, &index) == 4 && index == 3);
+    address[15] = 3;
+    CHECK(gid_at(both, -1, address, &index) == 3 && index == 2);
+    set_fault("twice");
+    CHECK(gid_at(both, -1, address, &index) == 3 && index == 3);
+    set_fault("down");
+    CHECK(nc_rdma_open(&options, &rdma, &err) == NC_ERR_NOT_FOUND);
+    set_fault("noopen");
+    CHECK(nc_rdma_open(&options, &rdma, &err) == NC_ERR_DENIED);
+    set_fault("");
+    options.device = "mlx5_0";
+    CHECK(nc_rdma_open(&options, &rdma, &err) == NC_ERR_NOT_FOUND);
+    options.device = NULL;
+    address[15] = 5;
+    CHECK(nc_rdma_open(&options, &rdma, &err) == NC_ERR_NOT_FOUND && rdma == NULL);
+    CHECK_TEXT(err.reason, "no active RDMA port has the address");
+    options.address = NULL;
+    CHECK(nc_rdma_open(&options, &rdma, &err) == NC_ERR_OK && nc_rdma_is_infiniband(rdma));
+    nc_rdma_close(rdma);
 }
 
 static void the_address_that_routers_and_switches_know_best_is_chosen(void)
@@ -334,6 +380,7 @@ int main(void)
     what_keeps_a_device_from_being_used_is_told();
     a_kernel_that_does_not_copy_dma_pages_on_fork_is_refused();
     the_address_that_routers_and_switches_know_best_is_chosen();
+    the_device_and_the_gid_of_an_address_are_chosen();
     each_step_of_opening_a_channel_is_undone_when_the_next_fails();
     the_limit_on_locked_memory_is_named();
     slots_that_no_device_could_serve_are_refused();

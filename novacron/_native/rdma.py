@@ -38,6 +38,11 @@ class OpenRdmaDevice:
         return self._native.text(self._native.lib.nc_rdma_device_name(self._pointer))
 
     @property
+    def is_infiniband(self) -> bool:
+        self._check_open()
+        return bool(self._native.lib.nc_rdma_is_infiniband(self._pointer))
+
+    @property
     def lost(self) -> bool:
         """Whether the device was removed or has failed. Close it soon: drivers may block on it."""
         self._check_open()
@@ -145,7 +150,12 @@ class RdmaChannel:
 
 
 def open_device(
-    name: str = "", *, port: int = 0, gid_index: int = -1, library: str | None = None
+    name: str = "",
+    *,
+    port: int = 0,
+    gid_index: int = -1,
+    gid: bytes | None = None,
+    library: str | None = None,
 ) -> OpenRdmaDevice:
     """Open an RDMA device, which the caller closes. Blocks, for seconds on a faulty device.
 
@@ -153,6 +163,7 @@ def open_device(
       name: As :func:`novacron._native.verbs.devices` lists it; "" for the first active device.
       port: 0 for the first active port.
       gid_index: -1 for the most routable address.
+      gid: An IP address as a GID. Only a port that has it is opened.
       library: File or soname to load instead of ``libibverbs.so.1``.
 
     Raises:
@@ -163,6 +174,8 @@ def open_device(
     """
     if "\0" in name:
         raise NativeInvalidError(f"{name!r} is not the name of an RDMA device")
+    if gid is not None and len(gid) != GID_BYTES:
+        raise NativeInvalidError(f"an RDMA GID has {GID_BYTES} bytes, not {len(gid)}")
     loaded = native()
     handle = loaded.ffi.new("struct nc_rdma **")
     soname = loaded.ffi.NULL if library is None else loaded.ffi.new("char[]", library.encode())
@@ -171,10 +184,12 @@ def open_device(
         "struct nc_rdma_options *",
         {"library": soname, "device": device_name, "port": port, "gid_index": gid_index},
     )
+    options.address = address = loaded.ffi.NULL if gid is None else loaded.ffi.new("uint8_t[]", gid)
     loaded.call(
         f"cannot use RDMA device {name}" if name else "cannot use RDMA",
         loaded.lib.nc_rdma_open,
         options,
         handle,
     )
+    del address  # It had to outlive the call.
     return OpenRdmaDevice(loaded, handle[0])

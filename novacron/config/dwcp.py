@@ -35,7 +35,9 @@ class AmstSettings(Section):
         "auto", description="Data transport. auto: RDMA if it works on both nodes, otherwise TCP."
     )
     rdma_device: str | None = Field(
-        None, max_length=64, description="RDMA device to use, such as mlx5_0. Unset: the first."
+        None,
+        max_length=64,
+        description="RDMA device to use, such as mlx5_0. Unset: the one that has the address of the TCP link, or else the first.",
     )
     directories: tuple[FilePath, ...] = Field(
         (),

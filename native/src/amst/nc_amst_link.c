@@ -262,6 +262,17 @@ int nc_amst_link_retire(struct nc_amst_link *link, uint32_t stream_id, struct nc
     return NC_ERR_OK;
 }
 
+void nc_amst_link_drop(struct nc_amst_link *link, uint32_t stream_id)
+{
+    struct nc_stream *stream;
+
+    (void)pthread_mutex_lock(&link->lock);
+    stream = nc_link_find_stream(link, stream_id);
+    if (stream != NULL)
+        nc_link_kill(stream, NC_ERR_CLOSED, "the link left this network");
+    (void)pthread_mutex_unlock(&link->lock);
+}
+
 void nc_link_kick(struct nc_stream *stream)
 {
     struct nc_thread *thread = stream->thread;

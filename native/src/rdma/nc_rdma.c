@@ -75,8 +75,10 @@ static int is_roce_v2(const struct nc_rdma *rdma, int index)
     return strncmp(text, "RoCE v2", 7) == 0;
 }
 
-static int choose_gid(struct nc_rdma *rdma, int requested, struct nc_err *err)
+static int choose_gid(struct nc_rdma *rdma, const struct nc_rdma_options *options,
+                      struct nc_err *err)
 {
+    int requested = options->gid_index;
     int first = requested >= 0 ? requested : 0;
     /* sgid_index has eight bits. */
     int end = rdma->port.gid_tbl_len < 256 ? rdma->port.gid_tbl_len : 256;
@@ -96,6 +98,8 @@ static int choose_gid(struct nc_rdma *rdma, int requested, struct nc_err *err)
         memset(&gid, 0, sizeof gid);
         if (rdma->query_gid(rdma->context, rdma->port_number, index, &gid) != 0)
             continue;
+        if (options->address != NULL && memcmp(gid.raw, options->address, sizeof gid.raw) != 0)
+            continue;
         rank = rank_gid(&gid, is_roce_v2(rdma, index));
         if (rank > best) {
             best = rank;
@@ -110,8 +114,11 @@ static int choose_gid(struct nc_rdma *rdma, int requested, struct nc_err *err)
     return NC_ERR_OK;
 }
 
-static int choose_port(struct nc_rdma *rdma, int requested, struct nc_err *err)
+/* Choose the first active port, or with an address the one that has it, and its GID. */
+static int choose_port(struct nc_rdma *rdma, const struct nc_rdma_options *options,
+                       struct nc_err *err)
 {
+    int requested = options->port;
     struct ibv_device_attr attributes;
     int failure;
     int last;
@@ -132,7 +139,11 @@ static int choose_port(struct nc_rdma *rdma, int requested, struct nc_err *err)
             return nc_err_set(err, nc_verbs_map_errno(failure), failure,
                               "ibv_query_port failed for %s port %d", rdma->device.name, number);
         rdma->port_number = (uint8_t)number;
-        if (rdma->port.state == IBV_PORT_ACTIVE && nc_verbs_mtu_bytes(rdma->port.active_mtu) != 0)
+        if (rdma->port.state != IBV_PORT_ACTIVE || nc_verbs_mtu_bytes(rdma->port.active_mtu) == 0)
+            continue;
+        if (options->address == NULL)
+            return choose_gid(rdma, options, err);
+        if (choose_gid(rdma, options, NULL) == NC_ERR_OK)
             return NC_ERR_OK;
     }
     return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "%s has no active port", rdma->device.name);
@@ -231,9 +242,7 @@ static int open_device(struct nc_rdma *rdma, size_t index, const struct nc_rdma_
         return nc_err_set(err, nc_verbs_map_errno(saved), saved, "ibv_open_device failed for %s",
                           rdma->device.name);
     }
-    code = choose_port(rdma, options->port, err);
-    if (code == NC_ERR_OK)
-        code = choose_gid(rdma, options->gid_index, err);
+    code = choose_port(rdma, options, err);
     if (code == NC_ERR_OK)
         code = watch_device_removal(rdma, err);
     if (code != NC_ERR_OK)
@@ -264,6 +273,8 @@ static int choose_device(struct nc_rdma *rdma, const struct nc_rdma_options *opt
             (failure.code == NC_ERR_UNAVAILABLE && one.code != NC_ERR_UNAVAILABLE))
             failure = one;
     }
+    if (options->address != NULL && failure.code == NC_ERR_UNAVAILABLE)
+        (void)nc_err_set(&failure, NC_ERR_NOT_FOUND, 0, "no active RDMA port has the address");
     if (err != NULL)
         *err = failure;
     return failure.code;
@@ -326,6 +337,11 @@ void nc_rdma_close(struct nc_rdma *rdma)
 int nc_rdma_lost(struct nc_rdma *rdma)
 {
     return nc_rdma_poll_device(rdma) != NC_RDMA_PRESENT;
+}
+
+int nc_rdma_is_infiniband(const struct nc_rdma *rdma)
+{
+    return rdma->port.link_layer == IBV_LINK_LAYER_INFINIBAND;
 }
 
 const char *nc_rdma_device_name(const struct nc_rdma *rdma)
