@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
@@ -40,6 +40,7 @@ from novacron.security import Security
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.dwcp.acp.sampler import PathSampler
+    from novacron.dwcp.amst.links.steering import DataPaths
     from novacron.dwcp.pba.service import BandwidthService
 
 logger = logging.getLogger("novacron.dwcp")
@@ -88,6 +89,22 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         self._fallback: TransportService | None = None
         self._why = ""
         self._port = 0
+        self._data_paths: DataPaths | None = None
+        self.data_network: Callable[[], str] = str
+        """Returns the cluster's data network, or "". Set by the layer that has the records."""
+
+    @property
+    def port(self) -> int:
+        """The port of the data listener; 0 while the component is down."""
+        return self._port if self._full or self._fallback else 0
+
+    def data_paths(self) -> DataPaths:
+        """Return what keeps links on the data network; imported on first use, so not at boot."""
+        if self._data_paths is None:
+            from novacron.dwcp.amst.links.steering import DataPaths
+
+            self._data_paths = DataPaths(self._network, lambda: self.data_network())
+        return self._data_paths
 
     @property
     def directories(self) -> tuple[str, ...]:
@@ -245,6 +262,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             preferred_port=self._port,
             # Twice the boot minimum, since the node's log and database also grow.
             reserve_bytes=2 * self._resources.min_free_disk_bytes,
+            paths=self.data_paths,
         )
         self._port = service.port
         self._node.publish_address("dwcp", service.address)

@@ -55,6 +55,13 @@ def _format_link_status(link: Mapping[str, Any], node_rdma: Mapping[str, Any]) -
         f"received {format_size(counters.get('received_bytes', 0))}, "
         f"resent {format_size(counters.get('resent_bytes', 0))}",
     ]
+    if link.get("remote_host"):
+        network = f" ({cell(link['network'])} network)" if link.get("network") else ""
+        lines.append(
+            f"  addresses: {cell(link.get('local_host'))} to {cell(link['remote_host'])}{network}"
+        )
+    if link.get("warning"):
+        lines.append(f"  warning: {cell(link['warning'])}")
     if link.get("why"):
         lines.append(f"  degraded: {cell(link['why'])}")
     rdma = link.get("rdma") or {}

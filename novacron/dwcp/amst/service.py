@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -24,13 +25,21 @@ from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.hde.messages import MessageCodec
 from novacron.dwcp.link import LANES
 from novacron.environment.path import PathMeasure
+from novacron.errors import NetworkError
 from novacron.network import Network
+from novacron.parsing.address import host_of
 from novacron.security import Security
 
 if TYPE_CHECKING:
+    from novacron.dwcp.amst.links.steering import DataPaths
     from novacron.dwcp.amst.links.v1.connections import V1Connections
     from novacron.dwcp.amst.site_transport import SiteTransport, StreamNamer
     from novacron.network.session_source import SessionSource
+
+logger = logging.getLogger("novacron.dwcp")
+
+REBIND_SECONDS: Final = 2.0
+"""A NIC may get its address after the node has started."""
 
 
 class TransportService:
@@ -61,6 +70,8 @@ class TransportService:
         self._v1_only = fallback is not None or amst.protocol == "v1"
         self._engine: NativeEngine | None = None
         self._listener: DataListener | None = None
+        self._second: DataListener | None = None
+        self._following = trio.CancelScope()
         self._congestion = CongestionControl(
             amst.congestion, dctcp=settings.acp.dctcp, path=path, mode_of=mode_of
         )
@@ -113,6 +124,7 @@ class TransportService:
         address: str,
         preferred_port: int,
         reserve_bytes: int,
+        paths: Callable[[], DataPaths],
     ) -> None:
         """Open the data listener and start serving links and transfers."""
         listener = self._listener = await open_data_listener(
@@ -137,6 +149,7 @@ class TransportService:
             open_v1=self._create_v1_supervisor,
             mode_of=self._mode_of,
             acp=self._dwcp.acp,
+            paths=paths,
         )
         self._network.watch_expulsions(links.expel)
         await links.start(nursery, listener.port)
@@ -145,6 +158,8 @@ class TransportService:
         )
         self._transfers = Transfers(context)
         await nursery.start(self._run_data_listener, listener)
+        if host_of(self.address) != "::":
+            nursery.start_soon(self._follow_second_address)
         await self._transfers.start(nursery)
 
     def create_site_transport(
@@ -197,18 +212,60 @@ class TransportService:
     ) -> None:
         self.listening = True
         try:
-            await listener.run(
-                find_link=self._find_native_link,
-                serve_tls=self._accept_v1_connection,
-                prepare=self._congestion.apply,
-                prepare_stream=self.links.accept,
-                task_status=task_status,
-            )
+            await self._accept_connections(listener, task_status)
         finally:
             self.listening = False
 
+    async def _accept_connections(
+        self, listener: DataListener, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        await listener.run(
+            find_link=self._find_native_link,
+            serve_tls=self._accept_v1_connection,
+            prepare=self._congestion.apply,
+            prepare_stream=self.links.accept,
+            task_status=task_status,
+        )
+
+    async def _follow_second_address(self) -> None:
+        """Also listen on the node's second address, unless the first listener covers it."""
+        assert self._nursery is not None
+        members, first = self._network.members, host_of(self.address)
+        bound = failed = ""
+        with self._following:
+            while True:
+                wanted = members.own.second_address
+                if wanted == first or (first == "0.0.0.0" and ":" not in wanted):
+                    wanted = ""
+                if wanted == bound:
+                    await members.wait_changed(members.version)
+                    continue
+                self._close_second_listener()
+                bound = ""
+                if not wanted:
+                    continue
+                try:
+                    self._second = await open_data_listener(wanted, self.port)
+                except NetworkError as exc:
+                    if failed != wanted:
+                        logger.warning("%s for data connections: %s", exc.what, exc.why)
+                    failed = wanted
+                    await trio.sleep(REBIND_SECONDS)
+                    continue
+                bound, failed = wanted, ""
+                if self._engine is not None:
+                    self._congestion.prepare_listener(self._second.filenos[0])
+                self._nursery.start_soon(self._accept_connections, self._second)
+
+    def _close_second_listener(self) -> None:
+        if self._second is not None:
+            self._second.close()
+            self._second = None
+
     async def aclose(self) -> None:
         self.listening = False
+        self._following.cancel()
+        self._close_second_listener()
         for transport in list(self.site_transports):
             await transport.aclose()
         if self._listener is not None:

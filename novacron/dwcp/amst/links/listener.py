@@ -1,8 +1,8 @@
 """The data port: accepts connections of other nodes and hands them to their links.
 
 The first bytes select the protocol: a TLS ClientHello means version 1; anything else must be the
-hello of a negotiated link. Connections that send neither in time are closed, and the number of
-pending handshakes is bounded.
+hello of a negotiated link, or a trial of the path. Connections that send none of these in time are
+closed, and the number of pending handshakes is bounded.
 """
 
 from __future__ import annotations
@@ -28,6 +28,9 @@ HELLO_TIMEOUT_SECONDS: Final = 5.0
 TLS_HANDSHAKE: Final = 0x16
 """First byte of a TLS record that holds a ClientHello (RFC 8446, 5.1)."""
 ACCEPT_RETRY_SECONDS: Final = 0.1
+TRIAL_GREETING: Final = b"novacron-packet-trial"
+"""Begins the packet of :mod:`.packet_trial`."""
+MAX_TRIAL_BYTES: Final = 65536
 
 
 class AcceptingLink(Protocol):
@@ -113,6 +116,14 @@ class DataListener:
                     _route_accepted_connection, connection, address, *callbacks, pending
                 )
 
+    async def confirm_trials(self) -> None:
+        """Serve only trials of the path, at an address that the node does not use yet."""
+
+        async def refuse(connection: trio.socket.SocketType, address: Any) -> None:
+            connection.close()
+
+        await self.run(find_link=lambda link: None, serve_tls=refuse, prepare=lambda fd, host: None)
+
     @property
     def filenos(self) -> list[int]:
         return self._listening.filenos
@@ -163,6 +174,8 @@ async def _join_link(
         if not data:
             return "lost"
         hello += data
+    if hello.startswith(TRIAL_GREETING):
+        return await _confirm_trial(connection)
     try:
         link_id, stream = read_hello(hello)
         link = find_link(link_id)
@@ -177,6 +190,16 @@ async def _join_link(
         return "bad_proof"
     except Exception:
         return "link_ended"
+    return ""
+
+
+async def _confirm_trial(connection: trio.socket.SocketType) -> str:
+    """Confirm a trial's packet, and close after its sender: unread bytes would cause a reset."""
+    await connection.send(b"+")
+    left_bytes = MAX_TRIAL_BYTES
+    while left_bytes and (data := await connection.recv(left_bytes)):
+        left_bytes -= len(data)
+    connection.close()
     return ""
 
 

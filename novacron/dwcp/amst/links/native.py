@@ -278,6 +278,11 @@ class NativeLink:
         if not self._closing:
             self._c.lib.nc_amst_link_retire(self._pointer, stream_id, self._c.ffi.NULL)
 
+    def drop_stream(self, stream_id: int) -> None:
+        """Close a stream at once, and resend its chunks on the others; ignore an unknown stream."""
+        if not self._closing:
+            self._c.lib.nc_amst_link_drop(self._pointer, stream_id)
+
     def streams(self) -> list[StreamStatistics]:
         if self._stopped.is_set():
             return []

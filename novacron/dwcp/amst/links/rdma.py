@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import socket
+from functools import partial
 from typing import Final
 
 import trio
@@ -113,8 +115,13 @@ class RdmaDevice:
                 await trio.sleep(0.05)
             await trio.to_thread.run_sync(device.close)
 
-    async def open_channel(self, chunk_bytes: int) -> RdmaChannel:
+    async def open_channel(
+        self, chunk_bytes: int, address: str = "", *, only_there: bool = False
+    ) -> RdmaChannel:
         """Open an RDMA channel sized for chunks of *chunk_bytes*; the caller must close it.
+
+        It is on the RoCE port that has the local IP *address*, or else on the node's default device.
+        *only_there* rules out a default that would send on another Ethernet network.
 
         Raises:
           DwcpUnavailableError: no RDMA device is available.
@@ -128,13 +135,35 @@ class RdmaDevice:
         slots = min(MAX_SLOTS, max(MIN_SLOTS, SLAB_BYTES // slot_bytes))
         self._opening += 1
         try:
+            if address:
+                at_address = partial(self._open_channel_at, address, slots, slot_bytes)
+                if (channel := await trio.to_thread.run_sync(at_address)) is not None:
+                    return channel
+            if only_there and not (self._device_name or device.is_infiniband):
+                why = f"no RDMA device has the link's address {address}".strip()
+                raise DwcpUnavailableError("RDMA is unavailable", why=why)
             return await trio.to_thread.run_sync(device.open_channel, slots, slot_bytes)
         finally:
             self._opening -= 1
 
-    async def dial(self, session: PeerSession, link: NativeLink, stream_id: int) -> None:
-        """Negotiate an RDMA channel with the peer and add it to *link*, or raise NovaCronError."""
-        channel = await self.open_channel(link.max_chunk_bytes)
+    def _open_channel_at(self, address: str, slots: int, slot_bytes: int) -> RdmaChannel | None:
+        """Open a channel on the port that has *address*, if one does. Blocks."""
+        # Anew for each channel: a GID's index changes when its address is added again.
+        try:
+            device = native.open_device(self._device_name or "", gid=gid_of(address))
+        except NativeError:
+            return None
+        try:
+            channel = device.open_channel(slots, slot_bytes)
+            device.unregister_channel(channel)  # It keeps the C device until it is closed.
+            return channel
+        finally:
+            device.close()
+
+    async def dial(
+        self, session: PeerSession, link: NativeLink, stream_id: int, channel: RdmaChannel
+    ) -> None:
+        """Connect *channel* to the peer and hand it to *link*, or close it and raise NovaCronError."""
         try:
             request = RdmaRequest(
                 link=link.link_id, stream=stream_id, offer=build_rdma_offer(channel)
@@ -150,6 +179,20 @@ class RdmaDevice:
         """Stop watching the RDMA device and close it. Idempotent."""
         self._running.cancel()
         await self._close()
+
+
+def gid_of(address: str) -> bytes:
+    """Return the GID that RoCE derives from an IP address."""
+    plain = address.partition("%")[0]
+    return socket.inet_pton(socket.AF_INET6, plain if ":" in plain else f"::ffff:{plain}")
+
+
+def address_of(gid: bytes) -> str:
+    """Return the IP address that *gid* stands for; "" for a link-local one, as on InfiniBand."""
+    text = socket.inet_ntop(socket.AF_INET6, gid)
+    if gid[:12] == bytes(10) + b"\xff\xff":
+        return socket.inet_ntop(socket.AF_INET, gid[12:])
+    return "" if text.startswith(("fe", "::")) else text
 
 
 async def connect(channel: RdmaChannel, offer: RdmaOffer) -> None:

@@ -28,7 +28,7 @@ from novacron.dwcp.amst.links.negotiation import (
     RdmaOffer,
     RdmaRequest,
 )
-from novacron.dwcp.amst.links.rdma import RdmaDevice, build_rdma_offer, connect
+from novacron.dwcp.amst.links.rdma import RdmaDevice, address_of, build_rdma_offer, connect
 from novacron.dwcp.amst.links.supervisor import LinkSupervisor, NativeLinkSupervisor
 from novacron.dwcp.errors import (
     CONFLICT,
@@ -48,6 +48,8 @@ from novacron.parsing.address import is_loopback
 from novacron.record import Record
 
 if TYPE_CHECKING:
+    from novacron._native.rdma import RdmaChannel
+    from novacron.dwcp.amst.links.steering import DataPaths, Steering
     from novacron.network.session_source import SessionSource
 
 logger = logging.getLogger("novacron.dwcp")
@@ -74,6 +76,7 @@ class LinkEntry(Record):
     is_initiator: bool
     opened_at: float
     ended: trio.Event
+    steering: Steering | None
 
 
 class LinkRegistry:
@@ -97,11 +100,13 @@ class LinkRegistry:
         open_v1: Callable[[str, LinkParameters, str, int, bool], Awaitable[LinkSupervisor]],
         mode_of: Callable[[str], str] | None = None,
         acp: AcpSettings | None = None,
+        paths: Callable[[], DataPaths] | None = None,
     ) -> None:
         """Create the link registry.
 
         Args:
           acp: None disables pacing.
+          paths: Returns what chooses between a cluster's two networks; None between sites.
           mode: ``dwcp.mode``. Only the configured mode can disable encryption, not a measured one.
           mode_of: Returns the current mode of a peer's path, which sets the initial stream count.
         """
@@ -114,6 +119,7 @@ class LinkRegistry:
         self._rdma = rdma
         self._open_v1 = open_v1
         self._acp = acp
+        self._paths = paths
         self._mode_of = mode_of or (lambda peer: mode)
         self._capabilities = Capabilities(
             versions=versions,
@@ -233,6 +239,8 @@ class LinkRegistry:
                 "chunk_bytes": entry.agreement.chunk_bytes,
                 "send_window_bytes": entry.agreement.send_window,
                 "why": entry.agreement.why,
+                "network": entry.steering.path_name if entry.steering else "",
+                "warning": entry.steering.warning if entry.steering else "",
                 "rdma": {
                     "wanted": self._settings.rdma,
                     "got": "off",
@@ -344,18 +352,20 @@ class LinkRegistry:
     ) -> LinkEntry:
         assert self._nursery is not None
         peer = session.node_id
-        host = data_host(session)
+        host, source, steering = data_host(session), "", None
+        if self._paths is not None:
+            steering = self._paths().steer(peer, host, response.port, initiator=initiator)
+            host, source = steering.host, steering.source
         version_1 = agreement.version == negotiation.V1
         if version_1:
             supervisor = await self._open_v1(peer, agreement, host, response.port, initiator)
         else:
             supervisor = self._open_native_link(
-                peer, request, response, agreement, host, initiator=initiator
+                peer, request, response, agreement, host, source, initiator=initiator
             )
         boot_id = session.peer.boot_id if session.peer is not None else ""
-        entry = LinkEntry(
-            peer, boot_id, agreement, supervisor, initiator, trio.current_time(), trio.Event()
-        )
+        now, ended = trio.current_time(), trio.Event()
+        entry = LinkEntry(peer, boot_id, agreement, supervisor, initiator, now, ended, steering)
         old = self._by_peer.get(peer)
         if old is not None:
             old.supervisor.end(_peer_restarted_error())
@@ -387,6 +397,7 @@ class LinkRegistry:
         response: LinkResponse,
         agreement: LinkParameters,
         host: str,
+        source: str,
         *,
         initiator: bool,
     ) -> LinkSupervisor:
@@ -415,11 +426,14 @@ class LinkRegistry:
             negotiation.wipe(secret)
 
         async def dial_rdma(stream_id: int) -> None:
-            await self._rdma.dial(await self.session_with(peer), link, stream_id)
+            session = await self.session_with(peer)
+            channel = await self._open_rdma_channel(link, supervisor.connector.host)
+            await self._rdma.dial(session, link, stream_id, channel)
 
-        return NativeLinkSupervisor(
+        supervisor = NativeLinkSupervisor(
             link,
             host=host,
+            source=source,
             port=self._data_port(peer, response),
             initiator=initiator,
             settings=self._settings,
@@ -434,6 +448,17 @@ class LinkRegistry:
             rdma_why=self._rdma.why or "the peer has no RDMA device",
             between_sites=self._between_sites,
         )
+        return supervisor
+
+    async def _open_rdma_channel(self, link: Link, host: str) -> RdmaChannel:
+        """Open a channel at the local address from which TCP reaches *host*, if that is given."""
+        from novacron.dwcp.amst.links.connector import source_address
+
+        paths = self._paths() if self._paths is not None else None
+        source = paths.source_for(link.peer, host) if paths is not None else ""
+        address = source or (host and await source_address(host))
+        only_there = paths is not None and paths.is_chosen(link.peer)
+        return await self._rdma.open_channel(link.max_chunk_bytes, address, only_there=only_there)
 
     def _data_port(self, peer: str, response: LinkResponse) -> int:
         return response.port
@@ -447,10 +472,11 @@ class LinkRegistry:
         if not isinstance(supervisor, NativeLinkSupervisor):
             raise LinkRefusedError("data link not found")
         try:
-            channel = await self._rdma.open_channel(supervisor.link.max_chunk_bytes)
+            offer = from_wire(RdmaOffer, request.offer)
+            channel = await self._open_rdma_channel(supervisor.link, address_of(offer.gid))
             try:
                 response = pack(build_rdma_offer(channel))
-                await connect(channel, from_wire(RdmaOffer, request.offer))
+                await connect(channel, offer)
             except BaseException:
                 channel.close()
                 raise
@@ -464,7 +490,11 @@ class LinkRegistry:
     async def _run_link_until_closed(self, entry: LinkEntry) -> None:
         reason: DwcpError = LinkLostError("the link was closed")
         try:
-            reason = await entry.supervisor.run()
+            async with trio.open_nursery() as nursery:
+                if entry.steering is not None:
+                    nursery.start_soon(entry.steering.run, entry.supervisor)
+                reason = await entry.supervisor.run()
+                nursery.cancel_scope.cancel()
         finally:
             with trio.CancelScope(shield=True):
                 await entry.supervisor.aclose()

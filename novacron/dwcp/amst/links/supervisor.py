@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
@@ -83,50 +82,6 @@ class LinkSupervisor(Protocol):
         """Return the link's role, counters and streams for its status."""
 
 
-class Connector:
-    """Connects to a peer's data port, trying each address that its name resolves to."""
-
-    def __init__(self, host: str, port: int, congestion: CongestionControl, peer: str) -> None:
-        self._host = host
-        self._port = port
-        self._congestion = congestion
-        self._peer = peer
-        self._reached: tuple[int, Any] | None = None
-        """The last address that worked; it is tried first."""
-
-    async def connect(self, seconds: float) -> tuple[socket.socket, CongestionChoice]:
-        """Connect within *seconds*, split among the addresses; raise the last OSError on failure."""
-        deadline = trio.current_time() + seconds
-        failure = OSError("connection timed out")
-        with trio.move_on_after(seconds):
-            found = await trio.socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
-            addresses = list(dict.fromkeys((address[0], address[4]) for address in found))
-            addresses.sort(key=lambda address: address != self._reached)
-            for left, address in zip(range(len(addresses), 0, -1), addresses, strict=True):
-                with trio.move_on_after((deadline - trio.current_time()) / left):
-                    try:
-                        connected = await self._connect_to_address(*address)
-                    except OSError as exc:
-                        failure = exc
-                    else:
-                        self._reached = address
-                        return connected
-        raise failure
-
-    async def _connect_to_address(
-        self, family: int, address: Any
-    ) -> tuple[socket.socket, CongestionChoice]:
-        connection = trio.socket.socket(family, socket.SOCK_STREAM)
-        try:
-            choice = self._congestion.apply(connection.fileno(), str(address[0]), self._peer)
-            await connection.connect(address)
-            choice = self._congestion.confirm(connection.fileno(), choice, self._peer)
-        except BaseException:
-            connection.close()
-            raise
-        return socket.socket(fileno=connection.detach()), choice
-
-
 class NativeLinkSupervisor:
     """Supervises a link of the C engine. Only the initiator dials; both ends watch the streams."""
 
@@ -146,16 +101,22 @@ class NativeLinkSupervisor:
         dial_rdma: Callable[[int], Awaitable[None]] | None = None,
         rdma_why: str = "RDMA was not negotiated",
         between_sites: bool = False,
+        source: str = "",
     ) -> None:
         """Create the supervisor of a native link; pacing is disabled if *acp* is None.
 
         *dial_rdma* is given if RDMA was negotiated; otherwise *rdma_why* has the reason.
         """
+        from novacron.dwcp.amst.links.connector import Connector  # A boot opens no link.
+
         self.link = link
         self.closed_by_peer = False
-        self._host = host
-        self._address = join_address(host, port)
-        self._connector = Connector(host, port, congestion, link.peer)
+        self.connector = Connector(host, port, congestion, link.peer, source)
+        self.ends = "", ""
+        """The local and the remote IP address of the newest TCP connection."""
+        self._ends_by_stream: dict[int, tuple[str, str]] = {}
+        self._dialling = trio.CancelScope()
+        self._is_old_path_dead = False
         self._initiator = initiator
         self._settings = settings
         self._congestion = congestion
@@ -198,6 +159,22 @@ class NativeLinkSupervisor:
     def has_ended(self) -> bool:
         return self.link.has_ended
 
+    @property
+    def is_connected(self) -> bool:
+        return bool(self._stream_up_since)
+
+    def move(self, host: str, source: str, *, is_dead: bool) -> None:
+        """Replace all streams with ones to *host*; the old ones drain unless their path *is_dead*."""
+        self.connector = self.connector.redirected(host, source)
+        self._is_old_path_dead |= is_dead
+        self._dialling.cancel()
+
+    def drop_accepted(self, is_dead: Callable[[str], bool]) -> None:
+        """Close the TCP streams for whose local address *is_dead* is true, without draining."""
+        for stream_id, (local, _) in self._ends_by_stream.items():
+            if is_dead(local):
+                self.link.drop_stream(stream_id)
+
     async def wait_for_link(self) -> NativeLink:
         return self.link  # sends are queued until the first connection is up
 
@@ -219,19 +196,44 @@ class NativeLinkSupervisor:
             nursery.start_soon(self._tune_stream_count)
             nursery.start_soon(self._run_pacer)
             if self._initiator:
-                nursery.start_soon(self._dial_or_retire_streams)
-                if self._dial_rdma is not None:
-                    nursery.start_soon(self._dial_rdma_channels, self._dial_rdma)
+                nursery.start_soon(self._dial_on_each_path)
             reason = await self.link.wait_ended()
             nursery.cancel_scope.cancel()
         return reason
 
+    async def _dial_on_each_path(self) -> None:
+        while True:
+            with self._dialling:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._dial_or_retire_streams)
+                    if self._dial_rdma is not None:
+                        nursery.start_soon(self._dial_rdma_channels, self._dial_rdma)
+            self._dialling = trio.CancelScope()
+            self._leave_old_path()
+
+    def _leave_old_path(self) -> None:
+        """End the streams from before a move, and forget what had failed on their path."""
+        for stream in self.link.streams():
+            self._retiring.add(stream.id)
+            if self._is_old_path_dead or stream.id not in self._stream_up_since:
+                self.link.drop_stream(stream.id)
+            else:
+                self.link.retire_stream(stream.id)
+        self._handshaking.clear()
+        self._rdma_streams.clear()
+        self._is_old_path_dead = self._rdma_failed = False
+        self._backoff, self._dial_at = MIN_BACKOFF_SECONDS, 0.0
+        if self._dial_rdma is not None:
+            self.link.transport, self.rdma_why = "tcp", SETTING_UP
+
     def statistics(self) -> dict[str, Any]:
         """Return the link's streams, counters, congestion control and pacing for its status."""
-        controller = self._controller
+        controller, connector = self._controller, self.connector
         return {
             "role": "initiator" if self._initiator else "acceptor",
-            "address": self._address if self._initiator else None,
+            "address": join_address(connector.host, connector.port) if self._initiator else None,
+            "local_host": self.ends[0],
+            "remote_host": self.ends[1],
             "streams_wanted": controller.target if self._initiator else None,
             "bound_by": controller.bound_by,
             "decisions": [
@@ -277,14 +279,16 @@ class NativeLinkSupervisor:
 
     def _classify_path(self) -> PathClass:
         """Classify the network path to the peer, for choosing its congestion control."""
-        return self._congestion.classify(self.link.peer, self._host)
+        return self._congestion.classify(self.link.peer, self.connector.host)
 
     def accept(self, fd: int, host: str, stream_id: int) -> None:
         """Set the congestion control of an accepted connection before it joins the link."""
         choice = self._congestion.accept(fd, host, self.link.peer, self._peer_congestion)
         self._congestion_by_stream[stream_id] = choice
-        while len(self._congestion_by_stream) > MAX_CHOICES:
-            del self._congestion_by_stream[min(self._congestion_by_stream)]
+        self._ends_by_stream[stream_id] = self.connector.ends_of(fd)
+        for by_stream in (self._congestion_by_stream, self._ends_by_stream):
+            while len(by_stream) > MAX_CHOICES:
+                del by_stream[min(by_stream)]
 
     async def _run_pacer(self) -> None:
         while True:
@@ -358,11 +362,13 @@ class NativeLinkSupervisor:
                     self.link.transport, self.rdma_why = "rdma", ""
                     self._rdma_wanted.set()
                 self._stream_up_since[event.stream_id] = trio.current_time()
+                self.ends = self._ends_by_stream.get(event.stream_id, self.ends)
             else:
                 since = self._stream_up_since.pop(event.stream_id, None)
                 retired = event.stream_id in self._retiring
                 self._retiring.discard(event.stream_id)
                 self._congestion_by_stream.pop(event.stream_id, None)
+                self._ends_by_stream.pop(event.stream_id, None)
                 if event.kind == "lost":
                     STREAMS_LOST.inc()
                 if rdma and retired and self._open_rdma_streams():
@@ -428,10 +434,11 @@ class NativeLinkSupervisor:
         """Dial one connection and add it to the link; back off on failure."""
         failure = ""
         try:
-            connection, choice = await self._connector.connect(DIAL_TIMEOUT_SECONDS)
+            connection, choice = await self.connector.connect(DIAL_TIMEOUT_SECONDS)
             stream_id = self._next_id
             self._next_id += 1
             self._congestion_by_stream[stream_id] = choice
+            self._ends_by_stream[stream_id] = self.connector.ends_of(connection.fileno())
             self.link.add_dialled(connection, stream_id)
             self._handshaking.add(stream_id)
         except OSError as exc:

@@ -17,6 +17,7 @@ from novacron._native.ffi import NativeDeniedError
 from novacron._native.rdma import RdmaChannel
 from novacron.dwcp.amst.links import rdma
 from novacron.dwcp.amst.links.supervisor import SETTING_UP
+from novacron.dwcp.errors import DwcpUnavailableError
 from novacron.dwcp.link import Source, Target
 from tests._native.conftest import fake_verbs as fake_verbs
 from tests.dwcp.amst.sides import CHUNK, Side, move, move_in_lanes, sides
@@ -144,6 +145,67 @@ async def test_a_device_that_fails_in_mid_transfer_leaves_it_to_tcp_and_is_looke
     assert all("falling back to TCP: " in line for line in said)
 
 
+async def test_a_link_uses_the_device_and_gid_of_its_tcp_address(
+    make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FAKE_VERBS", "loopback")
+    offered: list[bytes] = []
+    real = RdmaChannel.connect
+    monkeypatch.setattr(
+        RdmaChannel, "connect", lambda self, peer: (offered.append(peer.gid), real(self, peer))
+    )
+    a, b = make_side(1), make_side(2)
+    async with sides(a, b):
+        near, far = await connect(a, b)
+        await until(lambda: carried(a) == carried(b) == {"rdma"})
+        await move(near, far, 1_000_000)
+        assert a.rdma.device_name == "mlx5_0"  # The first, which lacks the address.
+    assert [rdma.address_of(gid) for gid in offered] == ["127.0.0.1", "127.0.0.1"]
+
+
+async def test_a_link_that_moves_sets_up_rdma_again(make_side: MakeSide) -> None:
+    a, b = make_side(1), make_side(2)
+    async with sides(a, b):
+        near, far = await connect(a, b)
+        for is_dead in (False, True):
+            await until(lambda: carried(a) == {"rdma"} and shown(a)["rdma"] == ON)
+            newest = max(one.id for one in near.streams())
+            a.supervisor().move("127.0.0.1", "", is_dead=is_dead)
+            await until(lambda newest=newest: all(one.id > newest for one in near.streams()))
+            await until(lambda: carried(a) == {"rdma"})
+            await move(near, far, 1_000_000)
+
+
+@pytest.mark.parametrize(
+    ("default", "only_there", "chosen"),
+    [("rxe0", False, "10.0.0.3"), ("rxe0", True, None), ("mlx5_0", True, "")],
+)
+async def test_without_a_device_at_the_address_no_other_ethernet_carries_a_named_network(
+    make_side: MakeSide,
+    monkeypatch: pytest.MonkeyPatch,
+    default: str,
+    only_there: bool,
+    chosen: str | None,
+) -> None:
+    real = rdma.native.open_device
+    monkeypatch.setattr(
+        rdma.native,
+        "open_device",
+        lambda name, gid=None: real(name or default, gid_index=-1 if gid else 2, gid=gid),
+    )
+    side = make_side(1)
+    async with sides(side):
+        await until(lambda: side.rdma.usable)
+        if chosen is None:
+            with pytest.raises(DwcpUnavailableError, match=r"10\.9\.9\.9"):
+                await side.rdma.open_channel(CHUNK, "10.9.9.9", only_there=only_there)
+        else:
+            channel = await side.rdma.open_channel(CHUNK, "10.9.9.9", only_there=only_there)
+            gid = channel.local().gid
+            channel.close()
+            assert rdma.address_of(gid) == chosen
+
+
 async def test_a_node_alone_with_rdma_uses_tcp_without_a_word(
     make_side: MakeSide, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -166,7 +228,7 @@ async def test_memory_that_may_not_be_locked_on_either_node_leaves_it_to_tcp(
 ) -> None:
     a, b = make_side(1), make_side(2)
 
-    async def refuse(chunk_bytes: int) -> RdmaChannel:
+    async def refuse(chunk_bytes: int, address: str, *, only_there: bool) -> RdmaChannel:
         await trio.lowlevel.checkpoint()
         raise NativeDeniedError("cannot open an RDMA channel", why="RLIMIT_MEMLOCK is 8 bytes")
 
