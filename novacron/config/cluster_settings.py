@@ -26,6 +26,9 @@ KEYS: Final = frozenset(
 )
 """Only these: the node's user can write the file, so root must not take paths from it."""
 
+SECOND_ADDRESS: Final = "network.second_address"
+"""The running node writes this one, for ``novacron node address``."""
+
 
 def exists(path: Path) -> bool:
     """Return whether the settings file exists and is visible to the current user."""
@@ -54,3 +57,12 @@ def encode(values: Mapping[str, Any]) -> bytes:
         section, _, name = key.partition(".")
         sections.setdefault(section, {})[name] = value
     return f"{json.dumps(sections, indent=2)}\n".encode()
+
+
+def decode(content: bytes | None) -> dict[str, Any]:
+    """Return the values that :func:`encode` was given; none for a missing or corrupt file."""
+    try:
+        sections = json.loads(content or b"{}").items()
+        return {f"{one}.{name}": value for one, keys in sections for name, value in keys.items()}
+    except (ValueError, AttributeError):
+        return {}

@@ -116,6 +116,7 @@ class Orchestration(Announcer, ObservableComponent):
             ClusterRecords(self._state),
             self.hooks,
         )
+        self.peer_access.follow_data_network(self._data_network)
         self.host = build_host(self.context, self.request_missing_handlers)
         self._has_host, self._load_deadline = True, None
         for feature in self.features.values():
@@ -123,6 +124,12 @@ class Orchestration(Announcer, ObservableComponent):
         for feature in self.features.values():
             await feature.add_pools()
         self.warn(await open_host(self.host, self.context.own.id))
+
+    def _data_network(self) -> str:
+        # Imported late: only a node that sends data needs it.
+        from novacron.orchestration.data_network import named_network
+
+        return named_network(self.context.cluster)
 
     def warn(self, notices: Iterable[str]) -> None:
         """Show *notices* in the node's status, and log them."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import ClassVar
 
 import trio
@@ -31,6 +32,11 @@ class PeerAccess(Component):
     async def initialize(self, nursery: trio.Nursery) -> None:
         self.own = Node(self._identity.node_id, self._identity.node_name)
         self.peers = NodePeers(self._network, self._dwcp)
+
+    def follow_data_network(self, named: Callable[[], str]) -> None:
+        """Have the data links use the network that *named* returns."""
+        if self._dwcp is not None:
+            self._dwcp.data_network = named
 
     async def wait_for_peer(self) -> None:
         """Wait until this node knows another."""

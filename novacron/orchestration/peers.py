@@ -130,6 +130,9 @@ class Peers(Protocol):
     async def supports_lanes(self, node: str) -> bool:
         """Return whether streams to *node* can carry buffers."""
 
+    def data_fallback(self, node: str, since: float) -> str:
+        """Return a warning if data for *node* has left the data network since that Trio time."""
+
     def serve_streams(
         self,
         service: str,
@@ -290,6 +293,9 @@ class NodePeers:
     async def supports_lanes(self, node: str) -> bool:
         with self._report_starting(node):
             return await self._transfers.streams.supports_lanes(node)
+
+    def data_fallback(self, node: str, since: float) -> str:
+        return "" if self._dwcp is None else self._dwcp.data_paths().fallback_since(node, since)
 
     @property
     def pba(self) -> BandwidthService | None:

@@ -6,6 +6,7 @@ not fit the line, its docstring. A field that older nodes omit is ``NotRequired`
 ``api/operations/response_models.py`` derives the schemas.
 """
 
+from novacron.responses.addresses import *  # noqa: F403
 from novacron.responses.alerts import *  # noqa: F403
 from novacron.responses.backups import *  # noqa: F403
 from novacron.responses.cluster import *  # noqa: F403

@@ -66,7 +66,12 @@ class Host:
         values = {
             VmSettings: VmSettings(**self.vm | vm),
             OrchestrationSettings: OrchestrationSettings(**self.orchestration),
-            PeerAccess: SimpleNamespace(own=own, peers=self.peers, wait_for_peer=wait_for_peer),
+            PeerAccess: SimpleNamespace(
+                own=own,
+                peers=self.peers,
+                wait_for_peer=wait_for_peer,
+                follow_data_network=lambda named: None,
+            ),
             StateComponent: self.state,
             Network: None,
             Security: None,

@@ -84,6 +84,9 @@ class Line:
     pba = None
     migration_lanes = 3
 
+    def data_fallback(self, node, since):
+        return ""
+
     async def supports_lanes(self, node):
         return self.lanes and self._other(node).lanes
 

@@ -26,7 +26,7 @@ from novacron.api.operations.cluster_shutdown import Shutdown
 from novacron.api.operations.images import Images
 from novacron.api.operations.models import Models
 from novacron.api.operations.networks import Firewalls, Networks, Nics
-from novacron.api.operations.node import Node
+from novacron.api.operations.node import Addresses, Node
 from novacron.api.operations.operation import Operation, Services
 from novacron.api.operations.people import Logins, Users
 from novacron.api.operations.placement import Placement
@@ -74,6 +74,7 @@ _GROUPS = (
     SitePairings,
     Tasks,
     Node,
+    Addresses,
     Cluster,
     ClusterActivity,
     Shutdown,

@@ -61,6 +61,7 @@ async def check_condition(services: Services) -> responses.NodeCondition:
     stores = await _measure_storage(services, orchestration)
     reasons += _storage_reasons(services, orchestration, stores)
     reasons += _cluster_state_reasons(services)
+    reasons += _data_network_reasons(services)
     if orchestration is not None:
         reasons += _host_reasons(services, orchestration)
     reasons += list(component_reasons(view.degraded(), {one.code for one in reasons}))
@@ -197,6 +198,15 @@ def _cluster_state_reasons(services: Services) -> Iterator[Reason]:
     elif not service.collections.synchronized.is_set():
         text = "the node has not reached a quorum since it started"
         yield Reason("cluster.unchecked", "unknown", text, remedy)
+
+
+def _data_network_reasons(services: Services) -> Iterator[Reason]:
+    dwcp, network = services.dwcp, services.network
+    if dwcp is None or network is None or not network.has_members:
+        return
+    if warnings := dwcp.data_paths().warnings():
+        more = f"; likewise for {len(warnings) - 1} more" if len(warnings) > 1 else ""
+        yield Reason("data.fallback", "warning", warnings[0] + more, "run `novacron doctor`")
 
 
 def _host_reasons(services: Services, orchestration: Orchestration) -> Iterator[Reason]:

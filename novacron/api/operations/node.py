@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, closed, operation
@@ -14,6 +15,9 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
+    from novacron.network import Network
+    from novacron.orchestration.addresses.requests import SetDataNetwork, SetSecondAddress
+    from novacron.orchestration.addresses.second_address import SecondAddress
     from novacron.orchestration.doctor.requests import RunDoctor
     from novacron.orchestration.drains.requests import DrainNode
     from novacron.orchestration.metrics.requests import ReadUsage
@@ -76,3 +80,91 @@ class Node(Group):
         """
         doctor, security = await self._use(HostDoctor), self._services.security
         return await doctor.run_host_checks(request.timeout_seconds, security.api_certificate)
+
+
+class Addresses(Group):
+    """The cluster's two networks. The handlers import late, to keep the boot fast."""
+
+    orchestrated = True
+
+    @operation("node.address.read", "GET /node/address", action="peers.read")
+    @closed()
+    async def addresses(self, caller: Caller, request: Nothing) -> responses.NodeAddresses:
+        """Get this node's addresses, and the state of its paths to the other nodes."""
+        return self._addresses()
+
+    @operation("node.address.set", "POST /node/address")
+    @closed()
+    async def set_address(
+        self, caller: Caller, request: SetSecondAddress
+    ) -> responses.NodeAddresses:
+        """Add or change this node's second address, after the other nodes have tried it.
+
+        Refused if a node with a second address cannot reach it, or while the present one is the
+        only working path to a node.
+        """
+        caller.facts.update(address=request.address, force=request.force)
+        second, configuration = await self._second_address(), self._services.configuration
+        return self._addresses(
+            await second.set(request.address, configuration, force=request.force)
+        )
+
+    @operation("node.address.remove", "DELETE /node/address")
+    @closed()
+    async def remove_address(self, caller: Caller, request: Nothing) -> responses.NodeAddresses:
+        """Remove this node's second address, unless it is the only working path to a node."""
+        caller.facts["address"] = self._network.paths.own_second
+        await (await self._second_address()).remove(self._services.configuration)
+        return self._addresses()
+
+    @operation("cluster.data_network.read", "GET /cluster/data-network", action="peers.read")
+    @closed()
+    async def data_network(self, caller: Caller, request: Nothing) -> responses.DataNetwork:
+        """Get the network for migrations, replicas and transfers, and each node's address in it."""
+        from novacron.orchestration.addresses import views
+        from novacron.orchestration.data_network import named_network
+
+        cluster = self._orchestration.context.cluster
+        await cluster.load(within=5.0)
+        return await views.data_network(self._network, named_network(cluster))
+
+    @operation("cluster.data_network.set", "POST /cluster/data-network")
+    @closed()
+    async def set_data_network(
+        self, caller: Caller, request: SetDataNetwork
+    ) -> responses.DataNetwork:
+        """Name the network for migrations, replicas and transfers. Open links move to it."""
+        from novacron.orchestration.addresses.views import parse_subnet
+
+        caller.facts["subnet"] = request.subnet
+        return await self._name_data_network(parse_subnet(request.subnet))
+
+    @operation("cluster.data_network.remove", "DELETE /cluster/data-network")
+    @closed()
+    async def remove_data_network(self, caller: Caller, request: Nothing) -> responses.DataNetwork:
+        """Have migrations, replicas and transfers use the nodes' first addresses again."""
+        return await self._name_data_network("")
+
+    @property
+    def _network(self) -> Network:
+        assert self._services.network is not None
+        return self._services.network
+
+    async def _second_address(self) -> SecondAddress:
+        second = (await self._use(HostDoctor)).second_address
+        assert second is not None
+        return second
+
+    def _addresses(self, notes: Sequence[str] = ()) -> responses.NodeAddresses:
+        from novacron.orchestration.addresses.views import node_addresses
+        from novacron.orchestration.data_network import named_network
+
+        subnet = named_network(self._orchestration.context.cluster)
+        return node_addresses(self._network, subnet, notes)
+
+    async def _name_data_network(self, subnet: str) -> responses.DataNetwork:
+        from novacron.orchestration.addresses import views
+        from novacron.orchestration.data_network import name_network
+
+        await name_network(self._orchestration.context.cluster, subnet)
+        return await views.data_network(self._network, subnet)

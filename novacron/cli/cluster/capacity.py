@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 from novacron.cli.calls import Call, quote_segment
 from novacron.cli.client import client_for
-from novacron.cli.cluster import stop_guests
+from novacron.cli.cluster import addresses, stop_guests
 from novacron.cli.cluster_wide import warn
 from novacron.cli.command import CONNECTED_NODE, Command, Group
 from novacron.cli.options import QUIET, TASK, argument, flag, option
@@ -250,6 +250,7 @@ COMMANDS = [
             argument("NODE", "node name or id"),
             QUIET,
         ),
+        *addresses.NODE_COMMANDS,
         *stop_guests.COMMANDS,
         reach=CONNECTED_NODE,
         default="capacity",

@@ -82,6 +82,10 @@ class LocalNode:
         before = read_file(path)
         with disk_errors("write", path):
             make_directory(path.parent)
+        # `novacron node address` has set it, and the peers may depend on it.
+        second = cluster_settings.decode(before).get(cluster_settings.SECOND_ADDRESS)
+        if second and second != host_of(values[_ADVERTISED]):
+            values = {**values, cluster_settings.SECOND_ADDRESS: second}
         write_file(path, cluster_settings.encode(values), 0o644)
         try:
             yield load_from(self._args)
@@ -97,7 +101,7 @@ class LocalNode:
         running = running_configuration(self.directory) or {}
         return [
             key
-            for key in sorted(cluster_settings.KEYS)
+            for key in sorted(cluster_settings.KEYS - {cluster_settings.SECOND_ADDRESS})
             for section, _, name in [key.partition(".")]
             if running.get(section, {}).get(name, ...) != as_plain(loaded.value(key))
         ]

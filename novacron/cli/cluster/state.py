@@ -15,7 +15,7 @@ from novacron.cli.client_errors import (
     NodeRefusedError,
     ResourceMissingError,
 )
-from novacron.cli.cluster import backup, setup, shutdown
+from novacron.cli.cluster import addresses, backup, setup, shutdown
 from novacron.cli.cluster.maintain import command as maintain
 from novacron.cli.command import POLLED, Command, Group
 from novacron.cli.options import flag
@@ -158,6 +158,7 @@ COMMANDS = [
             {"novacron cluster scrub": "on each node where `novacron doctor` recommends it"},
             Start("POST /cluster/scrub", _format_scrubbed),
         ),
+        *addresses.CLUSTER_COMMANDS,
         *backup.COMMANDS,
         *shutdown.COMMANDS,
         *maintain.COMMANDS,

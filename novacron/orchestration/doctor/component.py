@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
+from novacron.dwcp import Dwcp
 from novacron.environment import Resources
+from novacron.network import Network
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.projects.component import Projects
 from novacron.orchestration.sites.pairing.component import SitePairing
+from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.orchestration.doctor.wiring import DoctorServices
@@ -19,7 +22,7 @@ if TYPE_CHECKING:
 class HostDoctor(Feature["DoctorServices"]):
     name: ClassVar[str] = "doctor"
     loads: ClassVar[Loads] = Loads.AFTER_READY
-    peer_calls: ClassVar[tuple[str, ...]] = ("host.versions",)
+    peer_calls: ClassVar[tuple[str, ...]] = ("host.versions", "host.probe_path")
 
     def __init__(
         self,
@@ -29,17 +32,25 @@ class HostDoctor(Feature["DoctorServices"]):
         resources: Resources,
         projects: Projects | None,
         sites: SitePairing | None,
+        network: Network | None,
+        security: Security | None,
+        dwcp: Dwcp | None,
     ) -> None:
         super().__init__(orchestration)
         self._networks = networks
         self._backups = backups
         self._projects = projects
         self._sites = sites
+        self._network, self._security, self._dwcp = network, security, dwcp
         self._reserve = resources.reserve
 
     def build(self) -> DoctorServices:
+        from novacron.orchestration.addresses.probe import PathProbe
         from novacron.orchestration.doctor.wiring import DoctorServices
 
+        probe = None
+        if self._network is not None and self._security is not None:
+            probe = PathProbe(self._network, self._security, self._dwcp, self.context.peers)
         return DoctorServices(
             self.host,
             self.context,
@@ -48,4 +59,5 @@ class HostDoctor(Feature["DoctorServices"]):
             self._reserve,
             self._projects,
             self._sites,
+            probe,
         )

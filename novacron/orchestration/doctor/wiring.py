@@ -7,13 +7,17 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from novacron.files.disk_reserve import DiskReserve
+from novacron.orchestration.addresses.probe import PathProbe
+from novacron.orchestration.addresses.second_address import SecondAddress
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.containment import contained
+from novacron.orchestration.data_network import named_network
 from novacron.orchestration.doctor.api_certificate import check_api_certificate
 from novacron.orchestration.doctor.backup_targets import target_checks
 from novacron.orchestration.doctor.confinement import check_running_vms
 from novacron.orchestration.doctor.disk import check_disk
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
+from novacron.orchestration.doctor.paths import path_checks
 from novacron.orchestration.doctor.pools import check_lost_pool
 from novacron.orchestration.doctor.projects import project_checks
 from novacron.orchestration.doctor.runner import Check
@@ -45,7 +49,11 @@ class DoctorServices(FeatureServices):
         reserve: DiskReserve,
         projects: Projects | None,
         sites: SitePairing | None,
+        paths: PathProbe | None,
     ) -> None:
+        self.paths = paths
+        """None on a node without the network component."""
+        self.second_address = paths and SecondAddress(paths)
         self._sites = sites
         self._projects = projects
         self._cluster = context.cluster
@@ -80,6 +88,8 @@ class DoctorServices(FeatureServices):
         own: dict[str, Check] = {"disk": disk, "secure-boot": secure_boot}
         own["secrets"] = partial(check_secrets, self._context)
         own["running-vms"] = partial(check_running_vms, self._host.power.guests.values())
+        if self.paths is not None:
+            own |= path_checks(self.paths, named_network(self._cluster))
         return {**own, **self._lost_pool_checks(), **self._network_checks()}
 
     def _lost_pool_checks(self) -> Mapping[str, Check]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.host.context import NodeContext
@@ -24,6 +24,9 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 
 class Route(Protocol):
@@ -128,6 +131,11 @@ class Routes:
 
     def of_site(self, move: Move) -> SiteRoute:
         return self._to_site(SiteTarget(pairing=move.site))
+
+    def note_fallback(self, result: responses.MigrationResult, node: Node, began: float) -> None:
+        """Add a warning to *result* if the migration's data has left the data network."""
+        if fallback := self._cluster.peers.data_fallback(node.id, began):
+            result["warning"] = f"warning: {fallback}"
 
     async def reclaim(self, vm: Vm) -> bool:
         """Keep a VM without the destination's answer, and return whether this site may run it."""

@@ -444,6 +444,7 @@ class MigrationSource:
         result["seconds"] = round(trio.current_time() - began, 3)
         if arguments.promise is not None:
             result["promise"] = promises.promise_outcome(arguments.promise, flow)
+        self.routes.note_fallback(result, node, began)
         await self._remove_copy(task, vm, move, result)
         return result
 

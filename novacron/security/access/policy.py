@@ -173,6 +173,10 @@ RULES: dict[str, Rule] = {
     "cluster.rebalance": Rule(Role.OPERATOR, changes=True),
     "cluster.shutdown": Rule(Role.ADMIN, changes=True),
     "node.remove": Rule(Role.OPERATOR, changes=True),
+    "node.address.set": Rule(Role.ADMIN, changes=True),
+    "node.address.remove": Rule(Role.ADMIN, changes=True),
+    "cluster.data_network.set": Rule(Role.ADMIN, changes=True),
+    "cluster.data_network.remove": Rule(Role.ADMIN, changes=True),
     "audit.read": Rule(Role.ADMIN),
     "token.read": Rule(Role.ADMIN),
     "token.create": Rule(Role.ADMIN, changes=True),
@@ -308,6 +312,7 @@ RULES: dict[str, Rule] = {
     # A host's resources and VMs, and the remainder of a long response.
     "host.read": Rule(None, node=True),
     "host.versions": Rule(None, node=True),
+    "host.probe_path": Rule(None, node=True),
     # Whether a pool is mounted, and whether two nodes share its storage.
     "pool.identity": Rule(None, node=True),
     "pool.check_shared": Rule(None, node=True),

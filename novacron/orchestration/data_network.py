@@ -1,0 +1,31 @@
+"""The record that names the cluster's network for migrations, replicas and transfers."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from pydantic import IPvAnyNetwork
+
+from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.orchestration.cluster_records import ClusterRecords
+
+
+class DataNetwork(SharedRecord):
+    subnet: IPvAnyNetwork
+
+
+DATA_NETWORK: Final = Collection("data-network", DataNetwork)
+KEY: Final = "cluster"
+
+
+def named_network(cluster: ClusterRecords) -> str:
+    """Return the data network in CIDR notation, or an empty string."""
+    record = cluster.view(DATA_NETWORK).get(KEY)
+    return "" if record is None else str(record.subnet)
+
+
+async def name_network(cluster: ClusterRecords, subnet: str) -> None:
+    """Store *subnet* as the data network, or none if it is empty. Raises StateError."""
+    record = DataNetwork.model_validate({"subnet": subnet}) if subnet else None
+    if record is not None or cluster.is_in_cluster:
+        await (await cluster.start()).update(DATA_NETWORK, KEY, lambda old: record)

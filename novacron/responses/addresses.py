@@ -1,0 +1,42 @@
+"""Responses for the nodes' addresses on the cluster's two networks."""
+
+from typing import Annotated, TypedDict
+
+
+class PeerPath(TypedDict):
+    """The way from a node to one peer over one network."""
+
+    node_id: Annotated[str, "The id of the peer that the path leads to."]
+    name: Annotated[str, "The name of the peer that the path leads to."]
+    network: Annotated[str, "The path's network: first or second."]
+    address: Annotated[str, "The peer's address on this network; empty if unknown."]
+    is_up: Annotated[bool, "Whether the peer is heard on this path."]
+    for_data: Annotated[bool, "Whether a data link to the peer prefers this path now."]
+
+
+class NodeAddresses(TypedDict):
+    """A node's addresses, and its paths to the other nodes."""
+
+    name: Annotated[str, "The name of the node that has these addresses."]
+    first: Annotated[str, "The node's first address, or its host name."]
+    second: Annotated[str | None, "The node's second address, if it has one."]
+    data_network: Annotated[str | None, "The cluster's data network, if one is named."]
+    paths: Annotated[list[PeerPath], "One or two paths for each peer, sorted by its name."]
+    notes: Annotated[list[str], "What the peers found when they tried a new address."]
+
+
+class DataAddress(TypedDict):
+    """A node's address for migrations, replicas and transfers."""
+
+    node_id: Annotated[str, "The id of the node that has this data address."]
+    name: Annotated[str, "The name of the node that has this data address."]
+    address: Annotated[str | None, "The node's address in the data network, if it has one."]
+    network: Annotated[str | None, "Which of the node's addresses that is: first or second."]
+
+
+class DataNetwork(TypedDict):
+    """The cluster's network for migrations, replicas and transfers."""
+
+    subnet: Annotated[str | None, "The data network. Null: data uses the first addresses."]
+    nodes: Annotated[list[DataAddress], "Each node's data address, this node's first."]
+    warning: Annotated[str, "Names the nodes without an address in the data network."]
