@@ -106,6 +106,7 @@ nav:
       - guide/shared-storage.md
       - guide/ceph.md
       - guide/availability.md
+      - guide/two-networks.md
       - guide/network.md
       - guide/cluster-size.md
   - Add a second site:

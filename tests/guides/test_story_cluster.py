@@ -17,6 +17,7 @@ STORY = Story(
         "migration.md",
         "maintenance.md",
         "transfers.md",
+        "two-networks.md",
         "shutdown.md",
     ],
 )
