@@ -21,6 +21,7 @@ KEYS: Final = frozenset(
         "api.tls",
         "network.listen_address",
         "network.advertise_address",
+        "network.second_address",
         "network.seeds",
     }
 )

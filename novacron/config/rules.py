@@ -11,8 +11,14 @@ from novacron.config import keys, pci_addresses
 from novacron.config.errors import ConfigProblem
 from novacron.config.layers import Layer
 from novacron.config.provenance import DEFAULT
-from novacron.config.schema import URL, AlertSettings, ApiSettings, Settings
-from novacron.parsing.address import is_address, is_wildcard, partition_address
+from novacron.config.schema import URL, AlertSettings, ApiSettings, NetworkSettings, Settings
+from novacron.parsing.address import (
+    host_of,
+    is_address,
+    is_wildcard,
+    parse_host_address,
+    partition_address,
+)
 
 ReportViolation = Callable[[tuple[str, ...], str, str], None]
 """Reports a violated rule: its keys, the error, and the accepted values."""
@@ -139,6 +145,7 @@ def check_rules(settings: Settings, merged: Layer) -> list[ConfigProblem]:
                 f"{address!r} includes a port",
                 f"the address alone; the port belongs in {section}.port",
             )
+    _check_second_address(network, report_violation)
     _check_proxy_settings(settings.api, report_violation)
     _check_transport_settings(settings, report_violation)
     for name, mistake, accepted in pci_addresses.find_mistakes(settings.vm.pci_devices):
@@ -146,6 +153,24 @@ def check_rules(settings: Settings, merged: Layer) -> list[ConfigProblem]:
     problems += _check_paths(merged)
     _check_ports(settings, report_violation)
     return problems
+
+
+def _check_second_address(network: NetworkSettings, report_violation: ReportViolation) -> None:
+    if not (text := (network.second_address or "").strip()):
+        return
+    try:
+        host = parse_host_address(text)
+    except ValueError as exc:
+        why = str(exc)
+    else:
+        if host != host_of(network.advertise_address or network.listen_address).lower():
+            return
+        why = "it is the node's first address"
+    report_violation(
+        ("network.second_address",),
+        f"cannot use {text!r}: {why}",
+        "this host's IP address on another network, such as 10.0.1.5 or 2001:db8:1::5",
+    )
 
 
 def _check_proxy_settings(api: ApiSettings, report: ReportViolation) -> None:

@@ -198,6 +198,11 @@ class NetworkSettings(Section):
     advertise_address: str | None = Field(
         None, description="host:port at which peers reach this node. Unset: the bound address."
     )
+    second_address: str | None = Field(
+        None,
+        description="IP address of this host on a second network, on which peers reach the same ports. Nodes that both have one stay connected when either network fails. Unset: one network.",
+        json_schema_extra=RELOADABLE,
+    )
     seeds: tuple[str, ...] = Field(
         (), max_length=1024, description="host:port of peers to stay connected to."
     )

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 import trio
 
 from novacron.component import (
-    Component,
     Criticality,
     Health,
     HealthDepth,
@@ -20,6 +19,7 @@ from novacron.component import (
     NodeView,
     ObservableComponent,
     Phase,
+    ReloadableComponent,
 )
 from novacron.config.schema import NetworkSettings
 from novacron.data_directory import DataDirectory
@@ -33,7 +33,7 @@ from novacron.network.handshakes import Handshakes, LateRenewalHandler
 from novacron.network.id_conflicts import IN_USE, IdConflictMonitor, OwnIdConflicts
 from novacron.network.listener import AcceptLoop
 from novacron.network.member_file import MemberFile
-from novacron.network.members import HEARD, MAX_SMALL_CLUSTER, MEMBERS, Member, Members, own_member
+from novacron.network.members import HEARD, MAX_SMALL_CLUSTER, MEMBERS, Members, own_member
 from novacron.network.metrics import SESSIONS_ENDED
 from novacron.network.probes import PROBE, find_witnesses, handle_probe
 from novacron.network.registry import SessionRegistry
@@ -41,7 +41,7 @@ from novacron.network.seeds import SeedDialer
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsIncoming, open_tls_listener
 from novacron.pacing import cluster_size
-from novacron.parsing.address import is_wildcard, split_address
+from novacron.parsing.address import host_of, is_wildcard, split_address
 from novacron.protocol.codes import (
     FEATURE_LZ4,
     FEATURE_REQUESTS,
@@ -58,6 +58,8 @@ from novacron.security.errors import PeerRejectedError
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.network.liveness import Liveness
+    from novacron.network.paths import Paths
+    from novacron.network.second_listener import SecondListener
 
 logger = logging.getLogger("novacron.network")
 
@@ -77,12 +79,13 @@ ExpulsionWatcher = Callable[[str, NovaCronError], None]
 """Called with the id of a node that is no longer trusted, and the reason."""
 
 
-class Network(ObservableComponent, Component):
+class Network(ObservableComponent, ReloadableComponent):
     """The component that manages peer sessions; ready once listening, without waiting for seeds."""
 
     name: ClassVar[str] = "network"
     phase: ClassVar[Phase] = Phase.CORE
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
+    reloadable_keys: ClassVar[frozenset[str]] = frozenset({"network.second_address"})
 
     def __init__(
         self,
@@ -107,6 +110,8 @@ class Network(ObservableComponent, Component):
         self._watchers: list[ExpulsionWatcher] = []
         self._last_certificates: dict[str, tuple[str, str]] = {}
         self._port = 0
+        self._second_address = settings.second_address or ""
+        self._changing_address = trio.Lock()
         self.serve_late_renewal: LateRenewalHandler | None = None
         self.is_witness: Callable[[], bool] = lambda: False
         """Whether this node pings all peers for the others; see :mod:`.liveness`."""
@@ -123,6 +128,9 @@ class Network(ObservableComponent, Component):
         self._member_file: MemberFile | None = None
         self._accept_loop: AcceptLoop | None = None
         self._contacts: PeerResolver | None = None
+        self._nursery: trio.Nursery | None = None
+        self._paths: Paths | None = None
+        self._second: SecondListener | None = None
         self._seeds: list[SeedDialer] = []
         self._dialling = trio.CancelScope()
         self._stopping = False
@@ -160,6 +168,48 @@ class Network(ObservableComponent, Component):
         """The nodes of the cluster, once the component has started."""
         assert self._members is not None
         return self._members
+
+    @property
+    def paths(self) -> Paths:
+        """The paths to the peers, once the component has started."""
+        if self._paths is None:
+            # Imported late: a node with one address does not need it.
+            from novacron.network.paths import Paths
+
+            bound = host_of(self.address or "")
+            first = host_of(self.members.own.address) if is_wildcard(bound) else bound
+            self._paths = Paths(self.members, self._registry, first)
+        return self._paths
+
+    async def set_second_address(self, address: str | None) -> None:
+        """Listen on *address* too, or on the first alone, and tell the peers. It is not saved.
+
+        Raises a NetworkError, and changes nothing, if the address is invalid or cannot be bound.
+        """
+        async with self._changing_address:
+            if self._nursery is not None and not self._stopping and (address or self._second):
+                await self._use_second_address(address or "", must_bind=True)
+            self._second_address = address or ""
+
+    async def reload(self, settings: NetworkSettings) -> None:
+        """Apply a changed second address; raises as :meth:`set_second_address`."""
+        if (settings.second_address or "") != self._second_address:
+            await self.set_second_address(settings.second_address)
+
+    async def _use_second_address(self, text: str, *, must_bind: bool) -> None:
+        from novacron.network.second_listener import SecondListener, parse_second_address
+
+        assert self._nursery is not None
+        host = parse_second_address(text, self.members.own.address)
+        self._second = self._second or SecondListener(
+            self.address or "",
+            self._security.certificates.server_context,
+            self._serve_incoming_connection,
+            self._settings,
+            self._nursery,
+        )
+        await (self._second.listen if must_bind else self._second.listen_when_possible)(host)
+        self.members.set_own_second_address(host)
 
     @property
     def members_version(self) -> object:
@@ -349,6 +399,10 @@ class Network(ObservableComponent, Component):
             for host, port, seed in seeds
         ]
         self._contacts = contacts
+        async with self._changing_address:
+            self._nursery = nursery
+            if self._second_address:
+                await self._use_second_address(self._second_address, must_bind=False)
         await nursery.start(self._accept_loop.run, nursery)
         nursery.start_soon(self._members.run)
         nursery.start_soon(self._run_liveness)
@@ -362,6 +416,8 @@ class Network(ObservableComponent, Component):
         self._stopping = True
         if self._accept_loop is not None:
             self._accept_loop.stop()
+        if self._second is not None:
+            self._second.stop()
         self._dialling.cancel()
         for session in self._registry.all():
             session.leave(GoodbyeReason.STOPPING, "the node is stopping")
@@ -378,6 +434,8 @@ class Network(ObservableComponent, Component):
         if self._accept_loop is not None:
             self._accept_loop.stop()
             self._accept_loop = None
+        if self._second is not None:
+            self._second.stop()
         self._dialling.cancel()
         if self._member_file is not None:
             await self._member_file.close()
@@ -427,18 +485,7 @@ class Network(ObservableComponent, Component):
 
     def nodes(self) -> list[responses.MemberView]:
         """List all known nodes of the cluster, this one first."""
-        if self._members is None:
-            return []
-        own = self._members.own
-        rows = [_node_listing_row(own, "this node", 0.0)]
-        for member in sorted(self._members.all(), key=lambda each: (each.name, each.node_id)):
-            node_id = member.node_id
-            state: responses.MemberState
-            state = "connected" if self._registry.find(node_id) is not None else "no session"
-            if node_id in self._registry.duplicate_ids:
-                state = "id in use twice"
-            rows.append(_node_listing_row(member, state, self._members.seen_seconds(node_id)))
-        return rows
+        return [] if self._members is None else self._members.describe()
 
     async def find_witnesses(self, node_id: str) -> list[str]:
         """Return the ids of the nodes that can ping *node_id*, closing its dead sessions."""
@@ -552,15 +599,3 @@ class Network(ObservableComponent, Component):
             assert self._handshakes is not None
             error = self._handshakes.translate_error(outcome.error)
             logger.warning("peer session lost: %s", error, extra=fields)
-
-
-def _node_listing_row(
-    member: Member, state: responses.MemberState, seen_seconds: float
-) -> responses.MemberView:
-    return {
-        "node_id": member.node_id,
-        "name": member.name,
-        "address": member.address,
-        "state": state,
-        "seen_seconds": round(seen_seconds, 1),
-    }

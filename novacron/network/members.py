@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import logging
 import random
+import socket
 import time
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -24,6 +25,9 @@ from novacron.parsing.address import host_of, is_address, join_address
 from novacron.protocol.codes import ErrorCode, ViolationError
 from novacron.protocol.frames import decode_payload, encode_payload
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron import responses
 
 logger = logging.getLogger("novacron.network")
 
@@ -58,6 +62,8 @@ class Member(Record):
     """``host:port``; empty if unknown."""
     since: int
     """Its incarnation: the Unix time of its start, by its own clock. The later one wins."""
+    second_address: str = ""
+    """Its IP address on the second network, without a port; empty if it has none."""
 
 
 class Members:
@@ -162,6 +168,29 @@ class Members:
     def address_of(self, node_id: str) -> str:
         member = self._known.get(node_id)
         return member.address if member is not None else ""
+
+    def second_address_of(self, node_id: str) -> str:
+        member = self._known.get(node_id)
+        return member.second_address if member is not None else ""
+
+    def set_own_second_address(self, host: str) -> None:
+        """Change this node's second address, and have every peer told at first hand."""
+        if host != self.own.second_address:
+            self.own = self.own._replace(second_address=host)
+            self._unrelayed_version = self.version = self.version + 1
+            self._registry.wake()
+
+    def describe(self) -> list[responses.MemberView]:
+        """List all known nodes of the cluster, this one first."""
+        rows = [_node_listing_row(self.own, "this node", 0.0)]
+        for member in sorted(self.all(), key=lambda each: (each.name, each.node_id)):
+            node_id = member.node_id
+            state: responses.MemberState
+            state = "connected" if self._registry.find(node_id) is not None else "no session"
+            if node_id in self._registry.duplicate_ids:
+                state = "id in use twice"
+            rows.append(_node_listing_row(member, state, self.seen_seconds(node_id)))
+        return rows
 
     def all(self) -> list[Member]:
         """Return all other known nodes of the cluster, including those that are down."""
@@ -313,7 +342,7 @@ class Members:
             for node_id, version in self._changed.items()
             if version > known and node_id != session.node_id
         ]
-        rows = [{**self.own._asdict(), "seen_seconds": 0}, *map(self._encode_member_row, changed)]
+        rows = [{**_fields_of(self.own), "seen_seconds": 0}, *map(self._encode_member_row, changed)]
         return encode_payload({"members": rows[:MAX_MEMBERS]})
 
     def rows(self) -> list[dict[str, Any]]:
@@ -323,9 +352,9 @@ class Members:
     def _encode_member_row(self, node_id: str) -> dict[str, Any]:
         if (tombstone := self._removed.get(node_id)) is not None:
             marks = {"removed": True, "by_operator": node_id in self.removed_by_operator}
-            return {**tombstone._asdict(), "seen_seconds": EXPIRED_SECONDS, **marks}
+            return {**_fields_of(tombstone), "seen_seconds": EXPIRED_SECONDS, **marks}
         seen = min(int(self.seen_seconds(node_id)), MAX_INCARNATION)
-        row = {**self._known[node_id]._asdict(), "seen_seconds": seen}
+        row = {**_fields_of(self._known[node_id]), "seen_seconds": seen}
         if node_id in self._registry.duplicate_ids:
             row["in_use"] = self._registry.format_addresses(node_id)
         return row
@@ -335,7 +364,7 @@ class Members:
         for row in _decode_rows(body):
             first_hand = row["node_id"] == session.node_id
             if first_hand:
-                row["address"] = _add_host_to_bare_port(row["address"], session)
+                row["address"] = _add_host_to_bare_port(row, session)
             self.merge_row(row, first_hand=first_hand)
             places = row.get("in_use")
             if isinstance(places, str) and places and row["node_id"] in self._known:
@@ -347,7 +376,8 @@ class Members:
     def merge_row(self, row: Mapping[str, Any], *, first_hand: bool = False) -> None:
         """Merge a validated member row; *first_hand* means that it came from that member."""
         address = "" if row["address"].startswith(":") else row["address"]
-        member = Member(row["node_id"], row["name"], address, row["since"])
+        second = row.get("second_address", "")
+        member = Member(row["node_id"], row["name"], address, row["since"], second)
         if member.node_id == self.own.node_id:
             return
         if row.get("removed") is True:
@@ -365,6 +395,7 @@ class Members:
         a third at different addresses would correct each other forever.
         """
         known = self._known.get(member.node_id)
+        second = member.second_address if first_hand else self._second_by_hearsay(member)
         if (tombstone := self._removed.get(member.node_id)) is not None:
             if member.since <= tombstone.since and not has_session(self._registry, member.node_id):
                 return
@@ -387,9 +418,27 @@ class Members:
             )
         elif not member.address:
             member = member._replace(address=known.address)
+        member = member._replace(second_address=second)
         if member != known:
             self._known[member.node_id] = member
             self._mark_member_changed(member.node_id, may_relay=True)
+
+    def _second_by_hearsay(self, member: Member) -> str:
+        """Return the second address to keep after a third party's report of *member*.
+
+        Earlier releases and the cluster state omit it, so only the node itself can remove it. A
+        connected node tells every change itself.
+        """
+        known = self._known.get(member.node_id)
+        if known is None:
+            return member.second_address
+        if not member.second_address or has_session(self._registry, member.node_id):
+            return known.second_address
+        if member.since > known.since:
+            return member.second_address
+        return known.second_address or (
+            member.second_address if member.since == known.since else ""
+        )
 
     def _mark_member_changed(self, node_id: str, *, may_relay: bool = False) -> None:
         """Bump the member list version for a changed node, so that peers learn of it."""
@@ -411,10 +460,33 @@ def _member_from_session(session: PeerSession) -> Member:
     return Member(session.node_id, "", advertised, 0)
 
 
-def _add_host_to_bare_port(address: str, session: PeerSession) -> str:
+def _fields_of(member: Member) -> dict[str, Any]:
+    fields = member._asdict()
+    if not member.second_address:
+        del fields["second_address"]
+    return fields
+
+
+def _node_listing_row(
+    member: Member, state: responses.MemberState, seen_seconds: float
+) -> responses.MemberView:
+    return {
+        "node_id": member.node_id,
+        "name": member.name,
+        "address": member.address,
+        "state": state,
+        "seen_seconds": round(seen_seconds, 1),
+    }
+
+
+def _add_host_to_bare_port(row: Mapping[str, Any], session: PeerSession) -> str:
+    address: str = row["address"]
     if not address.startswith(":"):
         return address
-    whole = join_address(host_of(session.stream.peer_address), None) + address
+    host = host_of(session.stream.peer_address)
+    if host.removeprefix("::ffff:") == row.get("second_address"):
+        return ""
+    whole = join_address(host, None) + address
     return whole if is_address(whole) else ""
 
 
@@ -442,4 +514,14 @@ def is_valid_member_row(row: object) -> bool:
             type(row.get(key)) is int and 0 <= row[key] <= MAX_INCARNATION
             for key in ("since", "seen_seconds")
         )
+        and _is_ip_address_or_empty(row.get("second_address", ""))
     )
+
+
+def _is_ip_address_or_empty(host: Any) -> bool:
+    try:
+        return host == "" or bool(
+            socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
+        )
+    except (OSError, TypeError, ValueError):
+        return False

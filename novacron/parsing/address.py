@@ -73,3 +73,19 @@ def is_loopback(host: str) -> bool:
     except ValueError:
         return False
     return (getattr(address, "ipv4_mapped", None) or address).is_loopback
+
+
+def parse_host_address(text: str) -> str:
+    """Return an IP address that a host can have, in canonical form. Raises ValueError."""
+    import ipaddress  # late: most commands never get here
+
+    try:
+        address = ipaddress.ip_address(text.strip().removeprefix("[").removesuffix("]"))
+    except ValueError:
+        raise ValueError("expected an IP address, without a port or prefix length") from None
+    if "%" in text or (address.version == 6 and address.is_link_local):
+        raise ValueError("a link-local IPv6 address means another host on each link")
+    address = getattr(address, "ipv4_mapped", None) or address
+    if address.is_unspecified or address.is_multicast or str(address) == "255.255.255.255":
+        raise ValueError("other hosts cannot connect to that address")
+    return str(address)
