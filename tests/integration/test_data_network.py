@@ -124,7 +124,7 @@ def test_a_transfer_survives_the_data_network_and_returns_to_it(hosts: Hosts, pl
     hosts.mend()
     wait_until(lambda: link(a)["network"] == link(b)["network"] == "second", every=0.1)
     before, received = bytes_at_switch(hosts), b.received_bytes()
-    run(a, "transfers", "limit", transfer, "0")
+    run(a, "transfers", "limit", transfer, "none")
     wait_until(lambda: a.request(f"transfers/{transfer}")["state"] == "done", every=0.1)
     assert digest(b.data / "transfers" / "image") == digest(source)
     assert bytes_at_switch(hosts) - before > ((64 << 20) - received) * 0.9

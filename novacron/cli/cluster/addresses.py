@@ -11,6 +11,7 @@ from novacron.cli.command import Command
 from novacron.cli.options import argument, flag, one_of, option
 from novacron.cli.output.result import print_result, print_warning
 from novacron.cli.output.tables import cell, pairs, table
+from novacron.cli.stored import ArgumentError
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -22,7 +23,7 @@ def _node_path(args: argparse.Namespace, path: str) -> str:
 
 def node_address(args: argparse.Namespace) -> int:
     if args.force and args.second is None:
-        raise argparse.ArgumentError(None, "--force needs --second")
+        raise ArgumentError("--force needs --second", remedy="add --second IP, or leave out --force")
     client = client_for(args)
     response: responses.NodeAddresses
     if args.second is not None:

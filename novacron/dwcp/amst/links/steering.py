@@ -104,7 +104,8 @@ class Steering:
         usable = path_choice.usable(paths, shared.named()) or paths
         path = usable[-1] if peer in shared.refusals else usable[0]
         self._name: str = path.name if initiator else ""
-        self.host = (path.remote_host if len(paths) > 1 else "") or session_host
+        self._session_host = session_host
+        self.host = self._host_of(path) if len(paths) > 1 else session_host
         self.source = _source_of(path)
         self._has_tried = False
         self._retry_at = -math.inf
@@ -153,6 +154,9 @@ class Steering:
     def _paths(self) -> Sequence[Path]:
         return self._shared.network.paths.to(self.peer)
 
+    def _host_of(self, path: Path) -> str:
+        return path.remote_host or self._session_host
+
     def _is_in_use(self, path: Path) -> bool:
         is_same = (path.remote_host, path.local_host) == (self.host, self.source)
         return path.name == self._name and (path.name == "first" or is_same)
@@ -186,7 +190,7 @@ class Steering:
         self._retry_at = trio.current_time() + RETRY_SECONDS
 
     async def _why_no_data(self, path: Path) -> str:
-        return (await try_packet(path.remote_host, self._port, _source_of(path))).why
+        return (await try_packet(self._host_of(path), self._port, _source_of(path))).why
 
     def _move(self, supervisor: LinkSupervisor, path: Path, *, is_dead: bool) -> None:
         if not isinstance(supervisor, NativeLinkSupervisor):
@@ -195,7 +199,7 @@ class Steering:
                 why = f"its data moves to the {path.name} network"
                 supervisor.end(LinkLostError("the link was closed", why=why))
             return
-        self._name, self.host, self.source = path.name, path.remote_host, _source_of(path)
+        self._name, self.host, self.source = path.name, self._host_of(path), _source_of(path)
         supervisor.move(self.host, self.source, is_dead=is_dead)
         logger.info(
             "the link to %s moves to the %s network",
