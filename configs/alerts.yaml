@@ -39,6 +39,15 @@ groups:
           description: The nodes may be down, or unreachable from this node only. `novacron nodes` shows which peers reach them.
           runbook: docs/runbook/alerts.md#nodes-are-missing
 
+      - alert: NovaCronNetworkDown
+        expr: novacron_network_paths_down > 0
+        for: 15s
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.network }} network is down from {{ $labels.instance }} towards {{ $labels.nodes }}"
+          description: The nodes use their other network, and have none left to fall back on. `novacron peers` shows each path, and why it is down.
+          runbook: docs/runbook/network-down.md
+
       - alert: NovaCronComponentDown
         expr: novacron_component_state{state="failed"} == 1
         for: 5m

@@ -66,6 +66,7 @@ nav:
       - runbook/full-disk.md
       - runbook/dead-node.md
       - runbook/host-network.md
+      - runbook/network-down.md
       - runbook/backup-target.md
       - runbook/component-down.md
       - runbook/locked-out.md

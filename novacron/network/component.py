@@ -29,7 +29,7 @@ from novacron.log import spans
 from novacron.network.authorization import with_authorization
 from novacron.network.contacts import PeerResolver, parse_address
 from novacron.network.errors import NetworkStoppingError, NotServingYetError
-from novacron.network.handshakes import Handshakes, LateRenewalHandler
+from novacron.network.handshakes import Handshakes, LateRenewalHandler, local_party
 from novacron.network.id_conflicts import IN_USE, IdConflictMonitor, OwnIdConflicts
 from novacron.network.listener import AcceptLoop
 from novacron.network.member_file import MemberFile
@@ -42,24 +42,16 @@ from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsIncoming, open_tls_listener
 from novacron.pacing import cluster_size
 from novacron.parsing.address import host_of, is_wildcard, split_address
-from novacron.protocol.codes import (
-    FEATURE_LZ4,
-    FEATURE_REQUESTS,
-    FEATURE_STARTING,
-    FEATURE_TRACES,
-    GoodbyeReason,
-)
+from novacron.protocol.codes import GoodbyeReason
 from novacron.protocol.events import Closed
-from novacron.protocol.session import LocalParty
 from novacron.security import Security
 from novacron.security.access.policy import RULES
-from novacron.security.errors import PeerRejectedError
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.network.liveness import Liveness
     from novacron.network.paths import Paths
-    from novacron.network.second_listener import SecondListener
+    from novacron.network.second_network import SecondNetwork
 
 logger = logging.getLogger("novacron.network")
 
@@ -130,7 +122,7 @@ class Network(ObservableComponent, ReloadableComponent):
         self._contacts: PeerResolver | None = None
         self._nursery: trio.Nursery | None = None
         self._paths: Paths | None = None
-        self._second: SecondListener | None = None
+        self._second: SecondNetwork | None = None
         self._seeds: list[SeedDialer] = []
         self._dialling = trio.CancelScope()
         self._stopping = False
@@ -188,7 +180,7 @@ class Network(ObservableComponent, ReloadableComponent):
         """
         async with self._changing_address:
             if self._nursery is not None and not self._stopping and (address or self._second):
-                await self._use_second_address(address or "", must_bind=True)
+                await self._load_second_network().use(address or "", must_bind=True)
             self._second_address = address or ""
 
     async def reload(self, settings: NetworkSettings) -> None:
@@ -196,20 +188,36 @@ class Network(ObservableComponent, ReloadableComponent):
         if (settings.second_address or "") != self._second_address:
             await self.set_second_address(settings.second_address)
 
-    async def _use_second_address(self, text: str, *, must_bind: bool) -> None:
-        from novacron.network.second_listener import SecondListener, parse_second_address
+    def path_problems(self) -> list[str]:
+        """Return a sentence for each network that is down while the other one works."""
+        return [] if self._second is None else self._second.outages.problems()
 
-        assert self._nursery is not None
-        host = parse_second_address(text, self.members.own.address)
-        self._second = self._second or SecondListener(
-            self.address or "",
-            self._security.certificates.server_context,
-            self._serve_incoming_connection,
-            self._settings,
-            self._nursery,
-        )
-        await (self._second.listen if must_bind else self._second.listen_when_possible)(host)
-        self.members.set_own_second_address(host)
+    def _load_second_network(self) -> SecondNetwork:
+        if self._second is None:
+            from novacron.network.second_listener import SecondListener
+            from novacron.network.second_network import SecondNetwork
+
+            assert self._nursery is not None
+            assert self._handshakes is not None
+            assert self._contacts is not None
+            listener = SecondListener(
+                self.address or "",
+                self._security.certificates.server_context,
+                self._serve_incoming_connection,
+                self._settings,
+                self._nursery,
+            )
+            self._second = SecondNetwork(
+                listener,
+                self._handshakes,
+                self._contacts,
+                self.members,
+                self._registry,
+                self.paths,
+                lambda: self.witnesses() if self.is_witness() else (),
+                self._nursery,
+            )
+        return self._second
 
     @property
     def members_version(self) -> object:
@@ -300,12 +308,16 @@ class Network(ObservableComponent, ReloadableComponent):
         Returns the id of each node that last presented such a certificate, with the reason.
         """
         expelled: list[tuple[str, NovaCronError]] = []
+        if self._handshakes is None:
+            return expelled
         for session in self._registry.all():
-            error = self._error_if_peer_untrusted(session.node_id, session.serial, session.issuer)
+            error = self._handshakes.error_if_untrusted(
+                session.node_id, session.serial, session.issuer
+            )
             if error is not None:
                 session.expel(error, error.peer_message)
         for node_id, (serial, issuer) in list(self._last_certificates.items()):
-            error = self._error_if_peer_untrusted(node_id, serial, issuer)
+            error = self._handshakes.error_if_untrusted(node_id, serial, issuer)
             if error is not None:
                 del self._last_certificates[node_id]
                 expelled.append((node_id, error))
@@ -343,17 +355,9 @@ class Network(ObservableComponent, ReloadableComponent):
             max_connections=settings.max_connections,
             max_per_host=settings.max_connections_per_peer,
         )
-        local = LocalParty(
-            self._identity.node_id,
-            self._node.boot_id,
-            # Peers cannot dial a wildcard, and no address is better than a wrong one.
-            address=settings.advertise_address or ("" if is_wildcard(bound) else listener.address),
-            optional=FEATURE_REQUESTS | FEATURE_TRACES | FEATURE_LZ4 | FEATURE_STARTING,
-            max_frame_bytes=settings.max_frame_bytes,
-            handshake_timeout=settings.handshake_timeout,
-            idle_timeout=settings.idle_timeout,
-            ping_interval=settings.ping_interval,
-        )
+        # Peers cannot dial a wildcard, and no address is better than a wrong one.
+        advertised = settings.advertise_address or ("" if is_wildcard(bound) else listener.address)
+        local = local_party(self._identity.node_id, self._node.boot_id, advertised, settings)
         self._id_conflict_monitor = IdConflictMonitor(self._registry, nursery)
         self._own_id_conflicts = OwnIdConflicts(self._identity.node_id)
         self._handlers[IN_USE] = with_authorization(
@@ -391,9 +395,7 @@ class Network(ObservableComponent, ReloadableComponent):
             MEMBERS, self._members.handle_gossip, self._security.audit
         )
         self._handlers[MEMBERS] = self._reject_duplicate_node_ids(handle_members)
-        contacts = PeerResolver(
-            self._members, self._registry, self._handshakes.dial, start_dialled_session
-        )
+        contacts = PeerResolver(self._members, self._registry, self._dial, start_dialled_session)
         contacts.seeds = self._seeds = [
             SeedDialer(host, port, seed, dial=contacts.connect, registry=self._registry)
             for host, port, seed in seeds
@@ -402,7 +404,7 @@ class Network(ObservableComponent, ReloadableComponent):
         async with self._changing_address:
             self._nursery = nursery
             if self._second_address:
-                await self._use_second_address(self._second_address, must_bind=False)
+                await self._load_second_network().use(self._second_address, must_bind=False)
         await nursery.start(self._accept_loop.run, nursery)
         nursery.start_soon(self._members.run)
         nursery.start_soon(self._run_liveness)
@@ -413,12 +415,7 @@ class Network(ObservableComponent, ReloadableComponent):
 
     async def drain(self) -> None:
         """Stop accepting and dialling, say goodbye to all peers and wait for their sessions to end."""
-        self._stopping = True
-        if self._accept_loop is not None:
-            self._accept_loop.stop()
-        if self._second is not None:
-            self._second.stop()
-        self._dialling.cancel()
+        self._stop_listening_and_dialling()
         for session in self._registry.all():
             session.leave(GoodbyeReason.STOPPING, "the node is stopping")
         with trio.move_on_after(GOODBYE_TIMEOUT_SECONDS):
@@ -430,15 +427,18 @@ class Network(ObservableComponent, ReloadableComponent):
 
     async def shutdown(self) -> None:
         """Stop listening and dialling; the remaining sessions end when the nursery is cancelled."""
+        self._stop_listening_and_dialling()
+        self._accept_loop = None
+        if self._member_file is not None:
+            await self._member_file.close()
+
+    def _stop_listening_and_dialling(self) -> None:
         self._stopping = True
         if self._accept_loop is not None:
             self._accept_loop.stop()
-            self._accept_loop = None
         if self._second is not None:
-            self._second.stop()
+            self._second.listener.stop()
         self._dialling.cancel()
-        if self._member_file is not None:
-            await self._member_file.close()
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Check the peer listener, the seed connections and whether this node's id is duplicated."""
@@ -478,8 +478,9 @@ class Network(ObservableComponent, ReloadableComponent):
         }
 
     def describe_peers(self) -> responses.PeerList:
+        describe = self.paths.describe if self._second else PeerSession.describe
         return {
-            "peers": [session.describe() for session in self._registry.all_peers()],
+            "peers": [describe(session) for session in self._registry.all_peers()],
             "seeds": [seed.statistics() for seed in self._seeds],
         }
 
@@ -524,10 +525,20 @@ class Network(ObservableComponent, ReloadableComponent):
                 for seed in self._seeds:
                     nursery.start_soon(seed.run)
 
+    async def _dial(self, host: str, port: int) -> PeerSession:
+        assert self._handshakes is not None
+        connect = self._second and partial(self._second.connect, host, port)
+        session = await self._handshakes.dial(host, port, connect)
+        if session.uses_paths:
+            await self._load_second_network().connections.begin(session)
+        return session
+
     async def _serve_incoming_connection(self, incoming: TlsIncoming) -> None:
         assert self._handshakes is not None
         session = await self._handshakes.accept(incoming, self.serve_late_renewal)
-        if session is not None:
+        if session is not None and (
+            not session.uses_paths or await self._load_second_network().connections.admit(session)
+        ):
             self._register_session(session, None)
             await self._run_session_until_closed(session)
 
@@ -553,35 +564,13 @@ class Network(ObservableComponent, ReloadableComponent):
         while len(self._last_certificates) > MAX_SERIALS:
             del self._last_certificates[next(iter(self._last_certificates))]
         if (
-            self._error_if_peer_untrusted(session.node_id, session.serial, session.issuer)
+            self._handshakes.error_if_untrusted(session.node_id, session.serial, session.issuer)
             is not None
         ):
             # Revoked during the handshake.
             self.expel_revoked()
         elif self._stopping:
             session.leave(GoodbyeReason.STOPPING, "the node is stopping")
-
-    def _error_if_peer_untrusted(
-        self, node_id: str, serial: str, issuer: str
-    ) -> PeerRejectedError | None:
-        certificates = self._security.certificates
-        what = f"node {node_id} is no longer trusted"
-        found = certificates.revocations.find(serial)
-        if found is not None:
-            error = PeerRejectedError(
-                what,
-                why=f"its certificate {serial} {found}",
-                remedy="see the runbook certificate-revoked",
-            )
-            error.peer_message = f"{serial} {found}"
-            return error
-        if certificates.is_retired_ca(issuer):
-            return PeerRejectedError(
-                what,
-                why=f"its certificate {serial} was issued by a retired CA",
-                remedy="renew its certificate so that it reconnects, or join it again; see the runbook authority-key",
-            )
-        return None
 
     async def _run_session_until_closed(self, session: PeerSession) -> None:
         fields = {"peer": session.node_id, "role": str(session.role)}

@@ -14,7 +14,7 @@ from novacron.network.members import Members
 from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import Dial, SeedDialer, SelfDialledError
 from novacron.network.session import PeerSession
-from novacron.parsing.address import is_address, join_address, split_address
+from novacron.parsing.address import host_of, is_address, join_address, split_address
 from novacron.protocol.states import State
 
 MIN_PREFIX_CHARS: Final = 4
@@ -76,6 +76,19 @@ class PeerResolver:
             del self._addresses[next(iter(self._addresses))]
         while len(self._dialled) > MAX_NODES:
             del self._dialled[next(iter(self._dialled))]
+
+    def node_at(self, address: str) -> str:
+        """Return the id of the node that is expected at *address*, or an empty string."""
+        host = host_of(address)
+        found = [
+            one
+            for one in self._members.all()
+            if one.address == address
+            or (one.second_address == host and one.address.endswith(address[address.rfind(":") :]))
+        ]
+        # A reinstalled host is listed twice for a while.
+        latest = max(found, key=lambda one: one.since, default=None)
+        return latest.node_id if latest is not None else self._dialled.get(address, "")
 
     async def connect(self, host: str, port: int) -> PeerSession:
         """Dial an address and return the running session; concurrent callers share the result.

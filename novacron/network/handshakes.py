@@ -19,7 +19,15 @@ from novacron.network.seeds import SelfDialledError
 from novacron.network.session import FLUSH_TIMEOUT_SECONDS, PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsDialer, TlsIncoming, TlsStream
 from novacron.parsing.address import join_address
-from novacron.protocol.codes import ErrorCode, ViolationError
+from novacron.protocol.codes import (
+    FEATURE_LZ4,
+    FEATURE_PATHS,
+    FEATURE_REQUESTS,
+    FEATURE_STARTING,
+    FEATURE_TRACES,
+    ErrorCode,
+    ViolationError,
+)
 from novacron.protocol.events import Failed, RefusedError, SessionTimeoutError
 from novacron.protocol.messages import Error, encode
 from novacron.protocol.session import LocalParty
@@ -32,6 +40,20 @@ logger: Final = logging.getLogger("novacron.network")
 
 LateRenewalHandler = Callable[[trio.SocketStream, str], Awaitable[None]]
 """Answers the request on a stream without TLS; also gets the sender's address."""
+
+
+def local_party(node_id: str, boot_id: str, address: str, settings: NetworkSettings) -> LocalParty:
+    """Return what this node says of itself in a handshake, and the timeouts of its sessions."""
+    return LocalParty(
+        node_id,
+        boot_id,
+        address=address,
+        optional=FEATURE_REQUESTS | FEATURE_TRACES | FEATURE_LZ4 | FEATURE_STARTING,
+        max_frame_bytes=settings.max_frame_bytes,
+        handshake_timeout=settings.handshake_timeout,
+        idle_timeout=settings.idle_timeout,
+        ping_interval=settings.ping_interval,
+    )
 
 
 class Handshakes:
@@ -53,6 +75,24 @@ class Handshakes:
         self._claims = claims
         self.rejection_reason = ""
         """Why peers reject this node (revoked, or retired CA); cleared by the next session."""
+
+    @property
+    def timeout_seconds(self) -> float:
+        return self._settings.handshake_timeout
+
+    def offer_paths(self, offers: bool) -> None:
+        """Set whether later sessions are offered to run on two networks."""
+        others = self._local.optional & ~FEATURE_PATHS
+        self._local = self._local._replace(optional=others | (FEATURE_PATHS if offers else 0))
+
+    def note_failure(
+        self, address: str, exc: NovaCronError, session: PeerSession | None = None
+    ) -> None:
+        """Count and log the failed handshake of an incoming connection."""
+        reason, error = _handshake_failure_metric_label(exc, session), self.translate_error(exc)
+        HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, reason)
+        # Only info: anyone who reaches the port can cause these, and a metric counts them.
+        logger.info("handshake with %s failed: %s", address, error, extra={"reason": reason})
 
     async def accept(
         self, incoming: TlsIncoming, serve_late_renewal: LateRenewalHandler | None = None
@@ -80,15 +120,7 @@ class Handshakes:
             )
             await session.handshake()
         except NovaCronError as exc:
-            reason, error = _handshake_failure_metric_label(exc, session), self.translate_error(exc)
-            HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, reason)
-            # Only info: anyone who reaches the port can cause these, and a metric counts them.
-            logger.info(
-                "handshake with %s failed: %s",
-                incoming.peer_address,
-                error,
-                extra={"reason": reason},
-            )
+            self.note_failure(incoming.peer_address, exc, session)
             if isinstance(exc, ViolationError) and exc.error_code is ErrorCode.IN_USE:
                 self._claims.record_duplicate_at_address(incoming.peer_host)
             await record_rejection(self._security.audit, incoming.peer_address, exc)
@@ -99,8 +131,14 @@ class Handshakes:
                 await session.close()
         return session if session is not None and session.peer is not None else None
 
-    async def dial(self, host: str, port: int) -> PeerSession:
-        """Connect to the node at an address and perform the handshake.
+    async def secure(self, transport: trio.SocketStream, address: str) -> TlsStream:
+        """Perform the TLS handshake on a connection that the caller opened, for :meth:`dial`."""
+        return await self._dialer.secure(transport, address)
+
+    async def dial(
+        self, host: str, port: int, connect: Callable[[], Awaitable[TlsStream]] | None = None
+    ) -> PeerSession:
+        """Connect to the node at an address, by *connect* if given, and perform the handshake.
 
         Raises NetworkError, SecurityError, or SelfDialledError if the address is this node's.
         """
@@ -111,7 +149,7 @@ class Handshakes:
             with trio.move_on_after(settings.connect_timeout + settings.handshake_timeout):
                 # Read first: if the certificate changes meanwhile, the session is just redialled.
                 own_issuer = self._security.certificates.issuer_hash()
-                stream = await self._dialer.dial(host, port)
+                stream = await (connect() if connect else self._dialer.dial(host, port))
                 now = trio.current_time()
                 session = await self._verify_peer_certificate(
                     stream, Role.INITIATOR, now, own_issuer
@@ -186,6 +224,29 @@ class Handshakes:
             issuer=peer.authority,
             own_issuer=own_issuer,
         )
+
+    def error_if_untrusted(
+        self, node_id: str, serial: str, issuer: str
+    ) -> PeerRejectedError | None:
+        """Return why a certificate that has passed a handshake is no longer trusted, or None."""
+        certificates = self._security.certificates
+        what = f"node {node_id} is no longer trusted"
+        found = certificates.revocations.find(serial)
+        if found is not None:
+            error = PeerRejectedError(
+                what,
+                why=f"its certificate {serial} {found}",
+                remedy="see the runbook certificate-revoked",
+            )
+            error.peer_message = f"{serial} {found}"
+            return error
+        if certificates.is_retired_ca(issuer):
+            return PeerRejectedError(
+                what,
+                why=f"its certificate {serial} was issued by a retired CA",
+                remedy="renew its certificate so that it reconnects, or join it again; see the runbook authority-key",
+            )
+        return None
 
     def translate_error(self, error: NovaCronError) -> NovaCronError:
         """Convert a peer's "revoked" rejection to a RevokedError; return others unchanged."""

@@ -1,4 +1,4 @@
-"""Peer network metrics. No label names a peer, except the few configured seeds."""
+"""Peer network metrics. No series is for one peer, except for the few configured seeds."""
 
 from novacron.observe import Counter, Gauge, Histogram
 
@@ -52,4 +52,9 @@ SEED_CONNECTED = Gauge(
     "novacron_network_seed_connected",
     "Whether there is a session with a configured seed.",
     ("seed",),
+)
+PATHS_DOWN = Gauge(
+    "novacron_network_paths_down",
+    "Nodes that answer only on the other network, while there are any; the label names up to eight.",
+    ("network", "nodes"),
 )

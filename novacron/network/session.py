@@ -29,7 +29,13 @@ from novacron.network.metrics import BYTES, FRAMES, ROUND_TRIP, SEED_ROUND_TRIP
 from novacron.network.releases import unknown_means_starting
 from novacron.network.tcp_tls import TlsStream
 from novacron.protocol import messages
-from novacron.protocol.codes import FEATURE_TRACES, ErrorCode, GoodbyeReason, MisuseError
+from novacron.protocol.codes import (
+    FEATURE_PATHS,
+    FEATURE_TRACES,
+    ErrorCode,
+    GoodbyeReason,
+    MisuseError,
+)
 from novacron.protocol.events import (
     Closed,
     ConnectionLostError,
@@ -48,6 +54,7 @@ from novacron.record import Record
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.network.multipath_stream import MultipathStream
 
 logger = logging.getLogger("novacron.network")
 
@@ -119,7 +126,9 @@ class PeerSession:
         own_issuer: str = "",
     ) -> None:
         self.role = role
-        self.stream = stream
+        self.stream: TlsStream | MultipathStream = stream
+        self.multipath: MultipathStream | None = None
+        """The same as :attr:`stream`, once that runs on both networks."""
         self.node_id = certified_id
         self.serial = serial
         """Serial number of the peer's certificate, hexadecimal."""
@@ -179,6 +188,11 @@ class PeerSession:
     def boot_id(self) -> str:
         """Identifies the peer's process; new after each start of that node."""
         return self.peer.boot_id if self.peer is not None else ""
+
+    @property
+    def uses_paths(self) -> bool:
+        """Whether both nodes offered to run the session on two networks."""
+        return self.peer is not None and bool(self.peer.features & FEATURE_PATHS)
 
     @property
     def best_address(self) -> str:
@@ -243,6 +257,8 @@ class PeerSession:
                     await self._receive_and_process_bytes()
                 if wait.cancelled_caught:
                     self._handle_protocol_events(protocol.tick(trio.current_time()))
+            if self.uses_paths:
+                await self._flush()  # What follows the Welcome is framed differently.
         except TlsError as exc:
             self._end_session(Failed(exc.reason, exc))
         except NetworkError as exc:

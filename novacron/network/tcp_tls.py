@@ -97,6 +97,15 @@ class TlsStream:
         """The certificates that the peer sent after its own; all are DER."""
         self.same_host = _is_same_host(stream.transport_stream.socket)
 
+    @property
+    def local_host(self) -> str:
+        """This end's IP address; empty once the stream is closed."""
+        try:
+            host = self._stream.transport_stream.socket.getsockname()[0]
+        except OSError:
+            return ""
+        return str(host).removeprefix("::ffff:") if "." in host else str(host)
+
     def tcp_info(self) -> tcp.TcpInfo | None:
         """The kernel's measurements; None if the stream is closed or the C extension is missing."""
         if self._closed:
@@ -310,14 +319,23 @@ class TlsDialer:
 
     async def dial(self, host: str, port: int) -> TlsStream:
         """Connect and authenticate both ends. Raises ConnectError, TlsError, ConnectionLostError."""
-        where = join_address(host, port)
-        try:
-            transport = await trio.open_tcp_stream(host, port)
-        except OSError as exc:
-            raise ConnectError(
-                f"cannot connect to {where}", why=_describe_connect_failure(exc)
-            ) from exc
-        return await _handshake(transport, self._contexts, where, server=False)
+        return await self.secure(await open_tcp_connection(host, port), join_address(host, port))
+
+    async def secure(self, transport: trio.SocketStream, address: str) -> TlsStream:
+        """Authenticate both ends of a connection to *address*, closing it on failure."""
+        return await _handshake(transport, self._contexts, address, server=False)
+
+
+async def open_tcp_connection(
+    host: str, port: int, local_host: str | None = None
+) -> trio.SocketStream:
+    """Connect, from *local_host* or from the address that the kernel picks. Raises ConnectError."""
+    try:
+        return await trio.open_tcp_stream(host, port, local_address=local_host)
+    except OSError as exc:
+        raise ConnectError(
+            f"cannot connect to {join_address(host, port)}", why=_describe_connect_failure(exc)
+        ) from exc
 
 
 def _describe_connect_failure(exc: BaseException) -> str:

@@ -19,8 +19,10 @@ FEATURE_LZ4 = 1 << 2
 """Long messages about VMs may be compressed with lz4 instead of deflate."""
 FEATURE_STARTING = 1 << 3
 """The sender calls a method unknown only if its release lacks it, never while it is starting."""
+FEATURE_PATHS = 1 << 4
+"""The session runs on a connection in each of two networks; offered only with a second address."""
 
-FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces", 2: "lz4", 3: "starting"}
+FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces", 2: "lz4", 3: "starting", 4: "paths"}
 
 
 def format_features(bits: int) -> str:

@@ -173,6 +173,17 @@ class Facts(TypedDict):
     """By probe: state (known, unknown or pending), value, reason, took_ms. `docs/reference/environment.md` has the values."""
 
 
+class PathView(TypedDict):
+    """The way to a peer over one of two networks."""
+
+    name: Annotated[str, "The network of this path: first or second."]
+    local_host: Annotated[str, "This node's address on that network."]
+    remote_host: Annotated[str, "The peer's address on that network."]
+    is_up: Annotated[bool, "Whether the path works."]
+    in_use: Annotated[bool, "Whether the path carries what this node sends in the session."]
+    why: Annotated[str | None, "Why the path is down."]
+
+
 class PeerView(TypedDict):
     """A session with another node."""
 
@@ -188,6 +199,7 @@ class PeerView(TypedDict):
     loss: Annotated[float | None, "Fraction of pings lost, from 0 to 1."]
     clock_offset_seconds: float | None
     pings: int
+    paths: NotRequired[Annotated[list[PathView], "Only if both nodes have a second address."]]
 
 
 class SeedView(TypedDict):

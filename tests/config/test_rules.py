@@ -31,6 +31,12 @@ BROKEN: list[tuple[dict[str, Any], str, str]] = [
     ({"network.seeds": ("node-2:7401", "http://n:1")}, "network.seeds", "'http://n:1' is not"),
     ({"network.advertise_address": "2001:db8::2"}, "network.advertise_address", "is not host:port"),
     ({"network.advertise_address": "n:65536"}, "network.advertise_address", "is not host:port"),
+    ({"network.second_address": "node-2"}, "network.second_address", "expected an IP address"),
+    ({"network.second_address": "10.0.1.5/24"}, "network.second_address", "prefix length"),
+    ({"network.second_address": "10.0.1.5:7401"}, "network.second_address", "without a port"),
+    ({"network.second_address": "::"}, "network.second_address", "cannot connect"),
+    ({"network.second_address": "fe80::1"}, "network.second_address", "link-local"),
+    ({"network.second_address": "127.0.0.1"}, "network.second_address", "first address"),
     ({"api.listen_address": "0.0.0.0:7400"}, "api.listen_address", "includes a port"),
     ({"monitoring.listen_address": "[::]:7402"}, "monitoring.listen_address", "includes a port"),
     ({"api.trusted_proxies": ("proxy.example",)}, "api.trusted_proxies", "not an IP address"),
@@ -96,6 +102,7 @@ def test_addresses_of_every_kind_pass() -> None:
         "network.seeds": ("node-2:7401", "192.0.2.2:1", "[2001:db8::2]:65535"),
         "network.advertise_address": "node-1.example.org:7401",
         "network.listen_address": "::",
+        "network.second_address": " [2001:DB8:1::5] ",
         "api.listen_address": "2001:db8::1",
     }
     assert len(load(overrides=values, environ={}).settings.network.seeds) == 3

@@ -61,6 +61,9 @@ async def check_condition(services: Services) -> responses.NodeCondition:
     stores = await _measure_storage(services, orchestration)
     reasons += _storage_reasons(services, orchestration, stores)
     reasons += _cluster_state_reasons(services)
+    for problem in services.network.path_problems() if services.network is not None else ():
+        remedy = "run `novacron peers`, and see the runbook network-down"
+        reasons.append(Reason("network.down", "warning", problem, remedy))
     if orchestration is not None:
         reasons += _host_reasons(services, orchestration)
     reasons += list(component_reasons(view.degraded(), {one.code for one in reasons}))

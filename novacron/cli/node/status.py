@@ -137,8 +137,28 @@ def _format_peers(args: argparse.Namespace, response: responses.PeerList) -> str
     def all_fields(rows: Sequence[Mapping[str, object]]) -> str:
         return table(list(rows[0]), [[row.get(name) for name in rows[0]] for row in rows])
 
-    peers = all_fields(response["peers"]) if response["peers"] else "no connected peers"
-    return f"{peers}\n{all_fields(response['seeds'])}" if response["seeds"] else peers
+    peers = [
+        {key: value for key, value in one.items() if key != "paths"} for one in response["peers"]
+    ]
+    tables = [all_fields(peers) if peers else "no connected peers"]
+    paths = [
+        (
+            peer["node_id"],
+            path["name"],
+            path["local_host"],
+            path["remote_host"],
+            "down" if not path["is_up"] else "in use" if path["in_use"] else "up",
+            path["why"],
+        )
+        for peer in response["peers"]
+        for path in peer.get("paths", ())
+    ]
+    if paths:
+        names = ("node_id", "path", "local", "remote", "state", "why")
+        tables.append(table(names, paths, wrap_last=True))
+    if response["seeds"]:
+        tables.append(all_fields(response["seeds"]))
+    return "\n".join(tables)
 
 
 def show_client_and_node_versions(args: argparse.Namespace) -> int:
