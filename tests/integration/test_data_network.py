@@ -138,7 +138,9 @@ def test_a_transfer_survives_the_data_network_and_returns_to_it(hosts: Hosts, pl
     assert "only working path to node-b" in run(a, *change, fails=1)
 
 
-def test_a_switch_that_drops_jumbo_frames_is_found_and_avoided(hosts: Hosts, place: Path) -> None:
+def test_dropped_jumbo_frames_are_found_and_a_closed_data_port_is_avoided(
+    hosts: Hosts, place: Path
+) -> None:
     a, b = hosts.a, hosts.b
     run(a, "node", "address", "--second", SECOND[0])
     hosts.cut()
@@ -150,19 +152,25 @@ def test_a_switch_that_drops_jumbo_frames_is_found_and_avoided(hosts: Hosts, pla
     assert b.request("node/address")["second"] is None
     assert lost in run(b, "node", "address", "--second", SECOND[1], "--force")
     run(a, "cluster", "data-network", "10.0.1.0/24")
-    wait_until(lambda: paths_up(a) == ["first", "second"], every=0.1)
+    wait_until(lambda: len(a.request("node/address")["paths"]) == 2, every=0.1)
 
     found = findings(a)
     assert found["path first"] == ("", "packets of 1500 bytes pass to and from node-b")
     assert found["path second"][0] == "path.packets_lost"
     assert f"{lost}, while those of 1500 arrive" in found["path second"][1]
     assert found["path nics"][0] == found["data-network"][0] == ""
+
+    # Heartbeats pass, but a firewall drops the data.
+    hosts.switch.configure("link set port1 mtu 9000")
+    wait_until(lambda: paths_up(a) == ["first", "second"], every=0.1)
+    chain = "chain input { type filter hook input priority 0; iif data tcp dport 7403 drop; }"
+    b.namespace.run(["nft", f"table inet closed {{ {chain}; }}"])
     source = sparse_image(place / "image", 1 << 20, (0, 1 << 20))
     run(a, "send", str(source), "node-b:image")
-    wait_until(lambda: lost in link(a)["warning"], every=0.1)
+    assert "cannot connect to port 7403" in link(a)["warning"]
     assert link(a)["network"] == "first"
 
-    hosts.switch.configure("link set port1 mtu 9000")
+    b.namespace.run(["nft", "delete table inet closed"])
     wait_until(lambda: link(a)["network"] == "second", every=0.1)
     assert findings(a)["path second"] == ("", "packets of 9000 bytes pass to and from node-b")
     b.namespace.configure("link set data mtu 1500")

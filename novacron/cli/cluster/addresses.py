@@ -23,7 +23,9 @@ def _node_path(args: argparse.Namespace, path: str) -> str:
 
 def node_address(args: argparse.Namespace) -> int:
     if args.force and args.second is None:
-        raise ArgumentError("--force needs --second", remedy="add --second IP, or leave out --force")
+        raise ArgumentError(
+            "--force needs --second", remedy="add --second IP, or leave out --force"
+        )
     client = client_for(args)
     response: responses.NodeAddresses
     if args.second is not None:

@@ -32,6 +32,8 @@ MAX_PEERS: Final = 100
 """All are probed at once, so that the time does not grow with their number."""
 LIMIT_SECONDS: Final = 20.0
 """For all peers together; below ``api.request_timeout``."""
+DIAL_SECONDS: Final = 5.0
+"""So that a host that is off does not use up that limit."""
 HANDSHAKE_SECONDS: Final = 5.0
 SAFE_MTU: Final = 1280
 """The least that IPv6 allows. The handshake keeps to it, so that a wrong MTU cannot stop it."""
@@ -115,6 +117,10 @@ class PathProbe:
 
     async def _probe_each(self, peers: list[Node], second: str) -> list[PathResult]:
         async def probe_both_ways(peer: Node) -> PathResult:
+            with trio.move_on_after(DIAL_SECONDS) as dialling:
+                await self.network.reach(peer.id)
+            if dialling.cancelled_caught:
+                return PathResult(peer)
             request = _Probe(second=second, data_port=self._data_port)
             theirs = await PROBE_PATH.call(self._peers, peer.id, request)
             if second and not theirs.second:

@@ -36,7 +36,9 @@ async def check_path(probe: PathProbe, name: PathName) -> Finding:
     """Check that full-size packets pass between this node and each peer on the path *name*."""
     results = await probe.probe(name)
     if faults := find_faults(probe.network.members.own.name, results):
-        report = failed if faults[0].is_fatal else warning
+        # On one network, a node that only dials out may be intended; its sessions work.
+        may_be_meant = faults[0].kind == "unreachable" and not probe.network.paths.own_second
+        report = failed if faults[0].is_fatal and not may_be_meant else warning
         summary = listed([one.text for one in faults])
         return report(f"path.{faults[0].kind}", summary, remedy_for(faults))
     if not results:

@@ -27,6 +27,7 @@ logger = logging.getLogger("novacron.dwcp")
 
 POLL_SECONDS: Final = 0.5
 """How soon a link follows a change of the data network's record. Paths report their changes."""
+ONE_PATH_POLL_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 10.0
 """Between trials of a path that is up, but did not carry data."""
 MAX_PEERS: Final = 1024
@@ -105,7 +106,10 @@ class Steering:
         path = usable[-1] if peer in shared.refusals else usable[0]
         self._name: str = path.name if initiator else ""
         self._session_host = session_host
-        self.host = self._host_of(path) if len(paths) > 1 else session_host
+        # A session that has run on both networks may still name an address that was removed.
+        session = shared.network.session(peer)
+        has_two = len(paths) > 1 or (session is not None and session.multipath is not None)
+        self.host = self._host_of(path) if has_two else session_host
         self.source = _source_of(path)
         self._has_tried = False
         self._retry_at = -math.inf
@@ -130,10 +134,12 @@ class Steering:
                 self.update_warning()
                 if self._initiator:
                     await self._choose(supervisor)
-                elif isinstance(supervisor, NativeLinkSupervisor):
+                # At the initiator, streams may still be draining on the path that it has left.
+                if isinstance(supervisor, NativeLinkSupervisor):
                     self._abandon_dead_paths(supervisor)
                 self.update_warning()
-                with trio.move_on_after(POLL_SECONDS):
+                has_choice = len(self._paths()) > 1
+                with trio.move_on_after(POLL_SECONDS if has_choice else ONE_PATH_POLL_SECONDS):
                     await self._shared.network.paths.wait_changed()
         finally:
             self._shared.steerings.discard(self)
@@ -217,7 +223,7 @@ class Steering:
         newly, self._abandoned = down - self._abandoned, down
         if newly:
             second = self._shared.network.paths.own_second
-            supervisor.drop_accepted(lambda local: (local == second) == ("second" in newly))
+            supervisor.drop_streams(lambda local: (local == second) == ("second" in newly))
 
 
 def _source_of(path: Path) -> str:

@@ -169,7 +169,7 @@ class NativeLinkSupervisor:
         self._is_old_path_dead |= is_dead
         self._dialling.cancel()
 
-    def drop_accepted(self, is_dead: Callable[[str], bool]) -> None:
+    def drop_streams(self, is_dead: Callable[[str], bool]) -> None:
         """Close the TCP streams for whose local address *is_dead* is true, without draining."""
         for stream_id, (local, _) in self._ends_by_stream.items():
             if is_dead(local):
