@@ -1,9 +1,9 @@
 """Which path carries data, and what the operator is told if it is not the intended one."""
 
 import pytest
-from novacron.network.paths import Path
 
 from novacron.dwcp.path_choice import fallback_warning, usable
+from novacron.network.paths import Path
 
 FIRST = Path("first", "192.0.2.10", "192.0.2.11", True)
 SECOND = Path("second", "10.0.1.10", "10.0.1.11", True)
