@@ -66,6 +66,7 @@ nav:
       - runbook/full-disk.md
       - runbook/dead-node.md
       - runbook/host-network.md
+      - runbook/network-down.md
       - runbook/backup-target.md
       - runbook/component-down.md
       - runbook/locked-out.md
@@ -106,6 +107,7 @@ nav:
       - guide/shared-storage.md
       - guide/ceph.md
       - guide/availability.md
+      - guide/two-networks.md
       - guide/network.md
       - guide/cluster-size.md
   - Add a second site:

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 import trio
 
 from novacron.component import (
-    Component,
     Criticality,
     Health,
     HealthDepth,
@@ -20,6 +19,7 @@ from novacron.component import (
     NodeView,
     ObservableComponent,
     Phase,
+    ReloadableComponent,
 )
 from novacron.config.schema import NetworkSettings
 from novacron.data_directory import DataDirectory
@@ -29,11 +29,11 @@ from novacron.log import spans
 from novacron.network.authorization import with_authorization
 from novacron.network.contacts import PeerResolver, parse_address
 from novacron.network.errors import NetworkStoppingError, NotServingYetError
-from novacron.network.handshakes import Handshakes, LateRenewalHandler
+from novacron.network.handshakes import Handshakes, LateRenewalHandler, local_party
 from novacron.network.id_conflicts import IN_USE, IdConflictMonitor, OwnIdConflicts
 from novacron.network.listener import AcceptLoop
 from novacron.network.member_file import MemberFile
-from novacron.network.members import HEARD, MAX_SMALL_CLUSTER, MEMBERS, Member, Members, own_member
+from novacron.network.members import HEARD, MAX_SMALL_CLUSTER, MEMBERS, Members, own_member
 from novacron.network.metrics import SESSIONS_ENDED
 from novacron.network.probes import PROBE, find_witnesses, handle_probe
 from novacron.network.registry import SessionRegistry
@@ -41,23 +41,17 @@ from novacron.network.seeds import SeedDialer
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsIncoming, open_tls_listener
 from novacron.pacing import cluster_size
-from novacron.parsing.address import is_wildcard, split_address
-from novacron.protocol.codes import (
-    FEATURE_LZ4,
-    FEATURE_REQUESTS,
-    FEATURE_STARTING,
-    FEATURE_TRACES,
-    GoodbyeReason,
-)
+from novacron.parsing.address import host_of, is_wildcard, split_address
+from novacron.protocol.codes import GoodbyeReason
 from novacron.protocol.events import Closed
-from novacron.protocol.session import LocalParty
 from novacron.security import Security
 from novacron.security.access.policy import RULES
-from novacron.security.errors import PeerRejectedError
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.network.liveness import Liveness
+    from novacron.network.paths import Paths
+    from novacron.network.second_network import SecondNetwork
 
 logger = logging.getLogger("novacron.network")
 
@@ -77,12 +71,13 @@ ExpulsionWatcher = Callable[[str, NovaCronError], None]
 """Called with the id of a node that is no longer trusted, and the reason."""
 
 
-class Network(ObservableComponent, Component):
+class Network(ObservableComponent, ReloadableComponent):
     """The component that manages peer sessions; ready once listening, without waiting for seeds."""
 
     name: ClassVar[str] = "network"
     phase: ClassVar[Phase] = Phase.CORE
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
+    reloadable_keys: ClassVar[frozenset[str]] = frozenset({"network.second_address"})
 
     def __init__(
         self,
@@ -107,6 +102,8 @@ class Network(ObservableComponent, Component):
         self._watchers: list[ExpulsionWatcher] = []
         self._last_certificates: dict[str, tuple[str, str]] = {}
         self._port = 0
+        self._second_address = settings.second_address or ""
+        self._changing_address = trio.Lock()
         self.serve_late_renewal: LateRenewalHandler | None = None
         self.is_witness: Callable[[], bool] = lambda: False
         """Whether this node pings all peers for the others; see :mod:`.liveness`."""
@@ -123,6 +120,9 @@ class Network(ObservableComponent, Component):
         self._member_file: MemberFile | None = None
         self._accept_loop: AcceptLoop | None = None
         self._contacts: PeerResolver | None = None
+        self._nursery: trio.Nursery | None = None
+        self._paths: Paths | None = None
+        self._second: SecondNetwork | None = None
         self._seeds: list[SeedDialer] = []
         self._dialling = trio.CancelScope()
         self._stopping = False
@@ -160,6 +160,64 @@ class Network(ObservableComponent, Component):
         """The nodes of the cluster, once the component has started."""
         assert self._members is not None
         return self._members
+
+    @property
+    def paths(self) -> Paths:
+        """The paths to the peers, once the component has started."""
+        if self._paths is None:
+            # Imported late: a node with one address does not need it.
+            from novacron.network.paths import Paths
+
+            bound = host_of(self.address or "")
+            first = host_of(self.members.own.address) if is_wildcard(bound) else bound
+            self._paths = Paths(self.members, self._registry, first)
+        return self._paths
+
+    async def set_second_address(self, address: str | None) -> None:
+        """Listen on *address* too, or on the first alone, and tell the peers. It is not saved.
+
+        Raises a NetworkError, and changes nothing, if the address is invalid or cannot be bound.
+        """
+        async with self._changing_address:
+            if self._nursery is not None and not self._stopping and (address or self._second):
+                await self._load_second_network().use(address or "", must_bind=True)
+            self._second_address = address or ""
+
+    async def reload(self, settings: NetworkSettings) -> None:
+        """Apply a changed second address; raises as :meth:`set_second_address`."""
+        if (settings.second_address or "") != self._second_address:
+            await self.set_second_address(settings.second_address)
+
+    def path_problems(self) -> list[str]:
+        """Return a sentence for each network that is down while the other one works."""
+        return [] if self._second is None else self._second.outages.problems()
+
+    def _load_second_network(self) -> SecondNetwork:
+        if self._second is None:
+            from novacron.network.second_listener import SecondListener
+            from novacron.network.second_network import SecondNetwork
+
+            assert self._nursery is not None
+            assert self._handshakes is not None
+            assert self._contacts is not None
+            listener = SecondListener(
+                self.address or "",
+                self._security.certificates.server_context,
+                self._serve_incoming_connection,
+                self._settings,
+                self._nursery,
+            )
+            self._second = SecondNetwork(
+                listener,
+                self._handshakes,
+                self._contacts,
+                self.members,
+                self._registry,
+                self.paths,
+                lambda: self.witnesses() if self.is_witness() else (),
+                self._nursery,
+            )
+        return self._second
 
     @property
     def members_version(self) -> object:
@@ -250,12 +308,16 @@ class Network(ObservableComponent, Component):
         Returns the id of each node that last presented such a certificate, with the reason.
         """
         expelled: list[tuple[str, NovaCronError]] = []
+        if self._handshakes is None:
+            return expelled
         for session in self._registry.all():
-            error = self._error_if_peer_untrusted(session.node_id, session.serial, session.issuer)
+            error = self._handshakes.error_if_untrusted(
+                session.node_id, session.serial, session.issuer
+            )
             if error is not None:
                 session.expel(error, error.peer_message)
         for node_id, (serial, issuer) in list(self._last_certificates.items()):
-            error = self._error_if_peer_untrusted(node_id, serial, issuer)
+            error = self._handshakes.error_if_untrusted(node_id, serial, issuer)
             if error is not None:
                 del self._last_certificates[node_id]
                 expelled.append((node_id, error))
@@ -293,17 +355,9 @@ class Network(ObservableComponent, Component):
             max_connections=settings.max_connections,
             max_per_host=settings.max_connections_per_peer,
         )
-        local = LocalParty(
-            self._identity.node_id,
-            self._node.boot_id,
-            # Peers cannot dial a wildcard, and no address is better than a wrong one.
-            address=settings.advertise_address or ("" if is_wildcard(bound) else listener.address),
-            optional=FEATURE_REQUESTS | FEATURE_TRACES | FEATURE_LZ4 | FEATURE_STARTING,
-            max_frame_bytes=settings.max_frame_bytes,
-            handshake_timeout=settings.handshake_timeout,
-            idle_timeout=settings.idle_timeout,
-            ping_interval=settings.ping_interval,
-        )
+        # Peers cannot dial a wildcard, and no address is better than a wrong one.
+        advertised = settings.advertise_address or ("" if is_wildcard(bound) else listener.address)
+        local = local_party(self._identity.node_id, self._node.boot_id, advertised, settings)
         self._id_conflict_monitor = IdConflictMonitor(self._registry, nursery)
         self._own_id_conflicts = OwnIdConflicts(self._identity.node_id)
         self._handlers[IN_USE] = with_authorization(
@@ -341,14 +395,16 @@ class Network(ObservableComponent, Component):
             MEMBERS, self._members.handle_gossip, self._security.audit
         )
         self._handlers[MEMBERS] = self._reject_duplicate_node_ids(handle_members)
-        contacts = PeerResolver(
-            self._members, self._registry, self._handshakes.dial, start_dialled_session
-        )
+        contacts = PeerResolver(self._members, self._registry, self._dial, start_dialled_session)
         contacts.seeds = self._seeds = [
             SeedDialer(host, port, seed, dial=contacts.connect, registry=self._registry)
             for host, port, seed in seeds
         ]
         self._contacts = contacts
+        async with self._changing_address:
+            self._nursery = nursery
+            if self._second_address:
+                await self._load_second_network().use(self._second_address, must_bind=False)
         await nursery.start(self._accept_loop.run, nursery)
         nursery.start_soon(self._members.run)
         nursery.start_soon(self._run_liveness)
@@ -359,10 +415,7 @@ class Network(ObservableComponent, Component):
 
     async def drain(self) -> None:
         """Stop accepting and dialling, say goodbye to all peers and wait for their sessions to end."""
-        self._stopping = True
-        if self._accept_loop is not None:
-            self._accept_loop.stop()
-        self._dialling.cancel()
+        self._stop_listening_and_dialling()
         for session in self._registry.all():
             session.leave(GoodbyeReason.STOPPING, "the node is stopping")
         with trio.move_on_after(GOODBYE_TIMEOUT_SECONDS):
@@ -374,13 +427,18 @@ class Network(ObservableComponent, Component):
 
     async def shutdown(self) -> None:
         """Stop listening and dialling; the remaining sessions end when the nursery is cancelled."""
+        self._stop_listening_and_dialling()
+        self._accept_loop = None
+        if self._member_file is not None:
+            await self._member_file.close()
+
+    def _stop_listening_and_dialling(self) -> None:
         self._stopping = True
         if self._accept_loop is not None:
             self._accept_loop.stop()
-            self._accept_loop = None
+        if self._second is not None:
+            self._second.listener.stop()
         self._dialling.cancel()
-        if self._member_file is not None:
-            await self._member_file.close()
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Check the peer listener, the seed connections and whether this node's id is duplicated."""
@@ -420,25 +478,15 @@ class Network(ObservableComponent, Component):
         }
 
     def describe_peers(self) -> responses.PeerList:
+        describe = self.paths.describe if self._second else PeerSession.describe
         return {
-            "peers": [session.describe() for session in self._registry.all_peers()],
+            "peers": [describe(session) for session in self._registry.all_peers()],
             "seeds": [seed.statistics() for seed in self._seeds],
         }
 
     def nodes(self) -> list[responses.MemberView]:
         """List all known nodes of the cluster, this one first."""
-        if self._members is None:
-            return []
-        own = self._members.own
-        rows = [_node_listing_row(own, "this node", 0.0)]
-        for member in sorted(self._members.all(), key=lambda each: (each.name, each.node_id)):
-            node_id = member.node_id
-            state: responses.MemberState
-            state = "connected" if self._registry.find(node_id) is not None else "no session"
-            if node_id in self._registry.duplicate_ids:
-                state = "id in use twice"
-            rows.append(_node_listing_row(member, state, self._members.seen_seconds(node_id)))
-        return rows
+        return [] if self._members is None else self._members.describe()
 
     async def find_witnesses(self, node_id: str) -> list[str]:
         """Return the ids of the nodes that can ping *node_id*, closing its dead sessions."""
@@ -477,10 +525,20 @@ class Network(ObservableComponent, Component):
                 for seed in self._seeds:
                     nursery.start_soon(seed.run)
 
+    async def _dial(self, host: str, port: int) -> PeerSession:
+        assert self._handshakes is not None
+        connect = self._second and partial(self._second.connect, host, port)
+        session = await self._handshakes.dial(host, port, connect)
+        if session.uses_paths:
+            await self._load_second_network().connections.begin(session)
+        return session
+
     async def _serve_incoming_connection(self, incoming: TlsIncoming) -> None:
         assert self._handshakes is not None
         session = await self._handshakes.accept(incoming, self.serve_late_renewal)
-        if session is not None:
+        if session is not None and (
+            not session.uses_paths or await self._load_second_network().connections.admit(session)
+        ):
             self._register_session(session, None)
             await self._run_session_until_closed(session)
 
@@ -506,35 +564,13 @@ class Network(ObservableComponent, Component):
         while len(self._last_certificates) > MAX_SERIALS:
             del self._last_certificates[next(iter(self._last_certificates))]
         if (
-            self._error_if_peer_untrusted(session.node_id, session.serial, session.issuer)
+            self._handshakes.error_if_untrusted(session.node_id, session.serial, session.issuer)
             is not None
         ):
             # Revoked during the handshake.
             self.expel_revoked()
         elif self._stopping:
             session.leave(GoodbyeReason.STOPPING, "the node is stopping")
-
-    def _error_if_peer_untrusted(
-        self, node_id: str, serial: str, issuer: str
-    ) -> PeerRejectedError | None:
-        certificates = self._security.certificates
-        what = f"node {node_id} is no longer trusted"
-        found = certificates.revocations.find(serial)
-        if found is not None:
-            error = PeerRejectedError(
-                what,
-                why=f"its certificate {serial} {found}",
-                remedy="see the runbook certificate-revoked",
-            )
-            error.peer_message = f"{serial} {found}"
-            return error
-        if certificates.is_retired_ca(issuer):
-            return PeerRejectedError(
-                what,
-                why=f"its certificate {serial} was issued by a retired CA",
-                remedy="renew its certificate so that it reconnects, or join it again; see the runbook authority-key",
-            )
-        return None
 
     async def _run_session_until_closed(self, session: PeerSession) -> None:
         fields = {"peer": session.node_id, "role": str(session.role)}
@@ -552,15 +588,3 @@ class Network(ObservableComponent, Component):
             assert self._handshakes is not None
             error = self._handshakes.translate_error(outcome.error)
             logger.warning("peer session lost: %s", error, extra=fields)
-
-
-def _node_listing_row(
-    member: Member, state: responses.MemberState, seen_seconds: float
-) -> responses.MemberView:
-    return {
-        "node_id": member.node_id,
-        "name": member.name,
-        "address": member.address,
-        "state": state,
-        "seen_seconds": round(seen_seconds, 1),
-    }
