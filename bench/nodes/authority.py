@@ -42,9 +42,10 @@ class Authority:
         self.certificate = certificate.public_bytes(serialization.Encoding.PEM)
         """PEM-encoded CA certificate."""
 
-    def issue(self, uri: str) -> tuple[bytes, bytes]:
-        """Issue a certificate for *uri* and return it with its key, both as PEM."""
-        return self._issue("node", [x509.UniformResourceIdentifier(uri)], _DAY)
+    def issue(self, uri: str, *hosts: str) -> tuple[bytes, bytes]:
+        """Issue a certificate for *uri* and *hosts*, and return it with its key, both as PEM."""
+        names = [x509.UniformResourceIdentifier(uri), *map(_general_name, hosts)]
+        return self._issue("node", names, _DAY)
 
     def issue_names(
         self, names: Iterable[str], *, common_name: str = "server", days: float = 1.0

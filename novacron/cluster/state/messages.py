@@ -90,6 +90,10 @@ class VoterReport(Record):
     """Its etcd's latest revision number; 0 if etcd does not respond."""
     bound_url: str = ""
     """Where its etcd listens. After an address change the other members must be updated."""
+    is_restarting: bool = False
+    """Whether it restarts its etcd for a second network, or asks the voters whether it may."""
+    network_problem: str = ""
+    """Why its etcd cannot use both networks."""
 
 
 class MemberConfig(Record):
@@ -221,6 +225,7 @@ def decode_voter_report(body: bytes) -> VoterReport:
     if type(report.revision) is not int:
         raise _invalid_message_error("the revision is not an integer")
     _expect_str(report.bound_url)
+    _expect_str(report.network_problem)
     return report
 
 

@@ -52,7 +52,7 @@ from novacron.cluster.state.remote import RemoteEngine
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.succession import outdates_etcd, same_store
 from novacron.cluster.state.voter_list import VoterList
-from novacron.cluster.state.voters.addresses import PeerUrlUpdater
+from novacron.cluster.state.voters.addresses import PeerUrlUpdater, use_second_address
 from novacron.cluster.state.voters.eligibility import Eligibility, EligibilityProbe
 from novacron.cluster.state.voters.handover import copy_to_etcd
 from novacron.cluster.state.voters.maintenance import restart_if_outdated, run_maintenance
@@ -277,6 +277,7 @@ class ClusterStateService:
             self.eligibility = await trio.to_thread.run_sync(self._eligibility_probe.check)
             nursery.start_soon(self.voter_list.run)
             nursery.start_soon(find_cluster_state, self)
+            await nursery.start(use_second_address, self, self._security)
             await self._start_voter(nursery)
             nursery.start_soon(self._run_membership_reconciler)
             nursery.start_soon(self._monitor_etcd)
@@ -378,7 +379,7 @@ class ClusterStateService:
                 except (StateError, trio.TooSlowError) as exc:
                     self._has_leader, self._revision = False, 0
                     logger.debug("local etcd check failed: %s", exc)
-                await restart_if_outdated(self.voter, self._position_in_restart_order())
+                await restart_if_outdated(self.voter, self.node_id, self.voter_list.current)
             if self.voter.member_config is not None:
                 _VOTES.set(float(self._has_leader))
             await self._remove_if_unlisted()
@@ -412,11 +413,6 @@ class ClusterStateService:
         else:
             self._crl_failure = ""
 
-    def _position_in_restart_order(self) -> int:
-        voter_set = self.voter_list.current
-        nodes = voter_set.nodes if voter_set is not None else ()
-        return nodes.index(self.node_id) if self.node_id in nodes else len(nodes)
-
     @property
     def health_problem(self) -> str:
         """The problem to report in the health check, or an empty string."""
@@ -430,7 +426,7 @@ class ClusterStateService:
         if voter_set is None or self.node_id not in voter_set.nodes:
             return ""
         if self.voter.running:
-            return "" if self._has_leader else "cannot reach a quorum"
+            return self.voter.network_problem if self._has_leader else "cannot reach a quorum"
         return f"etcd is not running on this node: {self._why_etcd_fails() or 'still starting'}"
 
     def _why_etcd_fails(self) -> str:
@@ -508,6 +504,8 @@ class ClusterStateService:
             self._why_etcd_fails(),
             self._revision if self.voter.running else 0,
             "" if member_config is None else member_config.url,
+            self.voter.is_restart_announced,
+            self.voter.network_problem,
         )
 
     def display_name(self, node_id: str) -> str:

@@ -74,6 +74,10 @@ async def _managed_status(service: ClusterStateService) -> tuple[responses.Clust
         f"{'etcd' if voter_set.engine == 'etcd' or _is_member_up(voter_set, node, reports) else 'the state file'} on {names.get(node, node[:8])} is failing: {reports[node].failure}"
         for node in members
         if node in reports and reports[node].failure
+    ] + [
+        f"on {names.get(node, node[:8])}, {reports[node].network_problem}"
+        for node in members
+        if node in reports and reports[node].network_problem
     ]
     view = _build_cluster_status_json(
         "raft" if voter_set.engine == "etcd" else "embedded",

@@ -16,6 +16,7 @@ from novacron.cluster.state.voters.eligibility import Eligibility
 from novacron.cluster.state.voters.process import EtcdProcess, Proxy
 from novacron.cluster.state.voters.reconciler import MembershipReconciler
 from novacron.errors import NovaCronError
+from novacron.network import Network
 from novacron.pacing.retry import seconds_to_tick
 from novacron.parsing.address import is_address, join_address, split_address
 from novacron.security import Security
@@ -33,6 +34,7 @@ _SCHEME: Final = "https://"
 
 class VoterNode(Protocol):
     node_id: str
+    network: Network
     voter: EtcdProcess
     voter_list: VoterList
     eligibility: Eligibility
@@ -44,6 +46,21 @@ class VoterNode(Protocol):
 
     def status_report(self) -> VoterReport:
         """Return this node's report on its etcd member."""
+
+
+async def use_second_address(
+    service: VoterNode, security: Security, *, task_status: trio.TaskStatus[None]
+) -> None:
+    """Carry etcd over both networks once the node has a second address. Start etcd after this."""
+    paths = service.network.paths
+    if not paths.own_second:
+        task_status.started()
+        task_status = trio.TASK_STATUS_IGNORED
+        while not paths.own_second:
+            await paths.wait_changed()
+    from novacron.cluster.state.voters.networks.supervisor import RelaySupervisor
+
+    await RelaySupervisor(service, security).run(task_status=task_status)
 
 
 class PeerUrlUpdater:
@@ -182,7 +199,7 @@ class PeerUrlUpdater:
 
         self._relaying.cancel()
         self._last_bound = {}
-        relay = EtcdRelay(self._security, self._service.node_id, self._voter.directory)
+        relay = EtcdRelay(self._security, self._service.node_id, self._voter)
         scope = self._relaying = trio.CancelScope()
 
         async def run_relay_until_cancelled(*, task_status: trio.TaskStatus[str]) -> None:

@@ -10,6 +10,7 @@ import trio
 
 from novacron.cluster.state.errors import StateCompactedError
 from novacron.cluster.state.etcd.member import Member, MemberStatus
+from novacron.cluster.state.messages import VoterSet
 from novacron.cluster.state.voters.process import EtcdProcess
 
 logger = logging.getLogger("novacron.state")
@@ -26,11 +27,13 @@ async def run_maintenance(voter: EtcdProcess, status: MemberStatus) -> None:
     await trio.to_thread.run_sync(voter.trim_log)
 
 
-async def restart_if_outdated(voter: EtcdProcess, position: int) -> None:
-    """Restart etcd if its CA bundle or proxy changed, staggered by the voter's *position*.
+async def restart_if_outdated(voter: EtcdProcess, own: str, voter_set: VoterSet | None) -> None:
+    """Restart etcd if its CA bundle or proxy changed, staggered by the position of *own*.
 
     Does not query etcd, which cannot respond while it distrusts the new CA.
     """
+    nodes = voter_set.nodes if voter_set is not None else ()
+    position = nodes.index(own) if own in nodes else len(nodes)
     if await trio.to_thread.run_sync(voter.outdated_seconds) > position * RESTART_STAGGER_SECONDS:
         logger.info(
             "restarting the local etcd: the CA bundle changed, or the relay is no longer needed"

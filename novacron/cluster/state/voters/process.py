@@ -12,12 +12,14 @@ import logging
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 import trio
 
@@ -62,6 +64,14 @@ class Proxy(Record):
     """The CA (PEM) that issues the proxy's certificates."""
 
 
+class RelayUrls(Record):
+    """What ties etcd to the relay that carries its connections over both networks."""
+
+    proxy: str
+    listener: str
+    """A peer URL on loopback, which works even while the host lacks its first address."""
+
+
 class TlsFiles(Record):
     """etcd's TLS configuration; it reloads only the certificate and key by itself."""
 
@@ -86,6 +96,14 @@ class EtcdProcess:
         self.deny_list = EtcdDenyList(directory, data, security)
         self.proxy: Proxy | None = None
         """Takes effect at the next start."""
+        self.relay: RelayUrls | None = None
+        """Set while the node has a second address. Takes effect at the next start."""
+        self._started_relay: RelayUrls | None = None
+        self._unbound_url = ""
+        """The peer URL, if etcd started while the host did not have that address."""
+        self.is_restart_announced = False
+        self.network_problem = ""
+        """Why etcd cannot use both networks."""
         self.extra_flags: dict[str, str] = {}
         """Take effect at the next start."""
         self._started_flags: dict[str, str] = {}
@@ -149,6 +167,18 @@ class EtcdProcess:
     def uses_proxy(self) -> bool:
         """Whether the running etcd reaches the other members through an HTTPS proxy."""
         return self.running and self._files is not None and self._files.proxy is not None
+
+    @property
+    def uses_relay(self) -> bool:
+        """Whether the running etcd needs the relay for two networks."""
+        return self.running and self._started_relay is not None
+
+    @property
+    def lacks_a_network(self) -> bool:
+        """Whether a restart would let etcd use the second network, or listen on the first."""
+        if self._unbound_url:
+            return _has_address_of(self._unbound_url)
+        return self.relay is not None and self._started_relay is None
 
     def mark_started(self) -> None:
         """Record that etcd has served, so that its data must exist from now on. Blocks briefly."""
@@ -313,11 +343,16 @@ class EtcdProcess:
         # A proxy for the node's downloads is not for etcd, which would use it too.
         environment = {k: v for k, v in os.environ.items() if not k.lower().endswith("_proxy")}
         authorities = files.authorities
+        relay = self._started_relay = self.relay
+        self._unbound_url = "" if relay is None or _has_address_of(config.url) else config.url
+        if relay is not None:
+            environment["HTTPS_PROXY"] = relay.proxy
         if files.proxy is not None:
             environment["HTTPS_PROXY"] = files.proxy.url
+            authorities += files.proxy.authority
+        if "HTTPS_PROXY" in environment:
             # etcd's gateway would ask the proxy for etcd's own socket, under one of these names.
             environment["NO_PROXY"] = "[unix://client]:1,[unix:client]:1,client"
-            authorities += files.proxy.authority
         # The last pieces are for the commands that free space.
         make_room(self._data, START_BYTES, keep_pieces=PIECES // 8)
         (self.directory / "ca.pem").write_bytes(authorities)
@@ -348,12 +383,15 @@ class EtcdProcess:
         return describe_exit(status, self._log, log_offset)
 
     def _command_line_flags(self, config: MemberConfig, files: TlsFiles) -> list[str]:
+        listeners = [] if self._unbound_url else [config.url]
+        if self._started_relay is not None:
+            listeners.append(self._started_relay.listener)
         found = {
             "name": self._node_id,
             "data-dir": "data",
             "listen-client-urls": f"unix://{_SOCKET}",
             "advertise-client-urls": f"unix://{_SOCKET}",
-            "listen-peer-urls": config.url,
+            "listen-peer-urls": ",".join(listeners),
             "initial-advertise-peer-urls": config.url,
             "initial-cluster": config.cluster,
             "initial-cluster-state": "new" if config.new else "existing",
@@ -391,6 +429,18 @@ class EtcdProcess:
 
 _THREADS: Final = trio.CapacityLimiter(64)
 """A separate limiter, since these threads are held for as long as the node runs."""
+
+
+def _has_address_of(url: str) -> bool:
+    """Return whether the host has the address; it may lose that with the link's carrier."""
+    host = urlsplit(url).hostname or ""
+    with (
+        contextlib.suppress(OSError),
+        socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as trial,
+    ):
+        trial.bind((host, 0))
+        return True
+    return False
 
 
 def with_parent_death_signal(argv: list[str]) -> list[str]:

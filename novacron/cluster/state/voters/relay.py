@@ -16,14 +16,16 @@ import logging
 import ssl
 import tempfile
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 import trio
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from novacron.cluster.state.voters.networks.relay import authorization, read_head
+from novacron.cluster.state.voters.process import EtcdProcess
 from novacron.errors import NovaCronError
 from novacron.parsing.address import split_address
 from novacron.security import Security
@@ -32,20 +34,19 @@ from novacron.security.pki import inspection
 logger = logging.getLogger("novacron.state")
 
 MAX_CONNECTIONS: Final = 128
-MAX_REQUEST_BYTES: Final = 4096
 CONNECT_SECONDS: Final = 10.0
 _CONNECTION_ERRORS: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class EtcdRelay:
-    """An HTTPS proxy for the local etcd. Only the node's user may be able to read *directory*."""
+    """An HTTPS proxy for the local etcd."""
 
-    def __init__(self, security: Security, node_id: str, directory: Path) -> None:
+    def __init__(self, security: Security, node_id: str, voter: EtcdProcess) -> None:
         self.routes: dict[str, str] = {}
         """Maps the ``host:port`` that etcd requests to the member's current one."""
         self._security = security
         self._node_id = node_id
-        self._directory = directory
+        self._voter = voter
         self._key = inspection.generate_p256_key()
         self.authority = self._issue_certificate(self._key, None)
         """PEM, for etcd to trust."""
@@ -75,9 +76,9 @@ class EtcdRelay:
             target = await _read_target(stream)
             if target not in self.routes:
                 return
-            host, port = split_address(self.routes[target])
+            host = split_address(self.routes[target])[0]
             # Connect before any TLS work: etcd retries a down member many times a second.
-            connection = await trio.open_tcp_stream(host, port)
+            connection = await self._connect(self.routes[target])
         async with connection:
             with trio.fail_after(CONNECT_SECONDS):
                 await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
@@ -92,6 +93,22 @@ class EtcdRelay:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_copy_stream_until_closed, local, member, nursery.cancel_scope)
                 nursery.start_soon(_copy_stream_until_closed, member, local, nursery.cancel_scope)
+
+    async def _connect(self, member: str) -> trio.SocketStream:
+        """Connect to the ``host:port`` of a *member*, over either network if the node has two."""
+        if self._voter.relay is None:
+            return await trio.open_tcp_stream(*split_address(member))
+        login, _, proxy = urlsplit(self._voter.relay.proxy).netloc.partition("@")
+        stream = await trio.open_tcp_stream(*split_address(proxy))
+        try:
+            request = b"CONNECT %s HTTP/1.1\r\n%s\r\n\r\n"
+            await stream.send_all(request % (member.encode(), authorization(login)))
+            if not (await read_head(stream)).startswith(b"HTTP/1.1 200"):
+                raise ConnectionError(f"{member} is unreachable")
+        except BaseException:
+            stream.socket.close()
+            raise
+        return stream
 
     async def _tls_contexts(self, host: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Return the cached TLS contexts for the local etcd and for the remote member."""
@@ -110,7 +127,8 @@ class EtcdRelay:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(self._security.certificates.material.authority)
-        with tempfile.NamedTemporaryFile(dir=self._directory) as file:
+        # Only the node's user can read this directory.
+        with tempfile.NamedTemporaryFile(dir=self._voter.directory) as file:
             file.write(inspection.serialize_private_key(key) + self._issue_certificate(key, host))
             file.flush()
             context.load_cert_chain(file.name)
@@ -151,12 +169,9 @@ def _x509_common_name(text: str) -> x509.Name:
 
 async def _read_target(stream: trio.SocketStream) -> str:
     """Read an HTTP CONNECT request and return its ``host:port``. Raises ValueError."""
-    request = b""
-    while not request.endswith(b"\r\n\r\n"):
-        part = await stream.receive_some(MAX_REQUEST_BYTES)
-        request += part
-        if not part or len(request) > MAX_REQUEST_BYTES:
-            raise ValueError("the etcd relay CONNECT request is incomplete or too long")
+    request = await read_head(stream)
+    if not request:
+        raise ValueError("the etcd relay CONNECT request is incomplete or too long")
     method, target, _ = request.decode("ascii").split(" ", 2)
     if method != "CONNECT":
         raise ValueError("expected a CONNECT request from etcd")
