@@ -243,6 +243,14 @@ groups:
           description: No other node would start the VM if this one were lost. `novacron vm show` shows why.
           runbook: docs/runbook/alerts.md#a-vm-cannot-fail-over
 
+      - alert: NovaCronHostCutOff
+        expr: novacron_host_cut_off == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost {{ $labels.lost }}"
+          description: Its fail-over VMs move to hosts that still have it, and all others stay. `novacron vm show` says why a VM stays.
+          runbook: docs/runbook/cut-off-host.md
+
       - alert: NovaCronKvmLost
         expr: novacron_kvm_lost == 1
         labels: {severity: critical}

@@ -65,6 +65,7 @@ nav:
       - runbook/alerts.md
       - runbook/full-disk.md
       - runbook/dead-node.md
+      - runbook/cut-off-host.md
       - runbook/host-network.md
       - runbook/backup-target.md
       - runbook/component-down.md
@@ -106,6 +107,7 @@ nav:
       - guide/shared-storage.md
       - guide/ceph.md
       - guide/availability.md
+      - guide/cut-off-hosts.md
       - guide/network.md
       - guide/cluster-size.md
   - Add a second site:
@@ -164,6 +166,7 @@ nav:
       - internals/merges.md
       - internals/state.md
       - internals/shutdown.md
+      - internals/outages.md
       - internals/projects.md
       - internals/trust.md
       - internals/secrets.md

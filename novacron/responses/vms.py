@@ -205,6 +205,8 @@ class Vm(OtherSettings, VmSummary):
     images: NotRequired[Annotated[list[UsedImage], "The images of the disks, kernel and initrd."]]
     notes: NotRequired[list[str]]
     """Only in the response to a move to another project: what does not follow the VM."""
+    taken_why: NotRequired[str]
+    """Only after a fail-over from a node that was up: the storage or link that its host had lost."""
 
 
 class CloudInit(TypedDict):

@@ -282,6 +282,10 @@ class Taken(Stored):
     """The time of the replica that the VM was started from, if any."""
     locks: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
     """Whether QEMU locks its volumes again, since the lost node's QEMU has released them."""
+    why: Annotated[str, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = ""
+    """What that node's host had lost, if the node itself was up and gave the VM away."""
+    late_writes: Annotated[bool, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = False
+    """Whether writes that are queued on that host could still reach the VM's volumes."""
 
 
 class VmSpec(Hardware, PolicySettings):

@@ -61,6 +61,7 @@ SERIES = {
     'novacron_vm_crash_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
     'novacron_vm_takeover_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
     'novacron_vm_exposed{vm="web"}': gauge(0, 1),
+    'novacron_host_cut_off{kind="pool",lost="pool team"}': gauge(0, 1),
     "novacron_kvm_lost": gauge(0, 1),
     'novacron_pool_free_bytes{pool="local"}': gauge(500, 31),
     'novacron_pool_size_bytes{pool="local"}': gauge(900, 900),

@@ -204,6 +204,9 @@ def _host_reasons(services: Services, orchestration: Orchestration) -> Iterator[
     if (accelerator := host.hypervisor.accelerator) is not None and accelerator.lost:
         text = f"the host has lost KVM, so its VMs start emulated: {accelerator.why}"
         yield Reason("kvm.lost", "critical", text, "run `novacron doctor`")
+    if (outages := orchestration.hooks.outages.loaded) is not None:
+        for text in outages.lost():
+            yield Reason("host.cut_off", "critical", text, "follow the runbook cut-off-host")
     for record in host.inventory.unreadable:
         yield Reason("record.unreadable", "warning", record.notice)
     if (vms := orchestration.feature(Vms).loaded) is None:

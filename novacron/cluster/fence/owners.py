@@ -58,9 +58,12 @@ class ResourceOwners:
             resource, [Expect(self._ownership_key(resource), None), *only_if], self._node, also
         )
 
-    async def transfer(self, resource: str, token: Revision, to: str) -> Revision | None:
+    async def transfer(
+        self, resource: str, token: Revision, to: str, *also: Put, only_if: Sequence[Expect] = ()
+    ) -> Revision | None:
         """Transfer ownership to node *to*; return the new token, or None if *token* is stale."""
-        return await self._set_owner(resource, [Expect(self._ownership_key(resource), token)], to)
+        expected = [Expect(self._ownership_key(resource), token), *only_if]
+        return await self._set_owner(resource, expected, to, also)
 
     async def disown(self, tokens: Mapping[str, Revision]) -> Revision | None:
         """Leave all of these resources to any node; return None, and leave none, on a stale token."""

@@ -150,6 +150,16 @@ class VmCatalog:
             pool_stamps={pool.name: self._pools.stamp(pool) for pool in shared},
         )
 
+    def mark_missing(self, id: str) -> None:
+        """List a VM that has left as stranded, without the pool that would tell where it is."""
+
+        def mark(old: VmRecord | None) -> VmRecord | None:
+            if old is None or old.node != self._own.id or id in self._inventory.vms:
+                return old
+            return old.model_copy(update={"missing": True})
+
+        self._publish_record_change(id, mark)
+
     def _all_ids(self) -> set[str]:
         own = {id for id, record in self.view().items() if record.node == self._own.id}
         return {*own, *self._inventory.vms, *self._latest, *self.pool_records.written_ids()}

@@ -1,11 +1,13 @@
-"""The component that drains this node and rebalances the cluster's VMs."""
+"""The component that moves VMs off this node: for a drain, a rebalancing or an outage."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
+from novacron.network import Network
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
+from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.migration.component import Migration
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.nodes.component import Nodes
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 class Drains(Feature["DrainServices"]):
     name: ClassVar[str] = "drains"
     loads: ClassVar[Loads] = Loads.AFTER_READY
-    peer_calls: ClassVar[tuple[str, ...]] = ("vm.room", "vm.return")
+    peer_calls: ClassVar[tuple[str, ...]] = ("vm.room", "vm.return", "host.reach", "vm.expect")
 
     def __init__(
         self,
@@ -27,8 +29,12 @@ class Drains(Feature["DrainServices"]):
         scheduling: Scheduling,
         migration: Migration,
         networks: GuestNetworks,
+        fencing: Fencing,
+        network: Network | None,
     ) -> None:
-        super().__init__(orchestration, nodes, scheduling, migration, networks)
+        super().__init__(orchestration, nodes, scheduling, migration, networks, fencing)
+        self._network = network
+        self._provide(orchestration.hooks.outages, lambda services: services.outages)
 
     def build(self) -> DrainServices:
         from novacron.orchestration.drains.wiring import DrainServices
@@ -40,4 +46,6 @@ class Drains(Feature["DrainServices"]):
             self._services_of(Scheduling),
             self._services_of(Migration),
             self._services_of(GuestNetworks),
+            self._services_of(Fencing),
+            self._network,
         )

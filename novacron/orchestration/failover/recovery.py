@@ -70,6 +70,7 @@ class _RecoveryPlan(Record):
     """The VM's fail-over owner entry."""
     fenced: bool
     """Whether a watchdog has stopped the VM's previous QEMU."""
+    late_writes: bool
 
 
 class VmRecovery:
@@ -180,7 +181,15 @@ class VmRecovery:
                 await self._takeovers.check_admission(fitted, runs=vm.wanted == "running")
         else:
             await self._takeovers.check_admission(vm, runs=vm.wanted == "running")
-        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, watched)
+        late_writes = await self._has_late_writes(vm)
+        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, watched, late_writes)
+
+    async def _has_late_writes(self, vm: Vm) -> bool:
+        """Return whether a host that has surrendered the VM may still write to its volumes."""
+        published = await (await self._catalog.service()).store.get(SPEC_PREFIX + vm.id)
+        specs = [Description(machine=vm)]
+        specs += [Description.decode(published.value)] if published else []
+        return any(one.has_late_writes for one in specs)
 
     async def _newest_record(self, id: str, shared: VmRecord) -> VmRecord:
         """Return the pool's VM record if it is newer: the VM may have changed without a quorum."""
@@ -307,9 +316,13 @@ class VmRecovery:
         """Record this node as the VM's owner, in the cluster state and in the VM's pool."""
         id, record = plan.vm.id, plan.record
         update: dict[str, object] = {"generation": next_generation(record.generation), "move": None}
-        if record.node != self._own.id:
+        if record.node != self._own.id or plan.late_writes:
             update["taken"] = Taken(
-                node=record.node, node_name=record.node_name, at=time.time(), locks=not plan.fenced
+                node=record.node,
+                node_name=record.node_name,
+                at=time.time(),
+                locks=not plan.fenced,
+                late_writes=plan.late_writes,
             )
         vm = plan.vm.model_copy(update=update)
         claimed = record.model_copy(

@@ -14,7 +14,8 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.containment import contained
 from novacron.orchestration.fence.cluster_fence import failover_mark_record
-from novacron.orchestration.fence.hosted import Description
+from novacron.orchestration.fence.hosted import Description, Surrender
+from novacron.orchestration.fence.lost_vms import EXPECT_SECONDS
 from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
@@ -79,6 +80,7 @@ class Takeovers:
         self._vms = nodes.local_vms
         self._neighbours = nodes.neighbours
         self._proofs = proofs
+        self._outages = context.hooks.outages
         self.replica_store = replica_store
         self._refused_at: dict[str, float] = {}
         """When VMs last failed their check. They are ranked last, to keep no other from its room."""
@@ -88,6 +90,8 @@ class Takeovers:
     ) -> None:
         """Register a VM taken over from a lost node, promoting its replica if this node has it."""
         described = Description.decode(description)
+        if described.surrender is not None:
+            lost = described.node
         if described.holder != self._neighbours.own.id:
             described = await self._with_current_volumes(described)
             if lost:
@@ -136,13 +140,20 @@ class Takeovers:
         if lost:
             name = self._catalog.name_of(lost)
             update["taken"] = Taken(
-                node=lost, node_name=name, at=time.time(), replica_at=replica_at
+                node=lost,
+                node_name=name,
+                at=time.time(),
+                replica_at=replica_at,
+                why=described.surrender.why if described.surrender else "",
+                late_writes=described.has_late_writes,
             )
         vm = vm.model_copy(update=update)
         await self.register(
             described.model_copy(update={"machine": vm}), marked=True, confirm=confirm
         )
-        if lost:
+        if described.surrender is not None:
+            log.warning("taking over VM because %s", described.surrender.why, extra={"vm": vm.name})
+        elif lost:
             log.warning("taking over VM from lost node %s", name, extra={"vm": vm.name})
 
     async def register(
@@ -310,6 +321,8 @@ class Takeovers:
         """Add a VM to a *fleet* of only this host, or return why not. Raises NovaCronError."""
         vm = described.machine
         runs = vm.wanted == "running"
+        if described.surrender and (why := await self._why_not_successor(described.surrender)):
+            return why
         if isinstance(rank := self._rank(described, fleet, own), str):
             return rank
         if vm.replicate_seconds:
@@ -332,6 +345,14 @@ class Takeovers:
             fleet.remove_vm(need_to_recover(vm, own, runs=runs), 0)
             raise
         return ""
+
+    async def _why_not_successor(self, surrender: Surrender) -> str:
+        """Return why this node leaves a surrendered VM to others. Raises NovaCronError."""
+        # Clocks that differ only cost that node its head start.
+        is_promised = abs(time.time() - surrender.at) < EXPECT_SECONDS
+        if is_promised and surrender.to != self._neighbours.own.id:
+            return f"the VM is promised to {self._catalog.name_of(surrender.to)}"
+        return await (await self._outages.use()).why_lacking(surrender.lacking)
 
     async def check_admission(self, vm: Vm, *, runs: bool) -> None:
         """Raise NovaCronError if this node cannot host the VM."""

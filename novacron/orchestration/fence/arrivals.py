@@ -6,8 +6,10 @@ No other node can take a VM between those steps, so one that would wait for long
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator, Mapping
-from typing import Final, Protocol
+import logging
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from functools import partial
+from typing import Final, Protocol, TypeVar
 
 import trio
 
@@ -18,6 +20,10 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.lost_vms import Choice, LostVms
 from novacron.vm.errors import VmUnavailableError
+
+log = logging.getLogger("novacron.failover")
+
+Result = TypeVar("Result")
 
 TAKEOVERS_PER_COMMIT: Final = MAX_CHANGES // 3
 """Each has up to three conditions: its owner, that node's fence, and its spec."""
@@ -36,7 +42,7 @@ class Engine(Protocol):
 
     def start_soon(self, id: str) -> None: ...
 
-    async def give_up(self, id: str, why: NovaCronError) -> None: ...
+    async def apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result: ...
 
 
 class Arrivals:
@@ -173,7 +179,7 @@ class Arrivals:
                 try:
                     await self._hosted.adopt(id, described, lost, self._require_lease)
                 except NovaCronError as exc:
-                    await self._engine.give_up(id, exc)
+                    await self.give_up(id, exc)
                 else:
                     self._engine.start_soon(id)
                     if trio.current_time() - began < SLOW_ADOPTION_SECONDS:
@@ -183,6 +189,20 @@ class Arrivals:
                 await self._hand_back(self._lost_vms.leave_to_others(self._waiting()))
         finally:
             self._adopting = None
+
+    async def give_up(self, id: str, why: NovaCronError) -> None:
+        """Release a VM that cannot run here, for the next node. The caller holds the lock."""
+        self._lost_vms.note_failure(id, str(why))
+        token = self._owned.pop(id, None)
+        if token is None:
+            return
+        try:
+            if id in self._hosted.vm_ids():
+                await self._hosted.drop(id)
+            with self.spending(id, token):
+                await self._engine.apply_change(partial(self._lost_vms.disown, id, token))
+        except NovaCronError as exc:
+            log.warning("cannot release a VM that failed to start here to other nodes: %s", exc)
 
     @contextlib.contextmanager
     def spending(self, id: str, token: Revision) -> Iterator[None]:

@@ -22,7 +22,7 @@ from novacron.cluster.fence.core import (
 )
 from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat, boot_time
 from novacron.cluster.fence.known_owners import KnownOwners
-from novacron.cluster.fence.owners import UNOWNED, ResourceOwners
+from novacron.cluster.fence.owners import ResourceOwners
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Delete, Put, Revision, StateStore
 from novacron.errors import NovaCronError
@@ -37,6 +37,7 @@ from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX, TAKEN_P
 from novacron.orchestration.fence.lost_vms import LostVms
 from novacron.orchestration.fence.prolonging import LeaseProlonger
 from novacron.orchestration.fence.reclaim import VmReclaimer
+from novacron.orchestration.fence.surrenders import Surrenders
 from novacron.orchestration.fence.taken_vms import drop_taken_vms
 from novacron.vm.errors import VmUnavailableError
 
@@ -99,9 +100,10 @@ class Failover:
         self._watchdog_expiry = float("-inf")
         self._owner_lock = trio.Lock()
         """Held while changing which VMs this node owns."""
-        self._arrivals = Arrivals(
-            self, hosted, self.lost_vms, self._owned, self._published, self._owner_lock
-        )
+        shared = self._owned, self._published, self._owner_lock
+        self._arrivals = Arrivals(self, hosted, self.lost_vms, *shared)
+        ownership = self._owners, self._heart, self._arrivals
+        self.surrenders = Surrenders(self, hosted, ownership, *shared)
         self._watchdog_lock = trio.Lock()
         """Serialises watchdog updates, because the last one wins."""
         self._settled = trio.Event()
@@ -251,6 +253,11 @@ class Failover:
         """Disarm the watchdog of a VM that is no longer owned, after any update in flight."""
         async with self._watchdog_lock:
             await self._hosted.set_watchdog([id], None)
+
+    async def freeze(self, id: str) -> None:
+        """Have the watchdog stop a VM that is no longer owned, after any update in flight."""
+        async with self._watchdog_lock:
+            await self._hosted.set_watchdog([id], self._now())
 
     async def _confirm_ownership(self) -> None:
         """Read which VMs this node still owns, after a heartbeat has blocked takeovers."""
@@ -405,7 +412,7 @@ class Failover:
         seen = VmView(
             self._node if id in self._owned else None if owner is None else owner.node,
             here=id in self._hosted.vm_ids(),
-            busy=self._hosted.is_busy(id),
+            busy=self._hosted.is_busy(id) or id in self.surrenders.under_way,
             protected=described is not None,
             described=self._published.get(id) == described,
         )
@@ -446,7 +453,7 @@ class Failover:
             # The node that has recovered it may not have claimed it yet.
             not_recovered = [TAKEOVERS.expect(takeover_key(self._node, id), None)]
             claim = partial(self._owners.claim, id, description, only_if=not_recovered)
-            token = await self._apply_change(claim)
+            token = await self.apply_change(claim)
             if token is not None:
                 self._owned[id], self._published[id] = token, described
                 self._notify_settled()
@@ -457,7 +464,7 @@ class Failover:
             # If the write gets no response, either version may be stored.
             self._published.pop(id, None)
             description = Put(SPEC_PREFIX + id, described)
-            if token is not None and await self._apply_change(
+            if token is not None and await self.apply_change(
                 partial(self._owners.commit_as_owner, id, token, description)
             ):
                 self._published[id] = described
@@ -493,14 +500,14 @@ class Failover:
                 token = self._owned.pop(id)
             self._published.pop(id, None)
             released = partial(self._owners.release, id, token, Delete(SPEC_PREFIX + id))
-            if not await self._apply_change(released):
+            if not await self.apply_change(released):
                 self.deadline(id, name)
             with trio.CancelScope(shield=True):  # During a stop, no claim would renew its deadline.
                 await self._disarm_watchdog(id)
             await self._hosted.unmark_for_failover(id)
             self._notify_settled()
 
-    async def _apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result:
+    async def apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result:
         """Apply an ownership change; if it fails or is refused, flag ownership for a recheck."""
         found = None
         try:
@@ -539,7 +546,8 @@ class Failover:
         self._hosted.report_lost_nodes(absent - {self._node}, doubtful, self._removed())
         if self._has_left or not self.has_lease():
             return
-        is_due = bool(lost) or self._now() - self._owners_read_at >= OWNER_POLL_SECONDS
+        is_due = bool(lost or self.lost_vms.expected())
+        is_due |= self._now() - self._owners_read_at >= OWNER_POLL_SECONDS
         if self._known.is_followed(self.detector.epoch):
             await self._reread_owned_vms()
         elif is_due:
@@ -576,24 +584,10 @@ class Failover:
         except NovaCronError as exc:
             async with self._owner_lock:
                 if id in self._owned or not was_marked:
-                    await self.give_up(id, exc)
+                    await self._arrivals.give_up(id, exc)
                     return
             # Its release from fail-over has overtaken the start, so no other node would start it.
             await self.wait_settled(id)
             self.start_soon(id)
         except Exception:
             log.exception("cannot start a VM that was taken over", extra={"vm": id})
-
-    async def give_up(self, id: str, why: NovaCronError) -> None:
-        """Release a VM that cannot run here, for the next node. The caller holds the owner lock."""
-        self.lost_vms.note_failure(id, str(why))
-        token = self._owned.pop(id, None)
-        if token is None:
-            return
-        try:
-            if id in self._hosted.vm_ids():
-                await self._hosted.drop(id)
-            with self._arrivals.spending(id, token):
-                await self._apply_change(partial(self._owners.transfer, id, token, UNOWNED))
-        except NovaCronError as exc:
-            log.warning("cannot release a VM that failed to start here to other nodes: %s", exc)

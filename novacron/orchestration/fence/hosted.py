@@ -6,14 +6,14 @@ import contextlib
 import logging
 import shutil
 from collections.abc import Callable, Collection, Mapping
-from typing import Final
+from typing import Annotated, Final
 
 import trio
 from pydantic import Field, ValidationError
 
 from novacron.cluster.fence.owners import Owner
 from novacron.errors import NovaCronError
-from novacron.files.stored import Stored
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored
 from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.fence.ownership import VmOwnership
@@ -44,6 +44,21 @@ NEWER_SPEC_LABEL: Final = "novacron.newer-spec"
 """A host label that no host has. Releases without spec versions refuse a VM that requires it."""
 IN_ROUND_LABEL: Final = "novacron.in-round"
 """Likewise, for the releases that do not know :attr:`Description.in_round`."""
+SURRENDER_LABEL: Final = "novacron.surrendered"
+"""Likewise, for those that would neither check their own host nor shut out late writes."""
+
+
+class Surrender(Stored):
+    """Why a node that is up has killed a VM, and left it to the others."""
+
+    why: str
+    lacking: tuple[tuple[str, str], ...]
+    """The kind and name of each thing that its host has lost, and that the next one must have."""
+    to: str
+    """Id of the node that has accepted the VM."""
+    at: float
+    late_writes: bool = True
+    """Whether writes of the killed QEMU may still be queued on its host."""
 
 
 class Description(Stored):
@@ -63,12 +78,20 @@ class Description(Stored):
     node: str = ""
     in_round: bool = False
     """Whether a round to another site is changing its shared volumes, which may be ahead of it."""
+    surrender: Annotated[Surrender | None, OMITTED_IF_EMPTY] = None
+
+    @property
+    def has_late_writes(self) -> bool:
+        """Whether a former host, not only the last one, may still write to the VM's volumes."""
+        return any(one and one.late_writes for one in (self.surrender, self.machine.taken))
 
     def encode(self) -> bytes:
         """Serialise the VM spec so that a release too old for its settings refuses to start it."""
         vm = self.machine
         if self.in_round:
             vm = vm.model_copy(update={"where": vm.where | {IN_ROUND_LABEL: "yes"}})
+        if self.surrender or self.has_late_writes:
+            vm = vm.model_copy(update={"where": vm.where | {SURRENDER_LABEL: "yes"}})
         if required_version(vm) == FIRST_SPEC_VERSION:
             return self.model_copy(update={"machine": vm}).model_dump_json().encode()
         vm = vm.model_copy(update={"where": vm.where | {NEWER_SPEC_LABEL: "yes"}})
@@ -89,7 +112,7 @@ class Description(Stored):
                 why=exc.errors(include_input=False)[0]["msg"],
                 remedy="upgrade this node",
             ) from exc
-        added = NEWER_SPEC_LABEL, IN_ROUND_LABEL
+        added = NEWER_SPEC_LABEL, IN_ROUND_LABEL, SURRENDER_LABEL
         where = {key: one for key, one in found.machine.where.items() if key not in added}
         vm = found.machine.model_copy(update={"where": where})
         return found.model_copy(
@@ -150,7 +173,7 @@ class HostedVms:
         kind = self._tasks.busy(id)
         return (bool(kind) and use_of_task(kind) is not Use.LAUNCH) or id in self.promoting
 
-    def encode_spec(self, id: str) -> bytes | None:
+    def encode_spec(self, id: str, surrender: Surrender | None = None) -> bytes | None:
         vm = self._inventory.vms.get(id)
         if (
             vm is None
@@ -174,6 +197,7 @@ class HostedVms:
             pool_stamps={name: self._pools.stamp(self._pools.get(name)) for name in pools},
             node=self._own.id,
             in_round=bool(pools) and yields_to_failover(self._tasks.busy(id)),
+            surrender=surrender,
         ).encode()
 
     def failover_obstacle(self, vm: Vm) -> str:
@@ -299,7 +323,11 @@ class HostedVms:
             self._power.last_exit[id] = f"failed to start from its replica: {exc}"
             log.error("cannot start VM from its replica: %s", exc, extra={"vm": vm.name})
             return
-        if vm.taken is not None:
+        if vm.taken is not None and vm.taken.why:
+            former, why = vm.taken.node_name, vm.taken.why
+            self._events.publish("vm", id, vm.name, state="running", taken_from=former, why=why)
+            log.warning("VM restarted on this node because %s", why, extra={"vm": vm.name})
+        elif vm.taken is not None:
             self._events.publish("vm", id, vm.name, state="running", taken_from=vm.taken.node_name)
             log.warning(
                 "VM restarted on this node after the loss of %s",

@@ -31,6 +31,8 @@ OTHERS_TURN_SECONDS: Final = 10.0
 """How long a node leaves the VMs that it has handed back to the nodes that rank after it."""
 HAND_BACK_INTERVAL_SECONDS: Final = 600.0
 """A VM that comes back sooner waits for its registration: the other nodes did no better."""
+EXPECT_SECONDS: Final = 30.0
+"""For this long, a VM that its node is about to surrender is left to the node that has accepted it."""
 
 
 class Choice(Record):
@@ -66,8 +68,22 @@ class LostVms:
         self._failed: dict[str, tuple[int, float]] = {}
         """Per VM: the number of failed starts here, and the time of the next attempt."""
         self._handed_back_at: dict[str, float] = {}
+        self._expected_until: dict[str, float] = {}
         self.refusals: dict[str, str] = {}
         """Why this node cannot run each VM that is available for takeover."""
+
+    def expect(self, ids: Collection[str]) -> None:
+        """Take these VMs as soon as they are free, whatever this node's rank."""
+        self._expected_until |= dict.fromkeys(ids, self._now() + EXPECT_SECONDS)
+
+    def expected(self) -> Collection[str]:
+        now, here = self._now(), self._hosted.vm_ids()
+        self._expected_until = {
+            id: until
+            for id, until in self._expected_until.items()
+            if now < until and id not in here
+        }
+        return self._expected_until.keys()
 
     async def fence_owners(self, lost: Collection[str]) -> None:
         """Find the VMs that may be taken over, and fence their nodes. Raises StateError.
@@ -115,8 +131,11 @@ class LostVms:
         published = await self._read_specs([id for id in ids if id not in recorded])
         described, due = dict(sorted({**recorded, **_values(published)}.items())), []
         ranks = await self._hosted.rank_vms(described, lost, self._known.others)
+        expected = self.expected()
         for id, rank in ranks.items():
-            if isinstance(rank, str):
+            if id in expected:
+                due.append(id)
+            elif isinstance(rank, str):
                 self._refuse(id, rank)
             elif may_take_over(rank, self._now() - self._free_since[id]):
                 due.append(id)
@@ -213,6 +232,10 @@ class LostVms:
         found = [id for id in ids if id not in recent]
         self._handed_back_at = recent | dict.fromkeys(found, now)
         return found
+
+    async def disown(self, id: str, token: Revision) -> Revision | None:
+        """Make a VM unowned; return None if *token* is stale. Raises StateError."""
+        return await self._owners.transfer(id, token, UNOWNED)
 
     async def hand_back(self, tokens: Mapping[str, Revision]) -> bool:
         """Make all of these VMs unowned, or none if a token is stale. Raises StateError."""

@@ -36,7 +36,7 @@ class VmOwnership:
     """Detects and drops local VMs that another node now owns.
 
     *marked* returns the ids of the VMs that the fail-over engine manages. *drop* kills and
-    unregisters a VM without touching a shared pool.
+    unregisters a VM without touching a shared pool. *shut_out* precedes each start.
     """
 
     def __init__(
@@ -47,6 +47,7 @@ class VmOwnership:
         query_neighbours: Callable[[], Awaitable[Sequence[Neighbour]]],
         marked: Callable[[], Collection[str]],
         drop: Callable[[str], Awaitable[None]],
+        shut_out: Callable[[str], Awaitable[None]],
     ) -> None:
         self._catalog = catalog
         self._inventory = host.inventory
@@ -56,6 +57,7 @@ class VmOwnership:
         self._own_name = own.name
         self._marked = marked
         self._drop = drop
+        self._shut_out = shut_out
         self._own = own.id
         self._state_deadline = 0.0
         self._cluster = cluster = catalog.cluster
@@ -106,6 +108,8 @@ class VmOwnership:
                 why=f"the VM moved to {node_name} after this node's record was saved",
                 remedy=f"wait until this node reaches {node_name} and drops its record; if {node_name} is permanently lost, run: novacron vm recover {vm.name} --on NODE",
             )
+        if starting:
+            await self._shut_out(id)
 
     async def _check_replica_unused(self, vm: Vm) -> None:
         """Raise VmConflictError if a peer has recovered the VM from its replica.

@@ -268,6 +268,16 @@ class Takeover(Protocol):
     ) -> None: ...
 
 
+class Outages(Protocol):
+    """Documented in :class:`novacron.orchestration.outages.service.HostOutages`."""
+
+    def lost(self) -> Sequence[str]: ...
+
+    def note_on(self, id: str) -> str: ...
+
+    async def why_lacking(self, resources: Sequence[tuple[str, str]]) -> str: ...
+
+
 class LiveRestores(Protocol):
     """Documented in :class:`novacron.orchestration.backups.live_copies.LiveCopies`."""
 
@@ -302,6 +312,8 @@ class Hooks:
         # projects
         self.projects: Hook[ProjectRules] = Hook()
         self.has_project_record: FunctionHook[[str], Awaitable[bool]] = FunctionHook(_has_no_record)
+        # drains
+        self.outages: Hook[Outages] = Hook()
         # replication
         self.replication: Hook[ReplicationRounds] = Hook()
         # backups

@@ -35,6 +35,7 @@ _CHECKED_ALERTS: Final = frozenset(
     for name in (
         *("NodeDegraded", "ComponentDown", "ComponentUnhealthy", "VoterDown"),
         *("VmDown", "PoolFilling", "ReplicaBehind", "ReplicaMissing", "VmExposed", "KvmLost"),
+        "HostCutOff",
     )
 )
 """Alerts about what is checked here directly. They would repeat it, and outlast a repair."""

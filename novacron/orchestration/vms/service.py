@@ -72,6 +72,7 @@ class VmService:
         self._provisioner = provisioner
         self._commands = commands
         self._live_restores = context.hooks.live_restores
+        self._outages = context.hooks.outages
 
     def list(self, projects: Collection[str] | None = None) -> Sequence[responses.VmSummary]:
         """List all VMs, or those of *projects*, by name. Queries no QEMU, which may hang."""
@@ -113,7 +114,8 @@ class VmService:
                 [disk.file] if disk.file else []
             )
             for disk in vm.disks
-            if any(pool.name == disk.pool for pool in self._pools.all())
+            # A mount that hangs would keep the operator from reading why the VM does.
+            if not self._pools.absence_error([disk.pool])
         }
         used = {disk.id: 0 for disk in vm.disks} | used
         raw = {pool.name for pool in self._pools.all() if not pool.capabilities.qcow2_files}
@@ -126,6 +128,8 @@ class VmService:
         shown = details(listed, vm, guest, used, str(self._hypervisor.directory(vm.id)))
         self._add_node_and_failover(shown, vm, self._tasks.busy(vm.id))
         copied_at = shown["replica"]["copied_at"] if shown["replica"] else None
+        if (taken := vm.last_takeover()) and taken.why:
+            shown["taken_why"] = taken.why
         certificates, warning = await describe_secure_boot(self._pools, vm)
         return shown | {
             "cpu_warning": await self._cpu_warnings.describe(vm, self._power.running_guest(vm.id)),
@@ -145,6 +149,8 @@ class VmService:
         # That no QEMU runs here does not show that the VM is stopped.
         if not (busy or vm.id in self._power.guests) and (doubt := self._fence.doubt(vm)):
             shown["state"], shown["why"] = "unknown", doubt
+        if (outages := self._outages.loaded) and (note := outages.note_on(vm.id)):
+            shown["why"] = "; ".join(filter(None, (shown["why"], note)))
         shown["node"] = self._node_name
         shown["pending_rollback"] = describe_pending(pending) if pending else ""
         shown["exposed"] = self._fence.exposed(vm) or self._admission.releases.why_exposed(vm)

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
         secure_boot_warning: Never
         possible_loss_seconds: Never
         notes: Never
+        taken_why: Never
 
 
 _STATE_BY_TASK: dict[str, responses.VmState] = {

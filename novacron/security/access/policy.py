@@ -336,6 +336,8 @@ RULES: dict[str, Rule] = {
     "gateway.import": Rule(None, node=True),
     "gateway.activate": Rule(None, node=True),
     "gateway.hand_over": Rule(None, node=True),
+    "host.reach": Rule(None, node=True),
+    "vm.expect": Rule(None, node=True),
     "peers.rest": Rule(None, node=True),
     # These only let nodes forward calls; the handling node authorizes and audits the caller.
     "vm.obstacles": Rule(None, node=True),

@@ -146,6 +146,28 @@ class PoolDriver(PoolStorage, ABC):
     def writers(self, vm_id: str) -> Writers:
         return Writers()
 
+    async def why_unreachable(self, *, writes: bool) -> str:
+        """Ask a shared pool's server, past every cache; return why it is out of reach, if so.
+
+        It may hang for as long as the server does. With *writes*, the server must also store
+        something. Raises VmError for any other fault, such as a missing mount or a refused key.
+        """
+        await self.probe()
+        return ""
+
+    async def shut_out_late_writes(
+        self, vm_id: str, names: Sequence[str], confirm: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Keep what a killed QEMU's host has queued from reaching these volumes.
+
+        Only for a shared pool without ``fences_writers``. *confirm* raises VmError if the VM may
+        be another node's by now.
+        """
+        raise VmConflictError(
+            f"cannot keep another host from writing to pool {self.pool.name}",
+            remedy="switch the VM's former host off, and restore the VM from a backup",
+        )
+
     def client_config(self) -> str:
         """Return the text of the file ``Pool.client_config``, if QEMU needs one."""
         return ""

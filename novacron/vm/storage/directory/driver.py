@@ -6,7 +6,7 @@ import contextlib
 import json
 import os
 import secrets
-from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -31,7 +31,9 @@ from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
 from novacron.vm.storage.directory import (
     chains,
     image_locks,
+    late_writes,
     merging,
+    reachability,
     rebasing,
     records,
     stored_bitmaps,
@@ -70,6 +72,19 @@ class DirectoryDriver(PoolDriver):
         self, vms: Sequence[Vm], images: Sequence[Image], twins: Collection[str]
     ) -> list[Finding]:
         return await self._pools.in_thread(self.pool, partial(compare, vms, images, twins=twins))
+
+    async def why_unreachable(self, *, writes: bool) -> str:
+        ask = partial(reachability.why_unreachable, self.pool, writes=writes)
+        # A thread that hangs must not use up those of the node.
+        own_thread = trio.CapacityLimiter(1)
+        with files.translate_pool_os_errors(self.pool):
+            return await trio.to_thread.run_sync(ask, abandon_on_cancel=True, limiter=own_thread)
+
+    async def shut_out_late_writes(
+        self, vm_id: str, names: Sequence[str], confirm: Callable[[], Awaitable[None]]
+    ) -> None:
+        async with self._changing():
+            await late_writes.replace_files(self.pool, vm_id, names, confirm)
 
     async def publish(self, path: Path, name: str, *, written: bool, replace: bool = False) -> None:
         move = partial(publish, self.pool, path, name, written=written, replace=replace)

@@ -75,6 +75,9 @@ class RbdDriver(PoolDriver):
     async def probe(self) -> None:
         await self._server.probe()
 
+    async def why_unreachable(self, *, writes: bool) -> str:
+        return await self._server.why_unreachable(writes=writes)
+
     async def space(self) -> Space:
         stored, free = await self._server.call_briefly("space")
         return Space(stored + free, free)

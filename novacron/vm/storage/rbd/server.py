@@ -110,6 +110,18 @@ class RbdServer:
             await self.close()
         raise error
 
+    async def why_unreachable(self, *, writes: bool) -> str:
+        """Wait for an OSD to serve the index. Raises VmError if Ceph responds with an error."""
+        try:
+            await self.call("keys", "format/")
+            if writes:
+                await self.call("update", {f"format/{FORMAT}": FORMAT})
+        except VmError as exc:
+            if exc.why != unreachable_error(self.pool.name).why:
+                raise
+            return exc.why
+        return ""
+
     async def call_briefly(self, method: str, *arguments: Any) -> Any:
         """Make a call on behalf of a loop that serves other pools too."""
         with stalls.move_on_after(PROBE_TIMEOUT_SECONDS):

@@ -105,7 +105,7 @@ function aboutTask({ data: { task, state }, node }, name) {
 
 function aboutState({ state, why, taken_from, migrated_to }, name) {
   if (migrated_to) return { text: `${name} migrated to ${migrated_to}`, tone: "good" };
-  if (taken_from) return { text: `${name} failed over from ${taken_from}`, tone: "warn" };
+  if (taken_from) return { text: `${name} failed over from ${taken_from}${because(why)}`, tone: "warn" };
   if (state === "running") return { text: `${name} is running`, tone: "good" };
   // The task says that it starts or stops.
   if (state === "starting" || state === "stopping") return null;
@@ -117,6 +117,7 @@ function aboutState({ state, why, taken_from, migrated_to }, name) {
 function aboutVm({ data, node_id }, name) {
   const { changed, replica, backup_verification: outcome, target, site, copy, why } = data;
   if (changed) return { text: `The settings of ${name} were changed: ${changed.map((one) => SETTINGS[one] ?? one.replaceAll("_", " ")).join(", ")}` };
+  if ("outage" in data) return data.outage ? { text: `${name}: ${data.outage}`, tone: "warn", topic: "outage" } : null;
   if (outcome) {
     const finding = outcome === "failed" ? "could not be verified" : `was found ${outcome}`;
     return { text: `A backup of ${name} in ${target} ${finding}${because(why)}`, tone: outcome === "intact" ? "good" : "bad" };
@@ -136,6 +137,8 @@ const NODE_STATES = { lost: ["is lost, so its VMs with fail-over restart elsewhe
 function aboutNode({ data, node, name }) {
   const { state, gateway_of, cordoned, reason, site, copy, copy_of, why } = data;
   if (NODE_STATES[state]) return { text: `${name} ${NODE_STATES[state][0]}`, tone: NODE_STATES[state][1], topic: "state" };
+  if (data.cut_off) return { text: `${name} has lost ${data.cut_off}${because(why)}`, tone: "bad" };
+  if (data.reconnected) return { text: `${name} is no longer cut off from ${data.reconnected}`, tone: "good" };
   if (gateway_of) return { text: `${name} is the gateway of network ${shortName(gateway_of)}`, topic: "gateway", about: gateway_of };
   if ("cordoned" in data) return { text: cordoned ? `${node} is cordoned${because(reason)}` : `${node} accepts VMs again`, topic: "cordon", about: node };
   if (!copy) return aboutUnknown(data, name || node);

@@ -66,6 +66,6 @@ export function failoverFacts(vm, losses = []) {
     Replica: vm.replica && replicaState(vm),
     "Possible data loss": vm.possible_loss_seconds != null && `Writes of the last ${duration(vm.possible_loss_seconds)}`,
     "On host shutdown": vm.on_host_shutdown === "migrate" ? "Migrates to another node" : "Stays on the host",
-    "Last fail-over": vm.taken_from && `From ${vm.taken_from}, ${dateTime(vm.taken_at)}`,
+    "Last fail-over": vm.taken_from && `From ${vm.taken_from}, ${dateTime(vm.taken_at)}${vm.taken_why ? `, because ${vm.taken_why}` : ""}`,
   });
 }

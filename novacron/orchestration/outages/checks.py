@@ -1,0 +1,128 @@
+"""What this host's VMs need from outside, and the checks of whether the host has it."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.orchestration.host import Host
+from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.orchestration.outages.core import TUNNELS, Finding, Resource, judge_tunnels
+from novacron.orchestration.peers import Peers
+from novacron.pacing import stalls
+from novacron.vm.devices.registry import drive_of, state_files, writable_disks
+from novacron.vm.errors import VmError
+from novacron.vm.networks.kernel.uplinks import Link, read_links, uplinks_of, why_cut_off
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Vm
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import pools_of
+
+if TYPE_CHECKING:
+    from novacron.network import Network
+
+QUERY_SECONDS: Final = 2.0
+
+
+class HostChecks:
+    def __init__(
+        self, host: Host, peers: Peers, topology: NetworkTopology, network: Network | None
+    ) -> None:
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._power = host.power
+        self._peers = peers
+        self._topology = topology
+        self._network = network
+        self._had_uplink: set[str] = set()
+
+    def needs_of(self, vm: Vm) -> list[Resource]:
+        """Return what a VM uses while it runs, or else the pools that it needs to start."""
+        if self._power.running_guest(vm.id) is None:
+            pools, links = pools_of(vm, self._inventory.images), set[Resource]()
+        else:
+            pools = {one.pool for one in writable_disks(vm)} | {one.pool for one in state_files(vm)}
+            links = self._links_of(vm)
+        shared = pools & {pool.name for pool in self._pools.all() if pool.shared}
+        return [*(Resource("pool", name) for name in sorted(shared)), *sorted(links)]
+
+    def _links_of(self, vm: Vm) -> set[Resource]:
+        found = set()
+        for nic in vm.nics:
+            network = self._topology.networks.get(nic.network) if nic.network else None
+            if nic.kind == "private":
+                found.add(TUNNELS)
+            elif bridge := network.bridge if network else nic.bridge:
+                found.add(Resource("bridge", bridge))
+        return found
+
+    async def check(self, resource: Resource, *, writes: bool) -> Finding:
+        """Check a resource now. It takes as long as a pool's server does, which may be for ever."""
+        if resource.kind == "tunnels":
+            return self._check_tunnels()
+        if resource.kind == "bridge":
+            return await self._check_bridge(resource.name)
+        try:
+            why = await driver_for(self._pools, resource.name).why_unreachable(writes=writes)
+        except VmError as exc:
+            return Finding("unusable", exc.why or exc.what)
+        return Finding("lost", why) if why else Finding("works")
+
+    async def exists(self, resource: Resource) -> bool:
+        """Return whether the host is still set up for a resource that no VM needs any more."""
+        if resource.kind == "bridge":
+            return bool(uplinks_of(resource.name, await self._links() or {}))
+        return resource.kind != "pool" or any(
+            pool.name == resource.name for pool in self._pools.all()
+        )
+
+    async def _links(self) -> dict[str, Link] | None:
+        try:
+            return await trio.to_thread.run_sync(read_links)
+        except OSError:
+            return None
+
+    async def _check_bridge(self, name: str) -> Finding:
+        if (links := await self._links()) is None:
+            return Finding("unknown", "the host's links cannot be read")
+        if name not in links or not uplinks_of(name, links):
+            # A bridge that has never had an uplink connects guests on purpose only to this host.
+            why = f"{name} has no uplink" if name in links else f"{name} does not exist"
+            return Finding("lost" if name in self._had_uplink else "unknown", why)
+        self._had_uplink.add(name)
+        why = why_cut_off(name, links)
+        return Finding("lost", why) if why else Finding("works")
+
+    def _check_tunnels(self) -> Finding:
+        if self._network is None:
+            return judge_tunnels(0, 0)
+        # Tunnels end at the first addresses, whichever path the sessions take.
+        paths = [self._network.paths.to(node.id) for node in self._peers.all_nodes()]
+        reachable = [ways for ways in paths if any(path.is_up for path in ways)]
+        return judge_tunnels(sum(ways[0].is_up for ways in reachable), len(reachable))
+
+    async def count_writes(self, resource: Resource) -> dict[object, int]:
+        """Return how many writes to a pool each guest has completed, if its QEMU responds."""
+        counts: dict[object, int] = {}
+
+        async def count(guest: Guest, devices: set[str]) -> None:
+            with contextlib.suppress(VmError, AttributeError, LookupError, TypeError, ValueError):
+                blocks = await guest.execute("query-blockstats", wait_while_busy=False)
+                counts[guest.process] = sum(
+                    int(block["stats"]["wr_operations"])
+                    for block in blocks
+                    if not devices.isdisjoint(str(block.get("qdev")).split("/"))
+                )
+
+        if resource.kind == "pool":
+            with stalls.move_on_after(QUERY_SECONDS):
+                async with trio.open_nursery() as nursery:
+                    for vm in self._power.running():
+                        disks = [one for one in writable_disks(vm) if one.pool == resource.name]
+                        # Any other VM's writes complete in the host's page cache.
+                        if disks and vm.on_node_loss == "restart":
+                            devices = {drive_of(disk).device_id for disk in disks}
+                            nursery.start_soon(count, self._power.guests[vm.id], devices)
+        return counts

@@ -1,0 +1,325 @@
+"""Migrates the VMs that an outage has hit, or surrenders them to another node."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.observe import Counter as Metric
+from novacron.orchestration.fence.hosted import Surrender
+from novacron.orchestration.fence.wiring import FenceServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.claim_rules import Use
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.migration.source import MigrationSource
+from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.outages.calls import EXPECT, MAX_VMS, ExpectRequest
+from novacron.orchestration.outages.core import (
+    MIGRATION_ATTEMPTS,
+    RECOVERY_SECONDS,
+    Decision,
+    Resource,
+    VmFacts,
+    decide,
+)
+from novacron.orchestration.outages.destinations import Destinations
+from novacron.orchestration.outages.watch import OutageWatch
+from novacron.orchestration.peers import Node
+from novacron.orchestration.scheduler.candidates import (
+    build_fleet,
+    host_of_neighbour,
+    need_of,
+    need_to_recover,
+)
+from novacron.pacing import stalls
+from novacron.placement.hosts import Need
+from novacron.record import Record
+from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.spec import Vm
+
+log = logging.getLogger("novacron.failover")
+
+EXPECT_TIMEOUT_SECONDS: Final = 15.0
+"""With the surrender itself, it stays below the time for which the other node expects the VMs."""
+FLUSH_SECONDS: Final = 5.0
+CANCELLED_SECONDS: Final = 600.0
+"""How long a VM stays after an operator has cancelled its migration."""
+
+MOVES: Final = Metric(
+    "novacron_host_cut_off_moves_total",
+    "VMs that have left this host because it had lost their storage or link, by how they left.",
+    ("action",),
+)
+
+
+class Circumstances(Record):
+    """What the node knows besides the outages."""
+
+    needs_of: Callable[[Vm], Sequence[Resource]]
+    describe: Callable[[Sequence[Resource]], str]
+    """Says what this host has lost."""
+    why_unsettled: Callable[[], str]
+    is_draining: Callable[[], bool]
+
+
+class _Attempts:
+    """What was tried for one VM in the present outage."""
+
+    def __init__(self) -> None:
+        self.refusals = Counter[str]()
+        self.failed_migrations = 0
+        self.paused_until = float("-inf")
+        self.why_paused = ""
+        self.migration: tuple[Node, Need] | None = None
+
+    def pause_migrations(self, why: str, seconds: float) -> None:
+        self.why_paused, self.paused_until = why, trio.current_time() + seconds
+
+
+class _LeavingVm(Record):
+    """Documented in :class:`novacron.orchestration.fence.surrenders.LeavingVm`."""
+
+    vm: Vm
+    surrender: Surrender
+    relocation: Relocation
+
+    @property
+    def id(self) -> str:
+        return self.vm.id
+
+    def describe(self, *, late_writes: bool) -> bytes | None:
+        surrender = self.surrender.model_copy(update={"late_writes": late_writes})
+        return self.relocation.spec_if_due(self.id, surrender)
+
+    async def flush(self) -> bool:
+        has_storage = all(kind != "pool" for kind, _ in self.surrender.lacking)
+        return has_storage and await self.relocation.pause(self.id)
+
+
+class Relocation:
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        watch: OutageWatch,
+        nodes: NodeServices,
+        fencing: FenceServices,
+        migration: MigrationSource,
+        circumstances: Circumstances,
+    ) -> None:
+        self._events = host.events
+        self._inventory = host.inventory
+        self._power = host.power
+        self._tasks = host.tasks
+        self._context = context
+        self._watch = watch
+        self._nodes = nodes
+        self._fencing = fencing
+        self._migration = migration
+        self._known = circumstances
+        self._attempts: dict[str, _Attempts] = {}
+        self.notes: dict[str, str] = {}
+        """By the id of each VM that an outage has hit: what it lacks, and what happens to it."""
+
+    def _decide(self, vm: Vm) -> Decision | None:
+        if vm.wanted != "running":
+            return None
+        attempts, now = self._attempts.get(vm.id) or _Attempts(), trio.current_time()
+        why_no_migration = attempts.why_paused if now < attempts.paused_until else ""
+        facts = VmFacts(
+            self._known.needs_of(vm),
+            is_running=self._power.running_guest(vm.id) is not None,
+            fails_over=vm.on_node_loss == "restart",
+            hindrance=self._hindrance(vm),
+            why_no_migration="a drain moves it" if self._known.is_draining() else why_no_migration,
+            why_no_restart="a restart from its replica would lose its latest writes"
+            if vm.replicate_seconds
+            else self._fencing.fence.exposed(vm),
+            failed_migrations=attempts.failed_migrations,
+        )
+        return decide(facts, self._watch.outages, now)
+
+    def _hindrance(self, vm: Vm) -> str:
+        if why := self._known.why_unsettled():
+            return why
+        if self._fencing.fence.doubt(vm.id):
+            return "its node cannot reach a quorum"
+        if kind := self._tasks.busy(vm.id):
+            return f"the task {kind} is running"
+        if self._power.is_launching(vm.id):
+            return "it is being started"
+        try:
+            self._power.claims.check(Use.DRAIN, vm, "")
+        except VmConflictError as exc:
+            return exc.why
+        return ""
+
+    async def relocate(self, nursery: trio.Nursery) -> None:
+        """Make one pass over the VMs. Migrations go on in *nursery*."""
+        for one in self._attempts.values():
+            if (
+                one.failed_migrations >= MIGRATION_ATTEMPTS
+                and trio.current_time() >= one.paused_until
+            ):
+                one.failed_migrations = 0  # It could not be restarted either.
+        is_cut_off = any(outage.has_lasted for outage in self._watch.outages.values())
+        vms = list(self._inventory.vms.values()) if is_cut_off else []
+        decided = [(vm, decision) for vm in vms if (decision := self._decide(vm))]
+        hit = {vm.id for vm, _ in decided}
+        migrating = {id for id, one in self._attempts.items() if one.migration}
+        self._attempts = {id: self._attempts.get(id) or _Attempts() for id in hit | migrating}
+        for id in self.notes.keys() - hit - migrating:
+            self._set_note(id, "")
+        due = []
+        for vm, decision in decided:
+            if vm.id in migrating:
+                continue
+            if decision.action == "stay":
+                self._note_stay(vm, decision, decision.why_it_stays)
+            else:
+                due.append((vm, decision))
+        if due:
+            await self._send_away(due, nursery)
+
+    async def _send_away(self, due: Sequence[tuple[Vm, Decision]], nursery: trio.Nursery) -> None:
+        own = await self._nodes.own.status()
+        needs = {vm.id: self._known.needs_of(vm) for vm, _ in due}
+        destinations = await self._survey(sorted({one for its in needs.values() for one in its}))
+        restarts: dict[Node, list[tuple[Vm, Decision]]] = defaultdict(list)
+        for vm, decision in due:
+            attempts, migrates = self._attempts[vm.id], decision.action == "migrate"
+            under_way = sum(one.migration is not None for one in self._attempts.values())
+            if migrates and under_way >= self._context.settings.parallel_migrations:
+                self._note_stay(vm, decision, "other VMs migrate first")
+                continue
+            need = (need_of if migrates else need_to_recover)(vm, own, runs=True)
+            node = await destinations.choose(need, decision.causes, needs[vm.id], attempts.refusals)
+            if isinstance(node, str):
+                self._note_stay(vm, decision, node)
+            elif migrates:
+                attempts.migration = node, need
+                nursery.start_soon(self._migrate, vm, decision, node, attempts)
+            else:
+                restarts[node].append((vm, decision))
+        for node, vms in restarts.items():
+            for start in range(0, len(vms), MAX_VMS):
+                await self._restart(node, vms[start : start + MAX_VMS])
+
+    async def _survey(self, resources: Sequence[Resource]) -> Destinations:
+        neighbours = await self._nodes.neighbours.query_changes(only=())
+        departed = self._nodes.departures.departed
+        hosts = [host_of_neighbour(one) for one in neighbours if one.node.id not in departed]
+        fleet = await build_fleet(hosts, self._context.settings.fill_to)
+        destinations = Destinations(fleet, self._watch, resources)
+        for attempts in self._attempts.values():
+            if attempts.migration is not None:
+                node, need = attempts.migration
+                destinations.reserve(need, node.id)
+        return destinations
+
+    async def _migrate(self, vm: Vm, decision: Decision, node: Node, attempts: _Attempts) -> None:
+        cause = self._known.describe(decision.causes)
+        try:
+            if not cause or self._decide(self._inventory.find_vm(vm.id)) != decision:
+                return
+            self._set_note(vm.id, f"{cause}, so the VM migrates to {node.name}")
+            await self._power.claims.displace(Use.DRAIN, vm.id)
+            task = await self._migration.migrate(MigrateVm(vm=vm.id, to=node.id), "")
+            done = await self._tasks.wait_ended(task.id)
+            state, error = done.state, done.error or {}
+            why = error.get("why") or error.get("what", "")
+        except (NovaCronError, OSError) as exc:
+            state, why = "failed", str(exc)
+        finally:
+            attempts.migration = None
+        if state == "done":
+            MOVES.inc("migrate")
+        elif state == "cancelled":
+            attempts.pause_migrations("its migration was cancelled", CANCELLED_SECONDS)
+        else:
+            attempts.refusals[node.id] += 1
+            attempts.failed_migrations += 1
+            why = f"it cannot migrate to {node.name}: {why}"
+            if attempts.failed_migrations >= MIGRATION_ATTEMPTS:
+                attempts.pause_migrations(why, RECOVERY_SECONDS)
+            self._note_stay(vm, decision, why)
+
+    async def _restart(self, node: Node, vms: Sequence[tuple[Vm, Decision]]) -> None:
+        leaving, specs = {}, {}
+        for vm, decision in vms:
+            surrender = Surrender(
+                why=self._known.describe(decision.causes),
+                lacking=tuple((one.kind, one.name) for one in decision.causes),
+                to=node.id,
+                at=time.time(),
+            )
+            if (spec := self.spec_if_due(vm.id, surrender)) is not None:
+                leaving[vm.id], specs[vm.id] = _LeavingVm(vm, surrender, self), spec.decode()
+        refusals = await self._ask_to_expect(node, specs) if specs else {}
+        for vm, decision in vms:
+            if why := refusals.get(vm.id):
+                self._attempts[vm.id].refusals[node.id] += 1
+                self._note_stay(vm, decision, f"{node.name} cannot take it over: {why}")
+        accepted = [one for id, one in leaving.items() if id not in refusals]
+        if accepted and (engine := self._fencing.fence.engine) is not None:
+            for id in await engine.surrenders.surrender(accepted):
+                self._report_surrender(leaving[id], node)
+
+    async def _ask_to_expect(self, node: Node, specs: dict[str, str]) -> Mapping[str, str]:
+        why = f"no response within {EXPECT_TIMEOUT_SECONDS:g} s"
+        with trio.move_on_after(EXPECT_TIMEOUT_SECONDS):
+            try:
+                request = ExpectRequest(specs=specs)
+                return (await EXPECT.call(self._context.peers, node.id, request)).refusals
+            except NovaCronError as exc:
+                why = str(exc)
+        return dict.fromkeys(specs, why)
+
+    def spec_if_due(self, id: str, surrender: Surrender) -> bytes | None:
+        """Return the VM's spec for the next node, if it is still to restart for the same causes."""
+        vm = self._inventory.vms.get(id)
+        decision = self._decide(vm) if vm else None
+        if decision is None or decision.action != "restart":
+            return None
+        if tuple((one.kind, one.name) for one in decision.causes) != surrender.lacking:
+            return None
+        return self._fencing.hosted.encode_spec(id, surrender)
+
+    async def pause(self, id: str) -> bool:
+        """Return whether QEMU has paused the guest, for which it completes all of its writes."""
+        if (guest := self._power.running_guest(id)) is not None:
+            with contextlib.suppress(VmError), stalls.move_on_after(FLUSH_SECONDS):
+                await guest.pause()
+                return True
+        return False
+
+    def _report_surrender(self, left: _LeavingVm, node: Node) -> None:
+        vm, why = left.vm, f"{left.surrender.why}, so the VM was killed to restart on {node.name}"
+        MOVES.inc("restart")
+        self._fencing.catalog.mark_missing(vm.id)
+        self._events.publish("vm", vm.id, vm.name, outage=why)
+        log.warning("%s", why, extra={"vm": vm.name})
+
+    def _note_stay(self, vm: Vm, decision: Decision, why: str) -> None:
+        if cause := self._known.describe(decision.causes):
+            self._set_note(vm.id, f"{cause}; the VM stays because {why}")
+
+    def _set_note(self, id: str, note: str) -> None:
+        if self.notes.get(id, "") == note:
+            return
+        self.notes[id] = note
+        if not note:
+            del self.notes[id]
+        if (vm := self._inventory.vms.get(id)) is not None:
+            # It also makes the other nodes list the VM anew.
+            self._events.publish("vm", id, vm.name, outage=note)
+            if note:
+                log.warning("%s", note, extra={"vm": vm.name})

@@ -1,0 +1,100 @@
+"""Shuts out the writes that another host still has queued for a VM's files.
+
+An NFS client resends the writes of a killed process once its link returns. They name the file by
+its inode, so the file is replaced by a copy. docs/internals/outages.md has the whole argument.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron.units import MIB
+from novacron.vm.storage.pool import Pool, publish
+
+STEP_BYTES: Final = 64 * MIB
+_FICLONE: Final = 0x40049409
+_CANNOT_COPY_RANGES: Final = (errno.EXDEV, errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL)
+
+
+async def replace_files(
+    pool: Pool, vm_id: str, names: Iterable[str], confirm: Callable[[], Awaitable[None]]
+) -> None:
+    """Replace each file by a copy, if *confirm* finds the VM still this node's. Raises OSError."""
+    await trio.to_thread.run_sync(_remove_copies, pool, vm_id)
+    for name in names:
+        copy = Path(f"{pool.new_temp_path()}.{vm_id}")
+        try:
+            if await trio.to_thread.run_sync(_copy, pool.path_of(name), copy):
+                # Only now: whoever takes the VM later finds the copy, and so stops this rename.
+                await confirm()
+                move = partial(publish, pool, copy, name, written=True, replace=True)
+                await trio.to_thread.run_sync(move)
+        finally:
+            with trio.CancelScope(shield=True), contextlib.suppress(OSError):
+                await trio.to_thread.run_sync(copy.unlink)
+
+
+def _remove_copies(pool: Pool, vm_id: str) -> None:
+    for path in pool.incoming.glob(f"*.{vm_id}"):
+        path.unlink(missing_ok=True)
+
+
+def _copy(path: Path, copy: Path) -> bool:
+    """Return False if there is no such file, as before a device has stored its first state."""
+    # It makes an NFS client forget an inode that another node has replaced.
+    if path.name not in os.listdir(path.parent):
+        return False
+    with contextlib.ExitStack() as opened:
+        # QEMU can create links in this directory.
+        source = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+        opened.callback(os.close, source)
+        target = os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        opened.callback(os.close, target)
+        try:
+            fcntl.ioctl(target, _FICLONE, source)
+        except OSError:
+            size_bytes = os.fstat(source).st_size
+            for start, end in _data_ranges(source, size_bytes):
+                _copy_range(source, target, start, end)
+            os.ftruncate(target, size_bytes)
+        os.fsync(target)
+    return True
+
+
+def _data_ranges(descriptor: int, size_bytes: int) -> Iterator[tuple[int, int]]:
+    end = 0
+    while end < size_bytes:
+        try:
+            start = os.lseek(descriptor, end, os.SEEK_DATA)
+        except OSError as exc:
+            if exc.errno != errno.ENXIO:
+                raise
+            return
+        end = min(size_bytes, os.lseek(descriptor, start, os.SEEK_HOLE))
+        yield start, end
+
+
+def _copy_range(source: int, target: int, offset: int, end: int) -> None:
+    while offset < end:
+        trio.from_thread.check_cancelled()
+        length = min(STEP_BYTES, end - offset)
+        try:
+            # With NFS 4.2 the server copies, and nothing crosses the network.
+            copied = os.copy_file_range(source, target, length, offset, offset)
+        except OSError as exc:
+            if exc.errno not in _CANNOT_COPY_RANGES:
+                raise
+            copied = 0
+        copied = copied or os.pwrite(target, os.pread(source, length, offset), offset)
+        if not copied:
+            raise OSError(errno.EIO, "the file became shorter while it was copied")
+        offset += copied
