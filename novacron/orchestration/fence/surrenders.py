@@ -72,10 +72,11 @@ class Surrenders:
 
     async def surrender(self, vms: Sequence[LeavingVm]) -> set[str]:
         """Return the ids of those *vms* that have left this node. A failure is only logged."""
+        killed: set[str] = set()
         async with self._lock, trio.open_nursery() as nursery:
             for vm in vms:
-                nursery.start_soon(self._surrender, vm)
-        return {vm.id for vm in vms}.difference(self._hosted.vm_ids())
+                nursery.start_soon(self._surrender, vm, killed)
+        return killed.difference(self._hosted.vm_ids())
 
     def _spec_if_free(self, vm: LeavingVm) -> bytes | None:
         is_ours = self._engine.has_lease() and vm.id in self._owned
@@ -83,11 +84,12 @@ class Surrenders:
             return None
         return vm.describe(late_writes=True)
 
-    async def _surrender(self, vm: LeavingVm) -> None:
+    async def _surrender(self, vm: LeavingVm, killed: set[str]) -> None:
         self.under_way.add(vm.id)
         try:
             with contained("leave a VM to another node", vm.id):
                 if (spec := await self._announce(vm)) is not None:
+                    killed.add(vm.id)
                     await self._kill_and_disown(vm, spec)
         finally:
             self.under_way.discard(vm.id)

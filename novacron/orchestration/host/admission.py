@@ -417,6 +417,11 @@ class VmAdmission:
             added = tuple(nic for nic in vm.nics if nic.network not in networks_of(now))
             vm = vm.model_copy(update={"nics": added})
         await self.networks.check(vm, what, arriving=request.adds_vm)
+        outages = self._hooks.outages.loaded if request.purpose is Purpose.MIGRATE else None
+        if outages and request.runs and (why := outages.why_unfit(vm)):
+            raise VmUnavailableError(
+                what, why=why, remedy="choose another node, or repair the link"
+            )
         # The other operations reserve what they need.
         if request.runs and request.purpose in (Purpose.START, Purpose.MIGRATE, Purpose.FAIL_OVER):
             self.networks.check_addresses(vm, what)

@@ -44,11 +44,11 @@ class HostChecks:
             pools, links = pools_of(vm, self._inventory.images), set[Resource]()
         else:
             pools = {one.pool for one in writable_disks(vm)} | {one.pool for one in state_files(vm)}
-            links = self._links_of(vm)
+            links = self.links_of(vm)
         shared = pools & {pool.name for pool in self._pools.all() if pool.shared}
         return [*(Resource("pool", name) for name in sorted(shared)), *sorted(links)]
 
-    def _links_of(self, vm: Vm) -> set[Resource]:
+    def links_of(self, vm: Vm) -> set[Resource]:
         found = set()
         for nic in vm.nics:
             network = self._topology.networks.get(nic.network) if nic.network else None

@@ -25,6 +25,7 @@ from novacron.orchestration.outages.successor import Successor
 from novacron.orchestration.outages.watch import OutageWatch
 from novacron.orchestration.outages.witness import Witness
 from novacron.pacing.retry import seconds_to_tick
+from novacron.vm.spec import Vm
 
 log = logging.getLogger("novacron.failover")
 
@@ -68,6 +69,14 @@ class HostOutages:
 
     async def run(self) -> None:
         await self._context.cluster.wait_started()
+        try:
+            await self._run_passes()
+        finally:
+            for resource in self._reported:
+                CUT_OFF.values.pop((resource.kind, resource.title), None)
+            self._reported = set()
+
+    async def _run_passes(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.watch.run)
             nursery.start_soon(self._witness.run)
@@ -84,6 +93,13 @@ class HostOutages:
     def note_on(self, id: str) -> str:
         """Say what a VM lacks on this host and what happens to it, if an outage has hit it."""
         return self._relocation.notes.get(id, "")
+
+    def why_unfit(self, vm: Vm) -> str:
+        """Return why a running VM that came here would have to leave again, if so."""
+        links = self.checks.links_of(vm) if vm.on_node_loss == "restart" else set()
+        outages, now = self.watch.outages, trio.current_time()
+        lost = links & self._lost_resources()
+        return self._describe(sorted(one for one in lost if outages[one].is_only_here(now)))
 
     async def why_lacking(self, resources: Sequence[tuple[str, str]]) -> str:
         """Check resources, given by kind and name; return why one does not work on this host."""

@@ -144,9 +144,12 @@ class OutageWatch:
             await trio.sleep(CHECK_SECONDS)
 
     async def _gather_evidence(self, resource: Resource, outage: Outage) -> None:
+        is_wanted = False
         while self.outages.get(resource) is outage:
             began = trio.current_time()
-            nodes = self._nodes() if self._needs.get(resource) else ()
+            # VMs can arrive on a host without a link, so that evidence stays in use.
+            is_wanted = self._needs.get(resource, False) or (is_wanted and resource.kind != "pool")
+            nodes = self._nodes() if is_wanted else ()
             async with trio.open_nursery() as nursery:
                 for node in outage.choose_witnesses(random.sample(nodes, len(nodes))):
                     nursery.start_soon(self.consult, node, [resource])

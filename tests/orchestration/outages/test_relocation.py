@@ -10,8 +10,9 @@ import pytest
 
 from novacron.orchestration.ceph.requests import AddPool
 from novacron.orchestration.fence.hosted import SURRENDER_LABEL, Description, Surrender
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.outages import core, relocation, service, watch, witness
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.networks.kernel.uplinks import read_links
 from novacron.vm.spec import Taken, Vm
 from novacron.vm.storage.pool_identity import IDENTITY_FILE
@@ -163,6 +164,8 @@ async def test_a_vm_stays_while_no_host_has_its_link_and_migrates_once_one_has(
         successor = await next_host(vm, others)
         await until(lambda: vm.id not in a.inventory.vms, "the end of the migration")
         assert state(successor, "db")["taken_from"] is None
+        with pytest.raises(VmUnavailableError, match="own-up has no carrier"):
+            await successor.migration.migrate(MigrateVm(vm="db", to="a"), "test")
         assert await mebibytes(successor) == [1, 0]
 
 
