@@ -30,6 +30,7 @@ WORK_BY_THE_CLOCK = {
     "retry postponed merges",
     "delete leftover temporary snapshots",
     "purge expired trash entries",
+    "watch the storage and links of VMs",
 }
 """Each of these looks at every VM, once after the start or at intervals."""
 
