@@ -100,7 +100,7 @@ def build(report: Callable[[str], None]) -> tuple[Path, Path]:
 
 def _hash_sources() -> str:
     digest = hashlib.sha256()
-    sources = [*(SOURCES / name for name in ("archive.py", "build.py", "memory.c"))]
+    sources = [SOURCES / "archive.py", SOURCES / "build.py", *sorted(SOURCES.glob("*.[ch]"))]
     for path in sources + sorted((SOURCES / "root").rglob("*")):
         if path.is_file():
             digest.update(f"{path.relative_to(SOURCES)} {path.stat().st_mode}\n".encode())
@@ -226,6 +226,10 @@ def _build_initrd(packages: Path) -> bytes:
     for library in _shared_libraries(agent):
         archive.add_file(f"lib/{library.name}", library.read_bytes(), executable=True)
     archive.add_file("bin/memory", compile_static(SOURCES / "memory.c"), executable=True)
+    # Not in /bin, from whose files `memory fill` takes its data.
+    for name in ("probe", "writer"):
+        program = compile_static(*sorted(SOURCES.glob(f"{name}*.c")))
+        archive.add_file(f"opt/{name}", program, executable=True)
     return archive.finish()
 
 
@@ -315,11 +319,11 @@ def _shared_libraries(program: Path) -> Iterator[Path]:
             yield Path(path[1])
 
 
-def compile_static(source: Path) -> bytes:
+def compile_static(*sources: Path) -> bytes:
     compiler = os.environ.get("CC", "cc")
     if not shutil.which(compiler):
         raise GuestError(f"C compiler {compiler} not found. Install the package gcc.")
     with tempfile.TemporaryDirectory(prefix="compile-", dir=BUILD_DIR) as folder:
         program = Path(folder, "program")
-        run(compiler, "-O2", "-static", "-s", "-o", str(program), str(source))
+        run(compiler, "-O2", "-static", "-s", "-o", str(program), *map(str, sources))
         return program.read_bytes()
