@@ -184,7 +184,7 @@ class VmOperations(Group):
         )
 
     @operation("vm.clone", "POST /vms/{vm}/clone")
-    @members("vm:vm name:new-beside snapshot start")
+    @members("vm:vm name:new-beside snapshot start isolated")
     async def clone(self, caller: Caller, request: CloneVm) -> responses.TaskStarted:
         """Clone a VM or one of its snapshots. The task's result has the clone's `id` and `name`."""
         return self._task_response(

@@ -6,11 +6,11 @@ A clone shares the original's image (if in the same pool) but no volume, so eith
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 from pydantic import Field
 
-from novacron.files.stored import new_id
+from novacron.files.stored import OMITTED_IF_EMPTY, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
@@ -28,6 +28,7 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.devices import registry, state_files
 from novacron.vm.errors import VmNotFoundError
+from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Disk, Nic, Snapshot, Vm, VmSpec
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.volumes import Volume
@@ -44,6 +45,7 @@ class CreateClone(TaskArguments):
     start: bool
     snapshot: bool
     snapshot_id: str | None = None
+    isolated: Annotated[bool, OMITTED_IF_EMPTY] = False
     sources: dict[str, tuple[str, str | None]] = Field(default_factory=dict)
     """Stored by earlier releases instead of the snapshot's id: pairs of disk id and volume."""
 
@@ -70,7 +72,8 @@ class Clones:
         if request.snapshot is not None:
             snapshot = self._snapshots.find(original, request.snapshot)
         name = name_beside(original.name, request.name)
-        clone = clone_record(vm_at_snapshot(original, snapshot) if snapshot else original, name)
+        source = vm_at_snapshot(original, snapshot) if snapshot else original
+        clone = clone_record(_isolated(source) if request.isolated else source, name)
         await self._admission.projects.check_images(
             clone, original, f"cannot clone {original.name}"
         )
@@ -81,6 +84,7 @@ class Clones:
             start=request.start,
             snapshot=snapshot is not None,
             snapshot_id=snapshot.id if snapshot else None,
+            isolated=request.isolated,
         )
         holds = [clone.id, original.id]
         return await self._tasks.enqueue(arguments, clone.name, caller=caller, holds=holds)
@@ -96,7 +100,8 @@ class Clones:
         snapshot = _find_snapshot_to_clone(source, arguments) if arguments.snapshot else None
         if snapshot is not None:
             source = vm_at_snapshot(source, snapshot)
-        clone = clone_record(source, arguments.machine.name, arguments.machine.id)
+        template = _isolated(source) if arguments.isolated else source
+        clone = clone_record(template, arguments.machine.name, arguments.machine.id)
         await self._admission.projects.check_images(clone, source, f"cannot clone {source.name}")
         await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
         clone = await self._reservations.adopt(clone)
@@ -119,7 +124,7 @@ class Clones:
             await self._power.start(await self._inventory.update(clone.id, wanted="running"))
         clone = self._inventory.find_vm(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
-        warning = as_warning(notes_on_clone(source, clone))
+        warning = as_warning(notes_on_clone(template, clone))
         result: responses.NewVmResult = {"vm": shown, "frozen": captured.frozen}
         await task.commit(result=result | warning)
 
@@ -144,6 +149,13 @@ def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
     }
     spec = renamed(vm, name).model_dump(include=set(VmSpec.model_fields))
     return Vm.model_validate(spec | own).with_new_generation_id()
+
+
+def _isolated(vm: Vm) -> Vm:
+    """Return *vm* such that its clone can neither reach anything nor start by itself."""
+    policies = {name: one.default for name, one in SETTINGS.items() if not one.hardware}
+    cut_off = {"nics": (), "nic_queues": 0, "firewall": None, "pci_devices": (), "related_ids": {}}
+    return vm.model_copy(update=policies | cut_off | {"autostart": "never", "restart": "no"})
 
 
 def _nic_of_clone(nic: Nic) -> Nic:

@@ -35,6 +35,10 @@ class CloneVm(OfVm):
     name: FullName = Field(description="The clone's name.")
     snapshot: Reference | None = Field(None, description="Snapshot to clone. Null: current disks.")
     start: bool = Field(False, description="Start the clone.")
+    isolated: bool = Field(
+        False,
+        description="Leave out the NICs and PCI devices, and the policies: autostart, restarts, fail-over, replica, placement and tags.",
+    )
 
 
 class ChangeFirmware(OfVm):

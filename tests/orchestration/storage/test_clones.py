@@ -70,3 +70,14 @@ async def test_copies_of_a_machine_from_an_image_share_the_image(host, tmp_path)
         assert parts.images.view("base")["used_by"] == ["copy", "web"]
         with pytest.raises(VmConflictError, match="copy already exists"):
             await clone(parts, "copy")
+
+
+async def test_an_isolated_clone_has_no_nic_and_never_starts_by_itself(host):
+    async with host.running() as parts:
+        policies = {"autostart": "always", "restart": "always", "tags": ("prod",)}
+        await create(parts, "web", start=False, cpus=2, **policies)
+        await clone(parts, "copy", isolated=True, start=True)
+        copy = parts.inventory.find_vm("copy")
+        assert (copy.nics, copy.autostart, copy.restart, copy.tags) == ((), "never", "no", ())
+        assert (copy.cpus, state(parts, "copy")["state"]) == (2, "running")
+        assert parts.inventory.find_vm("web").nics
