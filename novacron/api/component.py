@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from novacron.http.client_hello import ClientHello
     from novacron.http.reverse_proxy import ReverseProxy
     from novacron.network.session import PeerSession
+    from novacron.security import Principal
     from novacron.security.pki.api_certificate import ApiCertificate
 
 FORWARDED_CALLS = ("operation.call", "operation.stream")
@@ -186,11 +187,19 @@ class Api(ReloadableComponent, ObservableComponent):
         accounts = self._services.use_logins().accounts
         return await serve_relayed(self._gate, accounts, session.node_id, body)
 
+    async def _serve_own_call(
+        self, principal: Principal, name: str, fields: Mapping[str, object], node: str
+    ) -> object:
+        from novacron.api.own_calls import call_operation
+
+        return await call_operation(self._gate, self._security.audit, principal, name, fields, node)
+
     def _serve_forwarded_calls(self) -> None:
-        """Accept the calls that peers forward; their code is loaded for the first one."""
+        """Accept the calls of peers and of the node's tasks; their code is loaded for the first one."""
         orchestration, gate = self._services.orchestration, self._gate
         if orchestration is None or not orchestration.available:
             return
+        orchestration.hooks.call_operation.provide(self._serve_own_call)
 
         @functools.cache
         def load() -> None:

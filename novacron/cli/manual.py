@@ -47,7 +47,7 @@ COMMAND_GROUPS = {
     },
     "novacron cluster": {
         "Membership": ("status init add join", ""),
-        "Maintenance": ("maintain shutdown", "scrub"),
+        "Maintenance": ("test maintain shutdown", "scrub"),
         "Backup and recovery": ("backup restore recover", ""),
     },
 }

@@ -36,6 +36,7 @@ _FAILURE_FIELDS = {
     "node.undrain": "stayed",
     "cluster.rebalance": "failed",
     "cluster.shutdown": "failed",
+    "cluster.test": "failed",
     **dict.fromkeys(("site.test", "site.switch", "site.promote"), "failed"),
 }
 
@@ -63,10 +64,16 @@ class TaskRunner:
         """The current client: the node may have restarted on another port."""
         return self.follower.client
 
-    def wait_for(self, task: responses.Task) -> responses.Task:
-        """Wait until *task* ends, even across a node restart, and return its final state."""
+    def wait_for(
+        self, task: responses.Task, observe: Callable[[responses.Task], None] = lambda task: None
+    ) -> responses.Task:
+        """Wait until *task* ends, even across a node restart, and return its final state.
+
+        *observe* is called with each state before that.
+        """
         began = time.monotonic()
         while task["state"] not in ENDED:
+            observe(task)
             quiet = QUIET_SECONDS - (time.monotonic() - began)
             if quiet <= 0:
                 progress = task["progress"]

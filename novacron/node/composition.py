@@ -53,6 +53,7 @@ def component_classes() -> list[type[Component]]:
     from novacron.orchestration.projects.component import Projects
     from novacron.orchestration.replication.component import VmReplication
     from novacron.orchestration.scheduler.component import Scheduling
+    from novacron.orchestration.selftest.component import SelfTest
     from novacron.orchestration.shutdown.component import ClusterShutdown
     from novacron.orchestration.sites.copies.component import SiteCopies
     from novacron.orchestration.sites.migration.component import SiteMigration
@@ -102,6 +103,7 @@ def component_classes() -> list[type[Component]]:
         Projects,
         SitePairing,
         HostDoctor,
+        SelfTest,
         Api,
         Monitoring,
         SystemHealth,

@@ -14,12 +14,19 @@ DEFAULT_PROJECT: Final = "default"
 PROJECT_PATTERN: Final = r"^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$"
 SEPARATOR: Final = "_"
 MAX_SHORT_NAME_LENGTH: Final = 63
+TEST_PROJECT_PREFIX: Final = "novacron-test-"
 
 
 def project_of(name: str) -> str:
     """Return the project that a full *name* belongs to."""
     project, separator, _ = name.partition(SEPARATOR)
     return project.lower() if separator else DEFAULT_PROJECT
+
+
+def is_test_project(project: str) -> bool:
+    """Return whether *project* is named like that of a `novacron cluster test`: by eight hex digits."""
+    digits = project.removeprefix(TEST_PROJECT_PREFIX)
+    return digits != project and len(digits) == 8 and not digits.strip("0123456789abcdef")
 
 
 def short_name(name: str) -> str:

@@ -12,6 +12,7 @@ from novacron.api.operations.operation import Group, closed, members, operation
 from novacron.orchestration.failover.component import VmFailover
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.selftest.component import SelfTest
 from novacron.orchestration.vms.component import Vms
 from novacron.vm.errors import VmUnavailableError
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.nodes.neighbours import Neighbour
     from novacron.orchestration.nodes.requests import ListAll, OfHost, OfVmName
     from novacron.orchestration.requests import ListTasks
+    from novacron.orchestration.selftest.requests import RunClusterTest
 
 
 class Cluster(Group):
@@ -135,6 +137,17 @@ class Cluster(Group):
             if one["role"] == "voter" and not (state and state.uses_external_etcd)
         }
         return {"nodes": await (await self._use(VmFailover)).forecast.simulate_losses(serving)}
+
+    @operation("cluster.test", "POST /cluster/test", orchestrated=False)
+    @closed("clone:vm")
+    async def test(self, caller: Caller, request: RunClusterTest) -> responses.TaskStarted:
+        """Prove the cluster with real guests, in a project that is removed afterwards. Needs a voter.
+
+        The task is done even if checks fail. Its result has `hosts`, `checks`, `seconds`, and in
+        `failed` a line for each failure. A check has `status`, `code`, `summary`, `remedy` and `figures`.
+        """
+        tests = (await self._use(SelfTest)).cluster_tests
+        return self._task_response(await tests.submit(request, str(caller)))
 
     @operation("cluster.task.list", "GET /cluster/tasks", action="task.read")
     @members("state", shows="tasks")

@@ -65,6 +65,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.projects.requests",
     "novacron.orchestration.sites.pairing.requests",
     "novacron.orchestration.doctor.requests",
+    "novacron.orchestration.selftest.requests",
     "novacron.api.operations.login_requests",
     "novacron.monitoring.alerts.requests",
 )

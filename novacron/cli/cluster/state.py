@@ -15,7 +15,7 @@ from novacron.cli.client_errors import (
     NodeRefusedError,
     ResourceMissingError,
 )
-from novacron.cli.cluster import backup, setup, shutdown
+from novacron.cli.cluster import backup, self_test, setup, shutdown
 from novacron.cli.cluster.maintain import command as maintain
 from novacron.cli.command import POLLED, Command, Group
 from novacron.cli.options import flag
@@ -159,6 +159,7 @@ COMMANDS = [
             Start("POST /cluster/scrub", _format_scrubbed),
         ),
         *backup.COMMANDS,
+        *self_test.COMMANDS,
         *shutdown.COMMANDS,
         *maintain.COMMANDS,
         *setup.COMMANDS,

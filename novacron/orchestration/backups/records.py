@@ -11,7 +11,7 @@ from pydantic import Field, model_validator
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
 from novacron.cluster.state.store import Put
 from novacron.files.stored import OMITTED_IF_EMPTY
-from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
+from novacron.parsing.project_names import DEFAULT_PROJECT, is_test_project, project_of
 from novacron.vm.backups.location import Location
 
 _SECRET_FIELDS: Final = {"password", "s3_access_key_id", "s3_secret_key", "ssh_key"}
@@ -97,8 +97,12 @@ class Schedule(SharedRecord):
 
 
 def may_cover(schedule_name: str, vm_name: str) -> bool:
-    """A schedule without a project is the cluster's, so that no project is left out of "all"."""
-    return project_of(schedule_name) in (DEFAULT_PROJECT, project_of(vm_name))
+    """A schedule without a project is the cluster's, so that no project is left out of "all".
+
+    The guests of a cluster test are, because their backups would outlast them.
+    """
+    project = project_of(vm_name)
+    return project_of(schedule_name) in (DEFAULT_PROJECT, project) and not is_test_project(project)
 
 
 _INERT: Final[dict[str, object]] = {

@@ -21,6 +21,7 @@ from novacron.orchestration.backups.targets import backup_view, responding
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.identity.core import Census, KnownVm
 from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.parsing.project_names import is_test_project, project_of
 from novacron.security.access.scope import EVERYTHING, ProjectScope
 from novacron.tasks.references import as_name, find
 from novacron.vm.errors import VmNotFoundError
@@ -54,7 +55,7 @@ class BackupOverview:
         await self._library.cluster.load()
         await self._neighbours.query_all(NODE_SECONDS)
         census = self._library.census(just_asked=True)
-        vms = census.vms
+        vms = {id: vm for id, vm in census.vms.items() if not is_test_project(project_of(vm.name))}
         if request.source is not None:
             one = _find_vm(census, request.source)
             vms = {one.id: one}

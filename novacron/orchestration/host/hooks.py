@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.cluster.fence.owners import Owner
     from novacron.orchestration.requests import CreateVm
+    from novacron.security import Principal
     from novacron.tasks.queue import Task, TaskContext
     from novacron.vm.networks.driver import PortOpener
     from novacron.vm.qemu.guest import Guest
@@ -276,6 +277,10 @@ class LiveRestores(Protocol):
     def progress(self, vm: Vm) -> tuple[int, str]: ...
 
 
+async def _has_no_api(*call: object) -> Any:
+    raise VmUnavailableError("this node was composed without the API")
+
+
 class Hooks:
     """All hooks, grouped by the component that provides them."""
 
@@ -326,3 +331,7 @@ class Hooks:
         )
         # site_migration: from a SiteTarget to its SiteRoute, two types that the host cannot import
         self.route_to_site: Hook[Callable[[Any], Any]] = Hook()
+        # api: takes the caller, an operation's name, its request's fields, and a node or ""
+        self.call_operation: FunctionHook[
+            [Principal, str, Mapping[str, object], str], Awaitable[Any]
+        ] = FunctionHook(_has_no_api)

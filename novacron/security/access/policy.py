@@ -172,6 +172,7 @@ RULES: dict[str, Rule] = {
     "node.doctor": Rule(Role.OPERATOR, changes=True),
     "cluster.rebalance": Rule(Role.OPERATOR, changes=True),
     "cluster.shutdown": Rule(Role.ADMIN, changes=True),
+    "cluster.test": Rule(Role.ADMIN, changes=True),  # creates a project, and deletes backups
     "node.remove": Rule(Role.OPERATOR, changes=True),
     "audit.read": Rule(Role.ADMIN),
     "token.read": Rule(Role.ADMIN),
@@ -308,6 +309,7 @@ RULES: dict[str, Rule] = {
     # A host's resources and VMs, and the remainder of a long response.
     "host.read": Rule(None, node=True),
     "host.versions": Rule(None, node=True),
+    "host.time_fsync": Rule(None, node=True),
     # Whether a pool is mounted, and whether two nodes share its storage.
     "pool.identity": Rule(None, node=True),
     "pool.check_shared": Rule(None, node=True),

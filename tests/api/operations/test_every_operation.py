@@ -432,6 +432,7 @@ async def test_every_operation_of_one_node_answers_as_declared(
         await projects(call)
         await sites(call)
         await people(call)
+        await call.task("cluster.test", only=listing("fsync"))
         await the_cluster_state(call)
         await lists(call, ROWS.keys() - BACKUPS)
     call.assert_covered(ROWS.keys() - BACKUPS - NEED_A_PEER - NEED_A_SITE - ELSEWHERE.keys())

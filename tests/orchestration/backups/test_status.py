@@ -10,10 +10,11 @@ from novacron.api.operations import response_models
 from novacron.cli.backups.status import as_text
 from novacron.files.stored import new_id
 from novacron.orchestration.backups import creation, targets, verification_runner
-from novacron.orchestration.backups.records import VERIFICATIONS
+from novacron.orchestration.backups.records import SCHEDULES, VERIFICATIONS
 from novacron.orchestration.backups.requests import ReadBackupStatus, RestoreBackup, VerifyBackup
 from novacron.orchestration.backups.verification import VerifyTask
 from novacron.orchestration.controller import WHOLE
+from novacron.orchestration.projects.requests import CreateProject
 from novacron.orchestration.requests import DeleteVm
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmNotFoundError
@@ -243,3 +244,13 @@ async def test_a_schedule_verifies_weekly_and_damage_stands_until_a_verification
     assert (await verify(b)).state == "done"
     await until(lambda: not failed.values)
     assert (await status(a))["ok"]
+
+
+async def test_the_guests_of_a_cluster_test_are_no_concern_of_schedules_or_the_status(a):
+    project = "novacron-test-0a1b2c3d"
+    await a.projects.create(CreateProject(name=project, allows=("user-network",)))
+    guest, db = [await create(a, name, start=False) for name in (f"{project}_guest", "db")]
+    await set_schedule(a, all=True)
+    [schedule] = a.context.cluster.view(SCHEDULES).values()
+    assert [schedule.covers(vm.id, vm.name, ()) for vm in (guest, db)] == [False, True]
+    assert [*states(await status(a))] == ["db"]

@@ -29,6 +29,7 @@ const TASKS = {
   "cluster.rebalance": "Rebalancing the cluster",
   "cluster.scrub": "Erasing unencrypted secrets from etcd's files on %",
   "cluster.shutdown": "Shutting down the cluster",
+  "cluster.test": "Testing the cluster",
   "image.fetch": "Downloading image %",
   "image.import": "Importing image %",
   "ml.train": "Training model %",

@@ -17,6 +17,7 @@ export const FAILURE_FIELDS = {
   "node.undrain": "stayed",
   "cluster.rebalance": "failed",
   "cluster.shutdown": "failed",
+  "cluster.test": "failed",
   "site.test": "failed",
   "site.switch": "failed",
   "site.take": "failed",

@@ -1,0 +1,190 @@
+"""``novacron cluster test``: prove the cluster with real guests, and say what to do about each failure."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import textwrap
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+
+from novacron.cli.command import CONNECTED_NODE, Command
+from novacron.cli.options import QUIET, flag, one_of, option
+from novacron.cli.output.progress import format_seconds
+from novacron.cli.output.result import is_silent, print_result
+from novacron.cli.output.tables import as_json, cell, terminal_width
+from novacron.cli.task_progress import EXIT_FAILED, TaskFailedError, TaskRunner, task_error
+from novacron.system import exits, rights
+
+if TYPE_CHECKING:
+    from novacron import responses
+
+PARTS = ("fsync", "locks", "boot", "pools", "backups", "networks", "migration")
+_LABELS = {"passed": "ok", "left_out": "-", "warning": "WARN", "failed": "FAIL"}
+"""In the order in which they are printed: the worst last, where the operator looks."""
+_INDENT = " " * 6
+_MAX_TITLE_CHARACTERS = 36
+
+
+def _parse_parts(text: str) -> list[str]:
+    words = text.lower().replace(",", " ").split()
+    known = {part.removesuffix("s"): part for part in PARTS}
+    if not words or any(word.removesuffix("s") not in known for word in words):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a list of {', '.join(PARTS)}")
+    return [known[word.removesuffix("s")] for word in words]
+
+
+def _parse_name(text: str) -> str:
+    """An empty variable in a script must not start the whole test instead."""
+    if not text.strip():
+        raise argparse.ArgumentTypeError("the name is empty")
+    return text.strip()
+
+
+def run_cluster_test(args: argparse.Namespace) -> int:
+    if args.report:
+        _write_report(args.report, None)
+    fields = {"only": [*dict.fromkeys(args.only or ())], "clone": args.vm}
+    fields |= {"power_cut": args.power_cut, "clean": args.clean}
+    with TaskRunner(args) as runner:
+        try:
+            task = _run(args, runner, {key: value for key, value in fields.items() if value})
+        except KeyboardInterrupt:
+            runner.progress.close()
+            print("novacron: ending the test; the node finishes that by itself", file=sys.stderr)
+            _run(args, runner, {"clean": True})
+            return exits.INTERRUPTED
+    if task["state"] != "done":
+        print_result(args, task, ())
+        raise task_error(task)
+    result = cast("responses.ClusterTestResult", task["result"])
+    print_result(args, task, lambda: format_result(result, terminal_width()))
+    if args.report:
+        from novacron.cli.cluster.self_test_report import shareable_report
+
+        _write_report(args.report, as_json(shareable_report(result)) + "\n")
+    if result["failed"] and is_silent(args):
+        raise task_error(task)
+    return EXIT_FAILED if result["failed"] else 0
+
+
+def _run(args: argparse.Namespace, runner: TaskRunner, body: dict[str, Any]) -> responses.Task:
+    shown = ""
+
+    def show_step(task: responses.Task) -> None:
+        nonlocal shown
+        text = task["progress"]["text"]
+        # A power cut's steps are instructions, without which the test cannot go on.
+        if text and text != shown and (args.power_cut or not is_silent(args)):
+            runner.progress.close()
+            print(cell(text[0].upper() + text[1:]), file=sys.stderr, flush=True)
+        shown = text
+
+    return runner.wait_for(runner.client.post("cluster/test", body)["task"], show_step)
+
+
+def _write_report(path: Path, text: str | None) -> None:
+    """Without a *text*, only find out before the test whether the file can be written."""
+    try:
+        with rights.as_writer(path):
+            existed = path.exists()
+            with path.open("a" if text is None else "w") as file:
+                file.write(text or "")
+            if text is None and not existed:
+                path.unlink()
+    except OSError as exc:
+        raise TaskFailedError(
+            f"cannot write the report to {path}",
+            why=exc.strerror or str(exc),
+            remedy="choose another file with --report",
+        ) from exc
+
+
+def format_result(result: responses.ClusterTestResult, width: int | None) -> Iterator[str]:
+    checks = result["checks"]
+    if not checks:
+        yield "No test has left anything."
+        return
+    first = {
+        name: index for index, name in enumerate(dict.fromkeys(one["check"] for one in checks))
+    }
+    ranks = {status: index for index, status in enumerate(_LABELS)}
+
+    def place(one: responses.ClusterCheck) -> tuple[int, int, str]:
+        # Hosts are tested at once, but migrations one after the other.
+        title = "" if one["check"] == "migration" else _title(one)
+        return ranks.get(one["status"], 0), first[one["check"]], title
+
+    title_width = min(_MAX_TITLE_CHARACTERS, max(len(_title(one)) for one in checks))
+    for one in sorted(checks, key=place):
+        start = f"{_LABELS.get(one['status'], '?'):<6}{_title(one):<{title_width}}  "
+        yield from _wrap(start, one["summary"], width)
+        if one["remedy"]:
+            yield from _wrap(f"{_INDENT}do: ", one["remedy"], width)
+    counts = Counter(one["status"] for one in checks)
+    warnings = f"{counts['warning']} warning{'' if counts['warning'] == 1 else 's'}"
+    yield ""
+    yield (
+        f"{counts['failed']} failed, {warnings}, {counts['left_out']} left out, "
+        f"{counts['passed']} ok, in {format_seconds(result['seconds'])}."
+    )
+
+
+def _title(check: responses.ClusterCheck) -> str:
+    nodes = (" to " if check["check"] in ("migration", "pool") else ", ").join(check["nodes"][:2])
+    more = ", …" if len(check["nodes"]) > 2 else ""
+    return cell(" ".join(filter(None, (check["check"], check["subject"], nodes + more))))
+
+
+def _wrap(start: str, text: str, width: int | None) -> list[str]:
+    if width is None:
+        return [start + cell(text)]
+    return textwrap.wrap(
+        cell(text),
+        max(width, len(start) + 20),
+        initial_indent=start,
+        subsequent_indent=" " * len(start),
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+
+
+COMMANDS = [
+    Command(
+        "test - Prove the cluster with real guests",
+        "Boot guests on every host, migrate one under load, and try every pool, backup target and guest\nnetwork, comparing contents. It works in a project of its own, leaves all other VMs alone, and\nremoves what it made, also after a crash. Run it on a voter that has the package\nnovacron-test-guest.",
+        {
+            "sudo novacron cluster test": "before production, and after changing hardware",
+            "novacron cluster test --only networks": "after repairing a switch",
+            "novacron cluster test --report result.json": "to share the result",
+            "novacron cluster test --vm dc1": "try a clone of your own VM",
+            "novacron cluster test --power-cut node-c": "be guided through a real fail-over",
+        },
+        run_cluster_test,
+        one_of(
+            option(
+                "--only PARTS",
+                f"run only these: {', '.join(PARTS)}",
+                type=_parse_parts,
+                action="extend",
+            ),
+            option(
+                "--vm NAME",
+                "instead, boot, migrate and restore a clone of this VM that has no NIC",
+                type=_parse_name,
+            ),
+            option(
+                "--power-cut NODE",
+                "instead, test a fail-over: you cut the power of this empty host",
+                type=_parse_name,
+            ),
+            flag("--clean", "end a running test, and remove what tests have left"),
+        ),
+        option("--report FILE", "also write the result without names and addresses", type=Path),
+        QUIET,
+        exit_codes={"1": "a check failed, or the test could not run"},
+        reach=CONNECTED_NODE,
+    )
+]

@@ -1,0 +1,1 @@
+"""`novacron cluster test`: proves a cluster with real guests, through the ordinary operations."""

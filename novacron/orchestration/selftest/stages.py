@@ -1,0 +1,73 @@
+"""The order of a test's checks."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, get_args
+
+from novacron.orchestration.selftest import backups, boots, migrations, networks, pools
+from novacron.orchestration.selftest.clones import check_clone
+from novacron.orchestration.selftest.fsync import FsyncTimer
+from novacron.orchestration.selftest.guest_files import GUESTLESS_PARTS
+from novacron.orchestration.selftest.guests import Guests
+from novacron.orchestration.selftest.power_cut import check_power_cut
+from novacron.orchestration.selftest.requests import Part, RunClusterTest
+from novacron.orchestration.selftest.run import Run
+from novacron.orchestration.selftest.voters import check_fsync
+
+if TYPE_CHECKING:
+    from novacron import responses
+
+__all__ = ["Run", "run_stages"]
+
+
+async def run_stages(
+    run: Run, request: RunClusterTest, fsync: FsyncTimer
+) -> list[responses.TestedHost]:
+    """Run what *request* asks for, and return the hosts that took part."""
+    run.results.announce("asking the nodes")
+    await run.survey()
+    guests, surveyed = Guests(run), len(run.results.checks)
+    if request.clone:
+        await check_clone(run, guests, request.clone)
+    elif request.power_cut:
+        await check_power_cut(run, guests, request.power_cut)
+    else:
+        await _run_parts(run, guests, {*(request.only or get_args(Part))}, fsync)
+    ran = [one for one in run.results.checks[surveyed:] if one["status"] != "left_out"]
+    is_whole = not request.only
+    if not any(one["check"] not in GUESTLESS_PARTS for one in ran) and is_whole:
+        run.results.check("node").end(
+            "failed",
+            "test.no_guest",
+            "no guest could be tried on any host",
+            "remove the reasons for which the checks were left out",
+        )
+    return run.described
+
+
+async def _run_parts(run: Run, guests: Guests, parts: set[str], fsync: FsyncTimer) -> None:
+    check = run.results.check
+    # Before any guest of the test loads the disks.
+    if "fsync" in parts:
+        with check("fsync"):
+            await check_fsync(run, fsync)
+    if "locks" in parts:
+        await pools.check_locks(run)
+    if parts <= GUESTLESS_PARTS or not run.hosts:
+        return
+    run.results.announce("importing the guest")
+    await guests.import_guest()
+    if "boot" in parts:
+        await boots.check_boots(run, guests)
+    if "pools" in parts:
+        await pools.check_pools(run, guests)
+    if "backups" in parts:
+        with check("backup"):
+            await backups.check_backups(run, guests)
+    sound = None
+    if "networks" in parts:
+        with check("network"):
+            sound = await networks.check_networks(run, guests)
+    if "migration" in parts:
+        with check("migration"):
+            await migrations.check_migrations(run, guests, sound)
