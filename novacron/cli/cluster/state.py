@@ -15,7 +15,7 @@ from novacron.cli.client_errors import (
     NodeRefusedError,
     ResourceMissingError,
 )
-from novacron.cli.cluster import addresses, backup, setup, shutdown
+from novacron.cli.cluster import addresses, backup, self_test, setup, shutdown
 from novacron.cli.cluster.maintain import command as maintain
 from novacron.cli.command import POLLED, Command, Group
 from novacron.cli.options import flag
@@ -160,6 +160,7 @@ COMMANDS = [
         ),
         *addresses.CLUSTER_COMMANDS,
         *backup.COMMANDS,
+        *self_test.COMMANDS,
         *shutdown.COMMANDS,
         *maintain.COMMANDS,
         *setup.COMMANDS,

@@ -172,6 +172,7 @@ RULES: dict[str, Rule] = {
     "node.doctor": Rule(Role.OPERATOR, changes=True),
     "cluster.rebalance": Rule(Role.OPERATOR, changes=True),
     "cluster.shutdown": Rule(Role.ADMIN, changes=True),
+    "cluster.test": Rule(Role.ADMIN, changes=True),  # creates a project, and deletes backups
     "node.remove": Rule(Role.OPERATOR, changes=True),
     "node.address.set": Rule(Role.ADMIN, changes=True),
     "node.address.remove": Rule(Role.ADMIN, changes=True),
@@ -313,6 +314,7 @@ RULES: dict[str, Rule] = {
     "host.read": Rule(None, node=True),
     "host.versions": Rule(None, node=True),
     "host.probe_path": Rule(None, node=True),
+    "host.time_fsync": Rule(None, node=True),
     # Whether a pool is mounted, and whether two nodes share its storage.
     "pool.identity": Rule(None, node=True),
     "pool.check_shared": Rule(None, node=True),
