@@ -26,7 +26,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs manual lock wheel deb repository clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs manual lock wheel deb deb-test-guest repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -154,9 +154,14 @@ lock: develop ## Resolve the lock files again after pyproject.toml changed; ARGS
 wheel: install manual ## Build a wheel, with the manual, into dist/.
 	@$(PIP) wheel --quiet --no-deps --wheel-dir dist .
 
-deb: ## Build the Debian package for this system's release into dist/.
+deb: ## Build the Debian package for this system's release, and that of the test guest, into dist/.
 	@PYTHON=/usr/bin/python3 tests/install-packages --run dh:debhelper g++:build-essential npm:npm
 	@configs/debian/build
+	@configs/debian/build-test-guest
+
+deb-test-guest: ## Build only the package novacron-test-guest, which `novacron cluster test` boots.
+	@PYTHON=/usr/bin/python3 tests/install-packages --run objcopy:binutils
+	@configs/debian/build-test-guest
 
 repository: ## Build the packages for Debian 12 and 13 into a signed apt repository: make repository KEY=ops@example.org.
 	@tests/install-packages --only gpg:gnupg dpkg-scanpackages:dpkg-dev

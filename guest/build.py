@@ -66,9 +66,10 @@ class GuestError(Exception):
     """Building or running a test guest failed. The message gives the cause and remedy."""
 
 
-def build(report: Callable[[str], None]) -> tuple[Path, Path]:
-    """Return the paths of the kernel and initrd, building them if needed."""
-    kernel, initrd, stamp = BUILD_DIR / "kernel", BUILD_DIR / "initrd", BUILD_DIR / "built-from"
+def build(report: Callable[[str], None], folder: Path | None = None) -> tuple[Path, Path]:
+    """Return the paths of the kernel and initrd in *folder* or ``.guest``, building them if needed."""
+    folder = folder or BUILD_DIR
+    kernel, initrd, stamp = folder / "kernel", folder / "initrd", folder / "built-from"
     fingerprint = _hash_sources()
 
     def is_built() -> bool:
@@ -82,11 +83,11 @@ def build(report: Callable[[str], None]) -> tuple[Path, Path]:
     if is_built():
         return kernel, initrd
     BUILD_DIR.mkdir(exist_ok=True)
-    with (BUILD_DIR / "lock").open("w") as lock:
+    with (folder / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # a concurrent build may finish first
         if is_built():
             return kernel, initrd
-        packages = BUILD_DIR / "packages"
+        packages = folder / "packages"
         if not _has_all_modules(packages):
             shutil.rmtree(packages, ignore_errors=True)
             _fetch_packages(packages, report)
@@ -130,7 +131,7 @@ def _fetch_packages(folder: Path, report: Callable[[str], None]) -> None:
     """Download the packages and unpack the files that the guest needs into *folder*."""
     if not shutil.which("apt-get") or not shutil.which("dpkg-deb"):
         raise GuestError("Building the guest requires Debian's apt-get and dpkg-deb.")
-    with tempfile.TemporaryDirectory(prefix="fetch-", dir=BUILD_DIR) as name:
+    with tempfile.TemporaryDirectory(prefix="fetch-", dir=folder.parent) as name:
         new = Path(name)
         try:
             _download_packages(new, [], report)
@@ -175,7 +176,8 @@ def _unpack_package(package: Path, folder: Path) -> None:
         tarfile.open(fileobj=process.stdout, mode="r|") as files,
     ):
         for member in files:
-            data = files.extractfile(member) if re.search(UNPACK_PATTERN, member.name) else None
+            is_wanted = re.search(UNPACK_PATTERN, member.name) or member.name.endswith("/copyright")
+            data = files.extractfile(member) if is_wanted and member.isfile() else None
             if data is not None:
                 # Debian 13 has below /usr what Debian 12 has in /bin and /lib.
                 path = folder / member.name.removeprefix("./").removeprefix("usr/")
@@ -184,6 +186,8 @@ def _unpack_package(package: Path, folder: Path) -> None:
                 path.chmod(member.mode)
     if process.returncode:
         raise GuestError(f"Cannot unpack {package.name}.")
+    # The guest's own package names what it was made from.
+    (folder / f"{package.stem}.control").write_text(run("dpkg-deb", "--field", str(package)))
 
 
 def run(*command: str, cwd: Path | None = None, path: str = "") -> str:
@@ -223,7 +227,7 @@ def _build_initrd(packages: Path) -> bytes:
         if name != "busybox" and f"bin/{name}" not in archive:
             archive.add_symlink(f"bin/{name}", "busybox")
     archive.add_file("bin/qemu-ga", agent.read_bytes(), executable=True)
-    for library in _shared_libraries(agent):
+    for library in shared_libraries(agent):
         archive.add_file(f"lib/{library.name}", library.read_bytes(), executable=True)
     archive.add_file("bin/memory", compile_static(SOURCES / "memory.c"), executable=True)
     return archive.finish()
@@ -303,7 +307,7 @@ def _render_modules_dep(needs: dict[str, list[str]]) -> str:
     return "".join(lines)
 
 
-def _shared_libraries(program: Path) -> Iterator[Path]:
+def shared_libraries(program: Path) -> Iterator[Path]:
     """Yield the shared libraries of *program*. QEMU installs those of the guest agent."""
     for line in run("ldd", str(program)).splitlines():
         if "not found" in line:

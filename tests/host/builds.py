@@ -179,6 +179,16 @@ def package(suite: str) -> Path:
     return found
 
 
+def guest_package() -> Path:
+    """The package novacron-test-guest, which serves every Debian release."""
+    script = CHECKOUT / "configs/debian/build-test-guest"
+    sources = (path for path in sorted(files()) if path.parts[0] == "guest")
+    inputs = b"".join(bytes(path) + (CHECKOUT / path).read_bytes() for path in sources)
+    digest = hashlib.sha256(script.read_bytes() + inputs).hexdigest()
+    [found] = cached("package-test-guest", digest, lambda into: run(script, into)).iterdir()
+    return found
+
+
 def wheel() -> Path:
     def build(directory: Path) -> None:
         run("sh", "-c", manual.build_command("Without the package"), cwd=CHECKOUT)
@@ -293,6 +303,7 @@ def build_ahead(names: list[str]) -> None:
     builds = {
         "root": lambda: debian_root(suite),
         "package": lambda: package(suite),
+        "guest": guest_package,
         "previous": lambda: released_package(PREVIOUS_RELEASE, suite),
         "wheel": lambda: (wheel(), locked_wheels(suite, CHECKOUT)),
     }

@@ -154,6 +154,13 @@ def test_the_imported_vm_gets_secure_boot_once_the_host_has_the_firmware(host: H
     host.novacron("vm delete desk --force")
 
 
+def test_the_test_guest_installs_without_a_network(host: Host) -> None:
+    host.put_package(builds.guest_package())
+    host.follow("The test guest")
+    assert host.run("sudo dpkg --verify novacron-test-guest") == ""
+    assert host.run("ls /usr/share/novacron/test-guest").split() == ["initrd", "kernel"]
+
+
 def test_the_package_is_complete(host: Host) -> None:
     assert host.run("sudo dpkg --verify novacron") == ""
     ids = host.run("id -u novacron; id -g novacron; id -u novacron-vm")

@@ -35,16 +35,17 @@ def keyring(
     run("gpgconf", "--kill", "all")
 
 
-def package(directory: Path, version: str) -> Path:
+def package(directory: Path, version: str, name: str = "novacron") -> Path:
     control = directory / version / "DEBIAN/control"
     control.parent.mkdir(parents=True)
     os.chmod(control.parent, 0o755)
-    control.write_text(f"Package: novacron\nVersion: {version}\nArchitecture: amd64\n")
+    architecture = "amd64" if name == "novacron" else "all"
+    control.write_text(f"Package: {name}\nVersion: {version}\nArchitecture: {architecture}\n")
     run("dpkg-deb", "--build", directory / version).check_returncode()
     return directory / f"{version}.deb"
 
 
-def offered_versions(repository: Path, suite: str) -> list[str]:
+def offered_versions(repository: Path, suite: str, name: str = "novacron") -> list[str]:
     """Newest first, to an apt that knows only this repository and its key."""
     state = repository.with_name("apt")
     shutil.rmtree(state, ignore_errors=True)
@@ -59,7 +60,7 @@ def offered_versions(repository: Path, suite: str) -> list[str]:
     )
     options = [f"--option={one}" for one in settings]
     run("apt-get", *options, "update")
-    listed = run("apt-cache", *options, "madison", "novacron").stdout
+    listed = run("apt-cache", *options, "madison", name).stdout
     return [line.split("|")[1].strip() for line in listed.splitlines()]
 
 
@@ -77,6 +78,13 @@ def test_each_suite_offers_its_packages_until_the_index_is_changed(tmp_path: Pat
     signed = repository / "dists/trixie/InRelease"
     signed.write_text(signed.read_text().replace("Label: NovaCron", "Label: Other"))
     assert offered_versions(repository, "trixie") == []
+
+
+def test_both_suites_offer_the_test_guest(tmp_path: Path) -> None:
+    repository, name = tmp_path / "repository", "novacron-test-guest"
+    run(SCRIPT, KEY, repository, package(tmp_path, "0.2.0+1", name)).check_returncode()
+    for suite in "bookworm", "trixie":
+        assert offered_versions(repository, suite, name) == ["0.2.0+1"]
 
 
 @pytest.mark.parametrize(
