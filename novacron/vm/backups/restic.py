@@ -26,13 +26,8 @@ from novacron.vm.backups.locks import Holder, Locks, ResticNode, describe_holder
 from novacron.vm.backups.messages import FULL, LOCKED, UNWRITABLE, error_from_output
 from novacron.vm.backups.processes import Processes
 from novacron.vm.backups.s3_files import S3Files
-from novacron.vm.backups.target_files import (
-    DirectoryFiles,
-    SftpFiles,
-    TargetFiles,
-    key_file,
-    ssh_options,
-)
+from novacron.vm.backups.ssh import key_file, ssh_options
+from novacron.vm.backups.target_files import DirectoryFiles, SftpFiles, TargetFiles
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 
 STALL_SECONDS = 600.0
@@ -293,7 +288,8 @@ class Restic:
         """Return the options for keys and certificates, whose files last as long as *stack*."""
         location = self._location
         if destination := location.ssh_destination():
-            options = (f"'{one}'" for one in ssh_options(location, stack))
+            keys = location.ssh_key, location.ssh_known_hosts
+            options = (f"'{one}'" for one in ssh_options(*keys, stack))
             words = ["ssh -F none", *options, *destination, "-s sftp"]
             return ["--option", f"sftp.command={' '.join(words)}"]
         return ["--cacert", key_file(location.s3_ca, stack)] if location.s3_ca else []

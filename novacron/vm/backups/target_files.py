@@ -19,16 +19,14 @@ from typing import Final, TypeVar
 import trio
 
 from novacron.pacing import stalls
-from novacron.system.memory_file import MemoryFile
 from novacron.units import KIB
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.messages import error_from_output
+from novacron.vm.backups.ssh import QUIET, TELLING, ssh_options
 from novacron.vm.errors import VmUnresponsiveError
 
 TIMEOUT_SECONDS = 20.0
 MAX_THREADS_PER_TARGET: Final = 4
-QUIET: Final = "ERROR"
-"""ssh's log level that hides a server's banner, whose words could pass for those of an error."""
 _SSH_FAILED: Final = 255
 _CAUSE_OF_CLOSING: Final = (
     rb"(?m)^(?:Unable to negotiate|Connection (?:closed|reset|to )|Timeout,|Disconnected|ssh[:_]).*"
@@ -186,8 +184,7 @@ class SftpFiles(TargetFiles):
         """Return the output of sftp's *commands*. One that begins with a dash may fail."""
         done = await self._run_sftp(commands, QUIET)
         if done.returncode and re.fullmatch(rb"(Connection closed\.?\s*)*", done.stderr):
-            # ssh tells some causes, such as no common cipher, only where it shows banners too.
-            done = await self._run_sftp(commands, "INFO")
+            done = await self._run_sftp(commands, TELLING)
             if done.returncode == _SSH_FAILED:
                 done.stderr = b"\n".join(re.findall(_CAUSE_OF_CLOSING, done.stderr))
             elif done.returncode:
@@ -203,8 +200,9 @@ class SftpFiles(TargetFiles):
         assert server is not None
         script = [f"cd {_quoted(server.path)}", *commands]
         destination = "-P", server.port, f"{server.user}@{server.host}"
+        keys = self._location.ssh_key, self._location.ssh_known_hosts
         with contextlib.ExitStack() as stack:
-            options = await trio.to_thread.run_sync(ssh_options, self._location, stack, log_level)
+            options = await trio.to_thread.run_sync(ssh_options, *keys, stack, log_level)
             return await trio.run_process(
                 ["sftp", "-b-", "-Fnone", *options, *destination],
                 stdin="".join(f"@{line}\n" for line in script).encode(),
@@ -213,27 +211,6 @@ class SftpFiles(TargetFiles):
                 check=False,
                 env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C.UTF-8"},
             )
-
-
-def ssh_options(
-    location: Location, stack: contextlib.ExitStack, log_level: str = QUIET
-) -> list[str]:
-    """Return the options of ssh and sftp, whose files last as long as *stack*. Blocks."""
-    settings = (
-        f"IdentityFile={key_file(location.ssh_key, stack)}",
-        f"UserKnownHostsFile={key_file(location.ssh_known_hosts, stack)}",
-        *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes"),
-        *("UpdateHostKeys=no", "ConnectTimeout=15", "ServerAliveInterval=30"),
-        f"LogLevel={log_level}",
-    )
-    return [f"-o{one}" for one in settings]
-
-
-def key_file(text: str, stack: contextlib.ExitStack) -> str:
-    # ssh cannot read a private key with CRLF.
-    file = MemoryFile(text.strip().replace("\r\n", "\n") + "\n")
-    stack.callback(file.close)
-    return file.path
 
 
 def _quoted(path: str) -> str:

@@ -15,6 +15,7 @@ from typing import Final
 
 from novacron.system.system_calls import memfd_create
 from novacron.vm.backups.serving.storage import NETWORK_TIMEOUT_SECONDS
+from novacron.vm.backups.ssh import TELLING, ssh_options
 
 CHUNK_BYTES: Final = 32768  # the largest read that every server must answer
 CHUNKS_IN_FLIGHT: Final = 64
@@ -33,13 +34,9 @@ class SftpStorage:
     def __init__(self, location: Mapping[str, str], server: Mapping[str, str]) -> None:
         self._path = server["path"].rstrip("/")
         destination = "-p", server["port"], "-l", server["user"], server["host"].strip("[]")
-        settings = (
-            f"IdentityFile={_file_in_memory(location['ssh_key'])}",
-            f"UserKnownHostsFile={_file_in_memory(location['ssh_known_hosts'])}",
-            *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes"),
-            *("UpdateHostKeys=no", "ConnectTimeout=15"),
-        )
-        options = (f"-o{one}" for one in settings)
+        self._files = contextlib.ExitStack()  # Never closed: each new session reads them again.
+        keys = location["ssh_key"], location["ssh_known_hosts"]
+        options = ssh_options(*keys, self._files, TELLING)
         self._command = ["ssh", "-F", "none", *options, *destination, "-s", "sftp"]
         self._session: _Session | None = None
         self._lock = threading.Lock()
@@ -159,14 +156,6 @@ def _cause(said: str) -> str:
     """Return ssh's last line, after what it said of the host key. The rest may be a banner."""
     host_key = re.findall(r"(?m)^(?:No \S+ host key is known|SHA256:[\w+/]+)", said)
     return "; ".join([*host_key, said.strip().rpartition("\n")[2] or "ssh has exited"])
-
-
-def _file_in_memory(text: str) -> str:
-    """Return the path of a file that ends with this process, however that ends."""
-    descriptor = memfd_create("ssh")
-    os.fchmod(descriptor, 0o600)
-    os.write(descriptor, text.strip().replace("\r\n", "\n").encode() + b"\n")
-    return f"/proc/{os.getpid()}/fd/{descriptor}"
 
 
 def _parse_names(page: bytes) -> list[str]:
