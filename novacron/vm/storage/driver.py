@@ -28,6 +28,7 @@ from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import RunningVm
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.nbd import Extent
+from novacron.vm.storage.pool import Pool, revalidate
 from novacron.vm.storage.pools import PoolStorage
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.trash import PoolTrash
@@ -237,7 +238,12 @@ class PoolDriver(PoolStorage, ABC):
         return set()
 
     async def exists(self, name: str) -> bool:
-        return await self._pools.in_thread(self.pool, lambda pool: pool.path_of(name).exists())
+        def find_file(pool: Pool) -> bool:
+            if pool.shared:
+                revalidate(pool.path_of(name).parent)
+            return pool.path_of(name).exists()
+
+        return await self._pools.in_thread(self.pool, find_file, on_volumes=True)
 
     @abstractmethod
     async def info(self, name: str) -> VolumeInfo:

@@ -140,6 +140,21 @@ def sync(path: Path) -> None:
         os.close(descriptor)
 
 
+def revalidate(directory: Path) -> None:
+    """Make an NFS client notice the names that other hosts have changed in *directory*. Blocks.
+
+    Otherwise it goes on for up to a minute missing a new file, or opening a replaced one.
+    """
+    with contextlib.suppress(OSError):  # Whoever uses the directory reports its faults.
+        os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
+
+
+def revalidate_directories(pool: Pool) -> None:
+    """Call :func:`revalidate` on the directories in which all nodes create and rename."""
+    for name in ("", "machines", "images", "records", TRASH):
+        revalidate(pool.path / name)
+
+
 def _create_directory(path: Path) -> None:
     if not path.is_dir():
         path.mkdir(mode=DIRECTORY_MODE, exist_ok=True)

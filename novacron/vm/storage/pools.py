@@ -44,6 +44,7 @@ from novacron.vm.storage.pool import (
     pool_unavailable_error,
     read_pool_disk_space,
     remove_leftovers,
+    revalidate_directories,
 )
 from novacron.vm.storage.pool import PoolUnavailableError as PoolUnavailableError
 from novacron.vm.storage.pool_identity import KnownPool, KnownPools, PoolMismatchError
@@ -60,6 +61,7 @@ POLL_INTERVAL_SECONDS = 5.0
 ABSENT_POLL_INTERVAL_SECONDS = 1.0
 PEER_POLL_INTERVAL_SECONDS = 30.0
 CLEAN_UP_INTERVAL_SECONDS = 60.0
+MAX_VOLUME_THREADS = 32
 _ADD_HINT = "add it to the configuration, or with `novacron pool add` if it is shared or in Ceph"
 
 
@@ -134,6 +136,9 @@ class Pools:
         self._stamps: dict[str, str] = {}
         self._status_changed = trio.Event()
         self._limiters = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(2))
+        self._volume_limiters = defaultdict[str, trio.CapacityLimiter](
+            lambda: trio.CapacityLimiter(MAX_VOLUME_THREADS)
+        )
         self._locks = {name: trio.Lock() for name in self._pools}
         self._with_leftovers = {pool.name for pool in self._pools.values() if pool.id}
         self.given_up: set[str] = set()
@@ -475,17 +480,22 @@ class Pools:
             return f"purge the trash, which has {entries} in this pool (novacron trash list); or {remedy}"
         return remedy
 
-    async def in_thread(self, pool: Pool, function: Callable[[Pool], Result]) -> Result:
+    async def in_thread(
+        self, pool: Pool, function: Callable[[Pool], Result], *, on_volumes: bool = False
+    ) -> Result:
         """Run a short blocking *function* on *pool* in a thread, with a timeout.
 
         A hung call cannot starve other pools. Raises PoolUnavailableError on timeout or OSError.
+        Calls *on_volumes* have their own threads: an NFS server holds them up while a dead host's
+        lease lasts, and that must not make the whole pool absent.
         """
+        limiter = (self._volume_limiters if on_volumes else self._limiters)[pool.name]
         if not pool.path.is_absolute():
             raise pool_unavailable_error(pool.name, f"{pool.path} is not an absolute path")
         try:
             with stalls.fail_after(TIMEOUT_SECONDS):
                 return await trio.to_thread.run_sync(
-                    function, pool, abandon_on_cancel=True, limiter=self._limiters[pool.name]
+                    function, pool, abandon_on_cancel=True, limiter=limiter
                 )
         except trio.TooSlowError:
             raise pool_timeout_error(pool) from None
@@ -537,6 +547,8 @@ class Pools:
         """Verify or adopt the pool's identity and remove leftovers. The pool's lock is held."""
         pool = self._pools.get(pool.name, pool)
         try:
+            if pool.shared:
+                await self.in_thread(pool, revalidate_directories)
             status = await self.in_thread(pool, self._known.verify)
             if status is None:
                 recorded = self._evidence.recorded(pool.name) if self._evidence else {}

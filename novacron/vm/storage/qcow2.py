@@ -146,14 +146,27 @@ def strip_backing_prefix(path: Path, prefix: str) -> bool:
 
 
 def is_in_use(path: Path) -> bool:
-    """Return whether a QEMU process, on any host that shares locks, has the file open."""
+    """Return whether a QEMU process, on any host that shares locks, has the file open.
+
+    On NFS 4 this can block until the lease of a dead host that had the file open has ended.
+    """
     if path.name.endswith(LINKED_SUFFIX):
         return False  # The lock may be another VM's; this VM's shows on the overlay.
     try:
-        with open(path, "rb") as file:
+        with _open_recalling_locks(path) as file:
             return _is_locked_by_qemu(file, fcntl.F_OFD_GETLK)
     except FileNotFoundError:
         return False
+
+
+def _open_recalling_locks(path: Path) -> BinaryIO:
+    """An NFS client with a delegation keeps its locks to itself until another opens for writing."""
+    try:
+        return open(path, "r+b")
+    except OSError as exc:
+        if exc.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
+            raise
+    return open(path, "rb")
 
 
 def _is_locked_by_qemu(file: BinaryIO, command: int) -> bool:

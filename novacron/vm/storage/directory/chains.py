@@ -18,7 +18,7 @@ from novacron.vm.storage import qcow2
 from novacron.vm.storage.backup_chains import UNCOPIED
 from novacron.vm.storage.files import missing_volume_error
 from novacron.vm.storage.images.store import SUFFIXES
-from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pool import Pool, revalidate
 
 SAFE_PATH_BYTES = 2048  # half of PATH_MAX: another node may mount the pool at a longer path
 
@@ -49,6 +49,9 @@ def read_chain(pool: Pool, name: str) -> list[ChainLink]:
     """
     links: dict[str, ChainLink] = {}
     root, top = Path(os.path.realpath(pool.path)), name
+    if pool.shared:
+        # Each start comes by here, and QEMU must not get a file that the VM's last node replaced.
+        revalidate(pool.path_of(name).parent)
     while name:
         is_image = posixpath.dirname(name) == "images" and name != top
         if name in links or not (is_image or posixpath.dirname(name) == posixpath.dirname(top)):

@@ -352,15 +352,11 @@ class DirectoryDriver(PoolDriver):
             await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
 
     async def is_volume_locked(self, name: str) -> bool:
-        return await self._pools.in_thread(
-            self.pool, lambda pool: qcow2.is_in_use(pool.path_of(name))
-        )
+        return await image_locks.is_locked(self._pools, self.pool, self.pool.path_of(name))
 
     async def acquire_qemu_image_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
-        async def is_file_locked_by_qemu(path: Path) -> bool:
-            return await self._pools.in_thread(self.pool, lambda _: qcow2.is_in_use(path))
-
-        return await image_locks.acquire(guest, nodes, is_file_locked_by_qemu)
+        is_locked = partial(image_locks.is_locked, self._pools, self.pool)
+        return await image_locks.acquire(guest, nodes, is_locked)
 
     def volume_file_paths(self, name: str) -> list[str]:
         return [str(self.pool.path_of(name))]

@@ -11,9 +11,23 @@ from collections.abc import Awaitable, Callable, Collection
 from pathlib import Path
 from typing import Any
 
-from novacron.vm.storage import block_nodes
+from novacron.pacing import stalls
+from novacron.vm.storage import block_nodes, qcow2
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, LOCKED_FILE_PREFIX, RunningVm
+from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.table_cache import CLUSTER_BYTES, table_cache_options
+
+RECALL_TIMEOUT_SECONDS = 5.0
+"""A live host returns an NFS delegation at once, and a dead one's lasts until its lease ends."""
+
+
+async def is_locked(pools: Pools, pool: Pool, path: Path) -> bool:
+    """Return whether a QEMU holds *path*, or an unreachable host may. Raises PoolUnavailableError."""
+    with stalls.move_on_after(RECALL_TIMEOUT_SECONDS):
+        return await pools.in_thread(pool, lambda _: qcow2.is_in_use(path), on_volumes=True)
+    await pools.require_present([pool.name])
+    return True
 
 
 async def acquire(
