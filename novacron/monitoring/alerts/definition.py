@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Iterator
 from typing import Annotated, Final, Literal
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from novacron.config.rules import is_email_address, is_host_and_port
 from novacron.config.schema import URL
@@ -54,6 +54,12 @@ class ReceiverDefinition(BaseModel):
         max_length=16_384,
         description="CA certificates in PEM, trusted for this server besides those of the node.",
     )
+
+    @field_validator("server_ca")
+    @classmethod
+    def _keep_ascii(cls, pem: str) -> str:
+        """Bundles name each CA in a comment, in any script, and ``ssl`` takes only ASCII."""
+        return pem.encode("ascii", "replace").decode()
 
     def shown_server(self) -> str:
         """Return the host and port of a receiver without faults, which viewers may see."""
@@ -114,6 +120,6 @@ class ReceiverDefinition(BaseModel):
 def _has_certificates(pem: str) -> bool:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
-    except (ssl.SSLError, ValueError, TypeError):  # TypeError is for text that is not ASCII.
+    except (ssl.SSLError, ValueError):
         return False
     return True
