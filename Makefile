@@ -77,14 +77,22 @@ test-qemu10: packages develop $(VENV)/.stamp-bytecode ## Run the main paths of d
 lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root where packages are missing).
 	@tests/lab/prepare
 
+# Only for the tests that need it, because the package starts servers on this machine.
+install_nfs := tests/install-packages --only exportfs:nfs-kernel-server mkfs.ext4:e2fsprogs
+
 test-lab: lab ## Boot the guest kernel and run tests/lab/guest in it. ARGS: make test-lab ARGS="-k rxe".
+	@$(if $(findstring nfs_,$(ARGS)),$(install_nfs))
 	@exec $(BIN)/python -m tests.lab.machine $(ARGS)
 
-test-guest: lab ## Test PCI passthrough, large disks, WireGuard and VLANs in the guest kernel, and a Debian cloud-init image (as root).
+test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs and NFS in the guest kernel, 4K sectors, and a Debian cloud-init image (as root).
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/pci_passthrough.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/large_disks.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)
-	@tests/install-packages mmdebstrap:mmdebstrap
+	@$(if $(ARGS),,$(install_nfs))
+	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_clients.py)
+	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_on_nodes.py -s)
+	@tests/install-packages mmdebstrap:mmdebstrap mkfs.xfs:xfsprogs
+	@$(BIN)/python -m pytest -v tests/guest/large_sectors.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/every_hardware.py tests/guest/memtest_migrations.py $(ARGS) || [ $$? = 5 ]
 	@tests/lab/prepare

@@ -73,6 +73,8 @@ class Host:
         """The node's configuration, as options of any ``novacron`` command."""
         for key, value in settings.items():
             self.options += ["--set", f"{key}={value}"]
+        self.wrapper: Sequence[str] = ()
+        """A command that execs the node's, for example as another user."""
         self._module = module
         self._ready_file = root / "ready.json"
         self._process: subprocess.Popen[bytes] | None = None
@@ -83,7 +85,7 @@ class Host:
         command = python_command("-m", *self._module, *self.options)
         with self.log.open("ab") as log:
             self._process = self.namespace.spawn(
-                [*command, "--ready-file", str(self._ready_file)],
+                [*self.wrapper, *command, "--ready-file", str(self._ready_file)],
                 cwd=ROOT,
                 env=child_environment(HOME=str(self.data.parent)),
                 stdin=subprocess.DEVNULL,

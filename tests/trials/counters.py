@@ -18,9 +18,9 @@ from novacron.units import MIB
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 
 
-def build_image(directory: Path) -> Path:
-    code, image = directory / "counter.o", directory / "counter.raw"
-    subprocess.run(["as", "--32", "-o", code, Path(__file__).with_name("counter.s")], check=True)
+def build_image(directory: Path, guest: str = "counter") -> Path:
+    code, image = directory / f"{guest}.o", directory / f"{guest}.raw"
+    subprocess.run(["as", "--32", "-o", code, Path(__file__).with_name(f"{guest}.s")], check=True)
     subprocess.run(["objcopy", "-O", "binary", "-j", ".text", code, image], check=True)
     os.truncate(image, MIB)
     return image

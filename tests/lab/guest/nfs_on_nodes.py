@@ -1,0 +1,89 @@
+"""A shared pool on real NFS, with three nodes, live migrations and a host that loses power.
+
+Its name keeps it out of ``make test-lab``, since its VMs are emulated twice: ``make test-guest``.
+The steps are one test, because the nodes take minutes to start.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from bench.network import cluster as bench_cluster
+from bench.network.cluster import Host, wait_until
+from novacron.cli import client
+from tests.lab.guest import nfs
+from tests.trials.mounted_pools import Hosts, open_hosts
+
+LEASE_SECONDS = 3600
+"""The test ends the dead host's lease itself, once it has seen what happens until then."""
+
+
+@pytest.fixture
+def hosts(monkeypatch: pytest.MonkeyPatch, own_trio_threads: None) -> Iterator[Hosts]:
+    monkeypatch.setattr(client, "TIMEOUT_SECONDS", 300.0)
+    monkeypatch.setattr(client, "WRITE_TIMEOUT_SECONDS", 300.0)
+    monkeypatch.setattr(bench_cluster, "DEADLINE_SECONDS", 400.0)
+    monkeypatch.setitem(client.NodeClient.post.__kwdefaults__, "timeout_seconds", 300.0)
+    with open_hosts({"api.request_timeout": "300"}) as hosts:
+        yield hosts
+
+
+@pytest.fixture
+def server(hosts: Hosts) -> nfs.Server:
+    lab, addresses = hosts.cluster.lab, [host.address for host in hosts.all]
+    server = nfs.Server(lab, hosts.cluster.outside, hosts.root, addresses, LEASE_SECONDS)
+    for host in hosts.all:
+        lab.enter(nfs.client(host.namespace, host.name, hosts.mounts_of(host) / "team"))
+    hosts.start()
+    return server
+
+
+def runs_qemu(host: Host, vm: str) -> bool:
+    return any(vm in line for line in host.processes("qemu-system").values())
+
+
+@pytest.mark.timeout(2400)
+def test_guests_lose_no_write_in_migrations_and_takeovers(hosts: Hosts, server: nfs.Server) -> None:
+    a, b, c = hosts.all
+    server.allow_delegations(allowed=False)
+    hosts.create(b, "db", "--pool team --on-node-loss restart")
+    # Without fail-over, QEMU uses the page cache, of which each host has its own.
+    hosts.create(a, "cached", "--pool team")
+    hosts.wait_writing("db", b)
+    hosts.novacron(b, "vm snapshot db before --no-memory")
+    hosts.migrate("db", b, c)
+    hosts.wait_writing("cached", a)
+    hosts.migrate("cached", a, b)
+    hosts.assert_nothing_lost(b, "cached", server.directory)
+
+    # A server that is left as Debian installs it lets a host keep its locks to itself.
+    server.allow_delegations(allowed=True)
+    hosts.create(c, "delegated", "--pool team --on-node-loss restart")
+    hosts.wait_writing("delegated", c)
+    files = {vm: hosts.written_file(vm, server.directory) for vm in ("db", "delegated")}
+    assert "deleg" in server.held_by(c.name, files["delegated"])
+    server.allow_delegations(allowed=False)
+    for vm in files:
+        hosts.wait_protected(c, vm)
+
+    hosts.cut_power(c)
+    heir = hosts.wait_writing("db", a, b)
+    assert "lock" in server.held_by(c.name, files["db"])
+    assert "lock" not in server.held_by(heir.name, files["db"])
+    wait_until(lambda: runs_qemu(a, "delegated") or runs_qemu(b, "delegated"), "its QEMU", 1)
+    assert hosts.latest("delegated")[1] == c.name, "the server keeps the new QEMU waiting"
+    for host in a, b:
+        assert "cannot use pool team" not in host.log.read_text()
+
+    server.end_lease(c.name)
+    heirs = {"db": heir, "delegated": hosts.wait_writing("delegated", a, b)}
+    for vm, host in heirs.items():
+        wait_until(
+            lambda vm=vm, host=host: "lock" in server.held_by(host.name, files[vm]),
+            f"{vm} to lock its disk again",
+            1,
+        )
+        hosts.wait_writing(vm, host)
+        hosts.assert_nothing_lost(host, vm, server.directory)
