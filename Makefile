@@ -26,7 +26,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs manual lock wheel deb repository clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs manual lock wheel deb deb-test-guest repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -77,14 +77,22 @@ test-qemu10: packages develop $(VENV)/.stamp-bytecode ## Run the main paths of d
 lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root where packages are missing).
 	@tests/lab/prepare
 
+# Only for the tests that need it, because the package starts servers on this machine.
+install_nfs := tests/install-packages --only exportfs:nfs-kernel-server mkfs.ext4:e2fsprogs
+
 test-lab: lab ## Boot the guest kernel and run tests/lab/guest in it. ARGS: make test-lab ARGS="-k rxe".
+	@$(if $(findstring nfs_,$(ARGS)),$(install_nfs))
 	@exec $(BIN)/python -m tests.lab.machine $(ARGS)
 
-test-guest: lab ## Test PCI passthrough, large disks, WireGuard and VLANs in the guest kernel, and a Debian cloud-init image (as root).
+test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs and NFS in the guest kernel, 4K sectors, and a Debian cloud-init image (as root).
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/pci_passthrough.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/large_disks.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)
-	@tests/install-packages mmdebstrap:mmdebstrap
+	@$(if $(ARGS),,$(install_nfs))
+	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_clients.py)
+	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_on_nodes.py -s)
+	@tests/install-packages mmdebstrap:mmdebstrap mkfs.xfs:xfsprogs
+	@$(BIN)/python -m pytest -v tests/guest/large_sectors.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/secure_boot.py tests/guest/tpm_shared_pools.py $(ARGS) || [ $$? = 5 ]
 	@$(BIN)/python -m pytest -v tests/guest/every_hardware.py tests/guest/memtest_migrations.py $(ARGS) || [ $$? = 5 ]
 	@tests/lab/prepare
@@ -155,9 +163,14 @@ lock: develop ## Resolve the lock files again after pyproject.toml changed; ARGS
 wheel: install manual ## Build a wheel, with the manual, into dist/.
 	@$(PIP) wheel --quiet --no-deps --wheel-dir dist .
 
-deb: ## Build the Debian package for this system's release into dist/.
+deb: ## Build the Debian package for this system's release, and that of the test guest, into dist/.
 	@PYTHON=/usr/bin/python3 tests/install-packages --run dh:debhelper g++:build-essential npm:npm
 	@configs/debian/build
+	@configs/debian/build-test-guest
+
+deb-test-guest: ## Build only the package novacron-test-guest, which `novacron cluster test` boots.
+	@PYTHON=/usr/bin/python3 tests/install-packages --run objcopy:binutils
+	@configs/debian/build-test-guest
 
 repository: ## Build the packages for Debian 12 and 13 into a signed apt repository: make repository KEY=ops@example.org.
 	@tests/install-packages --only gpg:gnupg dpkg-scanpackages:dpkg-dev
