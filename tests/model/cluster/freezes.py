@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
 from novacron.vm.qemu.processes import is_frozen
@@ -12,8 +12,11 @@ POLL_SECONDS = 0.02
 
 
 @contextmanager
-def never_frozen(qemus: Mapping[int, str]) -> Iterator[None]:
-    """Fail after the block if a signal has stopped one of *qemus*, which are names by pid."""
+def never_frozen(qemus: Mapping[int, str]) -> Iterator[Callable[[], None]]:
+    """Fail after the block if a signal has stopped one of *qemus*, which are names by pid.
+
+    The block gets that check, so that it need not wait for what a frozen guest cannot do.
+    """
     done, frozen = threading.Event(), set[str]()
 
     def watch() -> None:
@@ -22,12 +25,15 @@ def never_frozen(qemus: Mapping[int, str]) -> Iterator[None]:
             if done.wait(POLL_SECONDS):
                 return
 
+    def check() -> None:
+        assert not frozen, f"frozen by the launcher: {', '.join(sorted(frozen))}"
+
     thread = threading.Thread(target=watch)
     thread.start()
     try:
-        yield
+        yield check
     finally:
         done.set()
         thread.join()
         # Also in place of a failure of the block, of which it is the likely cause.
-        assert not frozen, f"frozen by the launcher: {', '.join(sorted(frozen))}"
+        check()

@@ -229,7 +229,7 @@ class TwoNetworkSteps(LossSteps):
         during = f"; a migration of {name} to {target.name} {migration}" if migration else ""
         self._announce(kind, victims, f"on the {network} network{detail} for {seconds} s{during}")
         before, identities = self._stays(), self._identities()
-        with self._no_guest_frozen():
+        with self._no_guest_frozen() as check_freezes:
             if migration == "meets it":
                 self._submit(places[name], "migrate", name, "--to", target.name)
                 time.sleep(random.uniform(0, 0.8))
@@ -240,9 +240,10 @@ class TwoNetworkSteps(LossSteps):
                     self._submit(places[name], "migrate", name, "--to", target.name)
                 self._wait_for_alert(PATH_ALERT, victims)
                 self._watch_guests(end - time.monotonic())
+                check_freezes()
+                self._protection.wait_until_idle()
                 if leaving:
                     site.until_counting(site.without(victims), leaving)
-                self._protection.wait_until_idle()
                 site.until_whole()
             self._wait_for_end_of(PATH_ALERT)
         assert self._identities() == identities, "the loss of one link restarted a guest"
@@ -264,14 +265,14 @@ class TwoNetworkSteps(LossSteps):
         return role, random.choice(roles[role])
 
     @contextmanager
-    def _no_guest_frozen(self) -> Iterator[None]:
+    def _no_guest_frozen(self) -> Iterator[Callable[[], None]]:
         """The nodes' logs add the freezes of a QEMU that a migration starts in the block."""
         hosts = self.site.hosts
         qemus = {vm["pid"]: name for host in hosts for name, vm in host.vms().items()}
         assert sorted(qemus.values()) == sorted(self.site.vms), qemus
         known = {host: len(host.process.log()) for host in hosts}
-        with never_frozen(qemus):
-            yield
+        with never_frozen(qemus) as check:
+            yield check
         for host in hosts:
             new = host.process.log()[known[host] :]
             frozen = [record["vm"] for record in new if record["message"].startswith("VM frozen")]

@@ -48,4 +48,46 @@ def schedule_stays_behind() -> None:
     _replace(ScheduleRunner, "_start_backup", unless_taken)
 
 
-PLANTS = {plant.__name__: plant for plant in (no_watchdog, empty_rounds, schedule_stays_behind)}
+def etcd_on_one_network() -> None:
+    """The voters reach each other only at their first addresses."""
+    from novacron.cluster.state.voters.networks.supervisor import RelaySupervisor
+
+    _replace(RelaySupervisor, "_members", lambda self: {})
+
+
+def unreported_paths() -> None:
+    """A node gets by on one network, and tells nobody."""
+    from novacron.network.path_outages import PathOutages
+
+    _replace(PathOutages, "_report", lambda self, name, node_ids: None)
+
+
+def vms_stay_cut_off() -> None:
+    """A host keeps its VMs, whatever it has lost."""
+    from novacron.orchestration.outages import relocation
+
+    _replace(relocation, "decide", lambda vm, outages, now: None)
+
+
+def restart_for_a_link() -> None:
+    """A VM that has lost only its link is killed, though it could migrate."""
+    from novacron.orchestration.outages import core
+
+    _replace(core, "MIGRATION_ATTEMPTS", 0)
+
+
+def no_recovery_time() -> None:
+    """The first host that recovers from a common fault gets the others' VMs."""
+    from novacron.orchestration.outages import core
+
+    _replace(core, "RECOVERY_SECONDS", 0.0)
+
+
+PLANTS = {
+    plant.__name__: plant
+    for plant in (
+        *(no_watchdog, empty_rounds, schedule_stays_behind),
+        *(etcd_on_one_network, unreported_paths),
+        *(vms_stay_cut_off, restart_for_a_link, no_recovery_time),
+    )
+}

@@ -10,6 +10,7 @@ import pytest
 
 from tests.lab.privilege import needs_lab
 from tests.model.cluster.__main__ import SIZES, run, share_faults
+from tests.model.cluster.link_steps import CUTS
 from tests.sampling import soak_only
 
 pytestmark = [needs_lab, pytest.mark.slow]
@@ -40,13 +41,26 @@ def test_a_long_run_on_a_fresh_seed_has_one_writer_and_loses_no_vm(part: int) ->
 @soak_only
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
-    ("plant", "symptom"),
+    ("plant", "step", "symptom"),
     [
-        ("no_watchdog", "two writers"),
-        ("empty_rounds", "lost write: mail"),
-        ("schedule_stays_behind", "in vain for the schedule's backups"),
+        ("no_watchdog", "lose_host", "two writers"),
+        ("empty_rounds", "lose_host", "lost write: mail"),
+        ("schedule_stays_behind", "lose_host", "in vain for the schedule's backups"),
+        ("etcd_on_one_network", "cut_network", "frozen by the launcher"),
+        ("unreported_paths", "cut_link", "in vain for the alert NovaCronNetworkDown"),
+        ("vms_stay_cut_off", "lose_storage", "in vain for all machines to run on"),
+        ("restart_for_a_link", "lose_guest_link", "restarted that could have migrated"),
+        ("no_recovery_time", "all_lose_guest_link", "wrong moves"),
     ],
 )
-def test_a_planted_fault_is_found(plant: str, symptom: str) -> None:
+def test_a_planted_fault_is_found(plant: str, step: str, symptom: str) -> None:
+    networks = 2 if step in CUTS else 1
     with pytest.raises(AssertionError, match=symptom):
-        run(secrets.randbelow(10**9), faults=40, only=["lose_host"], plant=plant, size="large")
+        run(
+            secrets.randbelow(10**9),
+            faults=40,
+            only=[step],
+            plant=plant,
+            size="large",
+            networks=networks,
+        )
