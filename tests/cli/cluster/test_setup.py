@@ -15,7 +15,7 @@ from bench.processes import free_port
 from novacron.cli import main
 from novacron.cli.cluster.join import read_token
 from novacron.cluster.trust import addressed_token, host_settings
-from novacron.config import load
+from novacron.config import cluster_settings, load
 from novacron.config.errors import ConfigInvalidError
 from novacron.security.errors import JoinTokenError
 
@@ -145,6 +145,18 @@ def test_an_address_that_others_cannot_use_is_refused(
     assert status == 1
     assert "ip address" in said
     assert not (tmp_path / "data").exists()
+
+
+def test_another_init_keeps_the_second_address_unless_it_becomes_the_first(
+    novacron: Run, tmp_path: Path
+) -> None:
+    stored = tmp_path / "data/cluster-settings.json"
+    assert novacron("cluster", "init", "--address", "127.0.0.2")[0] == 0
+    values = cluster_settings.decode(stored.read_bytes())
+    stored.write_bytes(cluster_settings.encode(values | {"network.second_address": "127.0.1.2"}))
+    for first, second in (("127.0.0.3", "127.0.1.2"), ("127.0.1.2", None)):
+        assert novacron("cluster", "init", "--address", first)[0] == 0
+        assert cluster_settings.decode(stored.read_bytes()).get("network.second_address") == second
 
 
 def test_a_failed_join_leaves_the_settings_as_they_were(novacron: Run, tmp_path: Path) -> None:
