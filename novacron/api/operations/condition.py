@@ -188,6 +188,8 @@ def _cluster_state_reasons(services: Services) -> Iterator[Reason]:
     if state is None or not state.available or state.is_standalone:
         return
     service = state.started_service
+    if service is not None and service.voter.network_problem:
+        yield Reason("cluster.one_network", "warning", service.voter.network_problem, remedy)
     if service is None:
         yield Reason("cluster.unchecked", "unknown", "the cluster state is starting", remedy)
     elif problem := service.health_problem:

@@ -426,7 +426,7 @@ class ClusterStateService:
         if voter_set is None or self.node_id not in voter_set.nodes:
             return ""
         if self.voter.running:
-            return self.voter.network_problem if self._has_leader else "cannot reach a quorum"
+            return "" if self._has_leader else "cannot reach a quorum"
         return f"etcd is not running on this node: {self._why_etcd_fails() or 'still starting'}"
 
     def _why_etcd_fails(self) -> str:

@@ -52,12 +52,12 @@ async def use_second_address(
     service: VoterNode, security: Security, *, task_status: trio.TaskStatus[None]
 ) -> None:
     """Carry etcd over both networks once the node has a second address. Start etcd after this."""
-    paths = service.network.paths
-    if not paths.own_second:
+    members = service.network.members
+    if not members.own.second_address:
         task_status.started()
         task_status = trio.TASK_STATUS_IGNORED
-        while not paths.own_second:
-            await paths.wait_changed()
+        while not members.own.second_address:
+            await members.wait_changed(members.version)
     from novacron.cluster.state.voters.networks.supervisor import RelaySupervisor
 
     await RelaySupervisor(service, security).run(task_status=task_status)

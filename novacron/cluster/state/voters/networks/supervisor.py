@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
+import os
 import secrets
 import socket
 import subprocess
@@ -38,9 +39,10 @@ from novacron.security.pki.names import canonical_name
 logger = logging.getLogger("novacron.state")
 
 UPDATE_INTERVAL_SECONDS: Final = 1.0
-REPORT_TIMEOUT_SECONDS: Final = hang_timeout(10.0)
+REPORT_TIMEOUT_SECONDS: Final = hang_timeout(5.0)
 PROBLEM_AFTER_SECONDS: Final = 30.0
 """Longer than the voters take to learn of an address and to restart one after the other."""
+MAX_QUOTED_BYTES: Final = 1024
 _MAIN: Final = (
     "import sys; sys.path.insert(0, sys.argv.pop(1)); "
     "from novacron.cluster.state.voters.networks.relay import main; main()"
@@ -101,20 +103,28 @@ class RelaySupervisor:
         """Run the relay until it is not needed, or return why it failed."""
         package = str(Path(novacron.__file__).parents[1])
         try:
-            process = await trio.lowlevel.open_process(
-                [sys.executable, "-I", "-c", _MAIN, package, str(proxy.fileno())],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                pass_fds=(proxy.fileno(),),
-                # Ctrl-C must not reach it before etcd has stopped.
-                start_new_session=True,
-            )
+            # A full pipe would block the relay, and a full disk would hide its last words.
+            with os.fdopen(os.memfd_create("etcd-relay"), "rb") as errors:
+                process = await trio.lowlevel.open_process(
+                    [sys.executable, "-I", "-c", _MAIN, package, str(proxy.fileno())],
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    stderr=errors,
+                    pass_fds=(proxy.fileno(),),
+                    # Ctrl-C must not reach it before etcd has stopped.
+                    start_new_session=True,
+                )
+                failure = await self._supervise(process)
+                errors.seek(max(0, errors.seek(0, os.SEEK_END) - MAX_QUOTED_BYTES))
+                said = errors.read().decode(errors="replace")
         except OSError as exc:
             return str(exc)
+        last_line = said.strip(" \n+-").rpartition("\n")[2].strip(" |")
+        return failure and (last_line or failure)
+
+    async def _supervise(self, process: trio.Process) -> str:
         assert process.stdin is not None
         assert process.stdout is not None
-        assert process.stderr is not None
         failure = "it has exited"
         try:
             with contextlib.suppress(*CONNECTION_ERRORS, StopAsyncIteration, ValueError):
@@ -130,11 +140,8 @@ class RelaySupervisor:
                     await process.wait()
                 process.kill()
                 await process.wait()
-                said = await process.stderr.receive_some()
                 await process.stdout.aclose()
-                await process.stderr.aclose()
-        last_line = said.decode(errors="replace").strip(" \n+-").rpartition("\n")[2]
-        return failure and (last_line.strip(" |") or failure)
+        return failure
 
     async def _exchange_until_unneeded(
         self, to_relay: trio.abc.SendStream, from_relay: trio.abc.ReceiveStream

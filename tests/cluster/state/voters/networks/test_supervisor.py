@@ -80,11 +80,12 @@ async def test_a_relay_admits_only_members_and_is_replaced_when_it_dies(
         port = urlsplit(voter.service.eligibility.url).port
         with socket.create_server((VOTER_SECOND, port)):
             await voter.trust.network.set_second_address(VOTER_SECOND)
-            await until(lambda: "Address already in use" in voter.service.health_problem)
+            await until(lambda: "Address already in use" in voter.service.voter.network_problem)
             why = (await build_cluster_status(learner.service))["why"]
             assert f"etcd cannot use both networks: cannot listen on {VOTER_SECOND}:{port}" in why
         await learner.trust.network.set_second_address(LEARNER_SECOND)
-        await until(lambda: voter.service.voter.uses_relay and not voter.service.health_problem)
+        await until(lambda: voter.service.voter.uses_relay)
+        await until(lambda: not voter.service.voter.network_problem)
 
         # A valid certificate of a node that is no member of etcd.
         (tmp_path / "n3").mkdir()
