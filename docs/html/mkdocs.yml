@@ -67,6 +67,7 @@ nav:
       - runbook/dead-node.md
       - runbook/cut-off-host.md
       - runbook/host-network.md
+      - runbook/network-down.md
       - runbook/backup-target.md
       - runbook/component-down.md
       - runbook/locked-out.md

@@ -36,6 +36,7 @@ _CHECKED_ALERTS: Final = frozenset(
         *("NodeDegraded", "ComponentDown", "ComponentUnhealthy", "VoterDown"),
         *("VmDown", "PoolFilling", "ReplicaBehind", "ReplicaMissing", "VmExposed", "KvmLost"),
         "HostCutOff",
+        "NetworkDown",
     )
 )
 """Alerts about what is checked here directly. They would repeat it, and outlast a repair."""
