@@ -40,6 +40,7 @@ class DrainServices(FeatureServices):
             nodes,
             fencing,
             migration.source,
+            networks.gateways.handover,
             lambda: any(task.kind == Drain.KIND for task in host.tasks.unfinished()),
         )
         self.rebalancer = Rebalancer(host, context, nodes, migration.source)

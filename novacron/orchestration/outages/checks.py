@@ -48,6 +48,10 @@ class HostChecks:
         shared = pools & {pool.name for pool in self._pools.all() if pool.shared}
         return [*(Resource("pool", name) for name in sorted(shared)), *sorted(links)]
 
+    def has_gateway(self) -> bool:
+        own = self._topology.own_id
+        return any(one.node == own for one in self._topology.gateways.values())
+
     def links_of(self, vm: Vm) -> set[Resource]:
         found = set()
         for nic in vm.nics:

@@ -16,10 +16,12 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON
 from novacron.orchestration.migration.source import MigrationSource
+from novacron.orchestration.networks.handover import GatewayHandover
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.outages.calls import REACH, Reach, ReachRequest, ReachResponse
 from novacron.orchestration.outages.checks import HostChecks
-from novacron.orchestration.outages.core import CHECK_SECONDS, Finding, Kind, Resource
+from novacron.orchestration.outages.core import CHECK_SECONDS, TUNNELS, Finding, Kind, Resource
+from novacron.orchestration.outages.gateways import hand_over_gateways
 from novacron.orchestration.outages.relocation import Circumstances, Relocation
 from novacron.orchestration.outages.successor import Successor
 from novacron.orchestration.outages.watch import OutageWatch
@@ -48,6 +50,7 @@ class HostOutages:
         nodes: NodeServices,
         fencing: FenceServices,
         migration: MigrationSource,
+        gateways: GatewayHandover,
         is_draining: Callable[[], bool],
     ) -> None:
         self._events = host.events
@@ -56,6 +59,7 @@ class HostOutages:
         self._context = context
         self._departures = nodes.departures
         self._fence = fencing.fence
+        self._gateways = gateways
         self.checks = checks
         self.watch = OutageWatch(
             checks, self._needs, lambda: list(context.peers.round_trips()), self._ask
@@ -80,11 +84,19 @@ class HostOutages:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.watch.run)
             nursery.start_soon(self._witness.run)
+            nursery.start_soon(self._keep_gateways_connected)
             while True:
                 await trio.sleep(seconds_to_tick(trio.current_time(), CHECK_SECONDS))
                 self._report()
                 with contained("move the VMs of a host that is cut off"):
                     await self._relocation.relocate(nursery)
+
+    async def _keep_gateways_connected(self) -> None:
+        while True:
+            await trio.sleep(seconds_to_tick(trio.current_time(), CHECK_SECONDS))
+            nodes = [node.id for node in self._context.peers.all_nodes()]
+            with contained("hand over the gateways of a host that is cut off"):
+                await hand_over_gateways(self._gateways, self.watch.outages.get(TUNNELS), nodes)
 
     def lost(self) -> Sequence[str]:
         """Say what this host has lost, for its condition."""
@@ -112,8 +124,10 @@ class HostOutages:
         return ""
 
     def _needs(self) -> dict[Resource, bool]:
-        needs: dict[Resource, bool] = {}
-        for vm in self._inventory.vms.values() if self._context.peers.all_nodes() else ():
+        if not self._context.peers.all_nodes():
+            return {}
+        needs = {TUNNELS: True} if self.checks.has_gateway() else {}
+        for vm in self._inventory.vms.values():
             for resource in self.checks.needs_of(vm) if vm.wanted == "running" else ():
                 needs[resource] = needs.get(resource, False) or vm.on_node_loss == "restart"
         return needs

@@ -43,7 +43,7 @@ class OutageWatch:
     """This host's present :attr:`outages`.
 
     Args:
-      needs: Returns the resources in use, each with whether a fail-over VM uses it.
+      needs: Returns the resources in use, each with whether its user could leave this host.
       nodes: Returns the ids of the other nodes that are reachable.
       ask: Has a node check some resources. Raises NovaCronError, also after a timeout.
     """

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from unittest.mock import create_autospec
 
 import pytest
 import trio
 
+from novacron.orchestration.networks.handover import GatewayHandover
 from novacron.orchestration.outages.core import (
     CHECK_SECONDS,
     FAULT_SECONDS,
@@ -18,6 +21,7 @@ from novacron.orchestration.outages.core import (
     VmFacts,
     decide,
 )
+from novacron.orchestration.outages.gateways import hand_over_gateways
 from novacron.orchestration.outages.watch import START_SECONDS, OutageWatch
 from novacron.orchestration.outages.witness import Witness
 from novacron.orchestration.peers import UnknownRequestError
@@ -166,6 +170,18 @@ async def test_a_host_with_the_same_fault_is_no_destination():
         assert await a.seconds_until_due(40)
         outage, now = a.watch.outages[POOL], trio.current_time()
         assert [outage.works_on(host.name, now) for host in (b, c)] == [False, True]
+
+
+async def test_a_gateway_goes_only_to_a_host_without_the_fault_and_not_before_a_vm_would():
+    handover, network = create_autospec(GatewayHandover, instance=True), SimpleNamespace(name="n")
+    handover.own_networks.return_value = [network]
+    async with cluster() as (a, b, c):
+        a.hangs = b.hangs = True
+        for seconds, calls in ((FAULT_SECONDS, 0), (FAULT_SECONDS, 1)):
+            await trio.sleep(seconds)
+            await hand_over_gateways(handover, a.watch.outages[POOL], [b.name, c.name])
+            assert handover.evacuate.await_count == calls
+        handover.evacuate.assert_awaited_with(network, None, [b.name])
 
 
 async def test_a_vm_does_not_bounce_back_and_the_outage_is_known_after_it_has_left():
