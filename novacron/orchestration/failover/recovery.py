@@ -93,6 +93,7 @@ class VmRecovery:
         self._fence = fencing.fence
         self._takeovers = takeovers
         self._ownership = fencing.ownership
+        self._late_writes = fencing.late_writes
         self._neighbours = neighbours
         self._replica_store = takeovers.replica_store
         self._own = neighbours.own
@@ -288,6 +289,7 @@ class VmRecovery:
             with trio.CancelScope(shield=True):
                 await self._register_vm(plan.record, await self._claim_vm(plan))
             notes += plan.notes
+        await self._late_writes.shut_out(arguments.id)
         vm = self._inventory.find_vm(arguments.id)
         notes += notes_on_name(away_vms(self._catalog.cluster), vm.name, vm.id)
         if not vm.replicate_seconds:

@@ -14,7 +14,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.containment import contained
 from novacron.orchestration.fence.cluster_fence import failover_mark_record
-from novacron.orchestration.fence.hosted import Description, Surrender
+from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.fence.lost_vms import EXPECT_SECONDS
 from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
@@ -305,8 +305,11 @@ class Takeovers:
             fleet.add_vm(need_to_recover(vm, own, runs=True), 0)
         specs, refusals = _decode_specs(described)
         passed = set[_Storage]()
+        refusals |= await self._refuse_surrendered(specs)
         # Replicated VMs get their room first: no other node can run them.
         for id in sorted(specs, key=lambda id: not specs[id].machine.replicate_seconds):
+            if id in refusals:
+                continue
             try:
                 if why := await self._reserve(specs[id], fleet, own, passed):
                     refusals[id] = why
@@ -321,8 +324,6 @@ class Takeovers:
         """Add a VM to a *fleet* of only this host, or return why not. Raises NovaCronError."""
         vm = described.machine
         runs = vm.wanted == "running"
-        if described.surrender and (why := await self._why_not_successor(described.surrender)):
-            return why
         if isinstance(rank := self._rank(described, fleet, own), str):
             return rank
         if vm.replicate_seconds:
@@ -346,13 +347,25 @@ class Takeovers:
             raise
         return ""
 
-    async def _why_not_successor(self, surrender: Surrender) -> str:
-        """Return why this node leaves a surrendered VM to others. Raises NovaCronError."""
-        # Clocks that differ only cost that node its head start.
-        is_promised = abs(time.time() - surrender.at) < EXPECT_SECONDS
-        if is_promised and surrender.to != self._neighbours.own.id:
-            return f"the VM is promised to {self._catalog.name_of(surrender.to)}"
-        return await (await self._outages.use()).why_lacking(surrender.lacking)
+    async def _refuse_surrendered(self, specs: Mapping[str, Description]) -> dict[str, str]:
+        """Return why this node leaves some surrendered VMs to others. Each fault is checked once."""
+        refusals, verdicts = {}, dict[object, str]()
+        for id, described in specs.items():
+            if (surrender := described.surrender) is None:
+                continue
+            # Clocks that differ only cost that node its head start.
+            is_promised = abs(time.time() - surrender.at) < EXPECT_SECONDS
+            if is_promised and surrender.to != self._neighbours.own.id:
+                refusals[id] = f"the VM is promised to {self._catalog.name_of(surrender.to)}"
+                continue
+            if (lacking := surrender.lacking) not in verdicts:
+                try:
+                    verdicts[lacking] = await (await self._outages.use()).why_lacking(lacking)
+                except NovaCronError as exc:
+                    verdicts[lacking] = str(exc)
+            if verdicts[lacking]:
+                refusals[id] = verdicts[lacking]
+        return refusals
 
     async def check_admission(self, vm: Vm, *, runs: bool) -> None:
         """Raise NovaCronError if this node cannot host the VM."""

@@ -16,6 +16,7 @@ from novacron.errors import NovaCronError
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored
 from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.fence.cluster_fence import ClusterFence
+from novacron.orchestration.fence.late_writes import LateWrites
 from novacron.orchestration.fence.ownership import VmOwnership
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import (
@@ -129,6 +130,7 @@ class HostedVms:
         fence: ClusterFence,
         catalog: VmCatalog,
         ownership: VmOwnership,
+        late_writes: LateWrites,
     ) -> None:
         self._events = host.events
         self._inventory = host.inventory
@@ -143,6 +145,7 @@ class HostedVms:
         self._fence = fence
         self._catalog = catalog
         self._ownership = ownership
+        self._late_writes = late_writes
         self.promoting: set[str] = set()
         """Ids of the VMs whose replica is becoming their disks."""
         self.awaiting_start: set[str] = set()
@@ -285,6 +288,8 @@ class HostedVms:
     async def start_if_desired(self, id: str) -> None:
         self.awaiting_start.add(id)
         try:
+            # Before its turn, or the copies of large disks would hold up all other starts.
+            await self._late_writes.shut_out_if_wanted(id)
             await self._start_in_turn(id)
         finally:
             self.awaiting_start.discard(id)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from typing import Final
 from weakref import WeakValueDictionary
 
 import trio
@@ -18,6 +19,10 @@ from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.failover")
 
+PARALLEL_COPIES: Final = 8
+POLL_SECONDS: Final = 0.25
+ENDING_TASKS: Final = ("vm.stop", "vm.delete")
+
 
 def exposed_volumes(pools: Pools, vm: Vm) -> dict[str, list[str]]:
     """Return what the VM's QEMU writes, by the pools that cannot lock a former QEMU out."""
@@ -30,6 +35,10 @@ def exposed_volumes(pools: Pools, vm: Vm) -> dict[str, list[str]]:
     return found
 
 
+class _InterruptedError(VmConflictError):
+    """The VM is being stopped or deleted, or has left."""
+
+
 class LateWrites:
     """*confirm_lease* takes a VM's id and name, and raises VmError if another node may have it."""
 
@@ -37,18 +46,58 @@ class LateWrites:
         self._inventory = host.inventory
         self._pools = host.pools
         self._power = host.power
+        self._tasks = host.tasks
         self._hypervisor = host.hypervisor
         self._confirm_lease = confirm_lease
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        self._copies = trio.CapacityLimiter(PARALLEL_COPIES)
 
     def _exposed_vm(self, id: str) -> Vm | None:
         vm = self._inventory.vms.get(id)
         return vm if vm and vm.taken and vm.taken.late_writes else None
 
+    def _is_ending(self, id: str) -> bool:
+        kinds = {task.kind for task in self._tasks.active(id)}
+        return id not in self._inventory.vms or not kinds.isdisjoint(ENDING_TASKS)
+
+    async def shut_out_if_wanted(self, id: str) -> None:
+        """Like :meth:`shut_out`, for a VM that is about to start unless an operator stops it."""
+        while (vm := self._exposed_vm(id)) is not None and vm.wanted == "running":
+            try:
+                await self.shut_out(id)
+            except _InterruptedError:
+                await trio.sleep(POLL_SECONDS)
+
     async def shut_out(self, id: str) -> None:
         """Make the VM's volumes safe from its former host, if necessary. Raises VmError."""
-        if self._exposed_vm(id) is None:
+        if (vm := self._exposed_vm(id)) is None:
             return
+        failure: Exception | None = _InterruptedError(
+            f"did not finish copying the disks of {vm.name}",
+            why="the VM was stopped or deleted, or has failed over",
+            remedy="start the VM, which copies them again",
+        )
+
+        async def copy() -> None:
+            nonlocal failure
+            try:
+                await self._shut_out_once(id)
+                failure = None
+            except Exception as exc:
+                failure = exc  # Raised below: the nursery would wrap it in a group.
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            if not self._is_ending(id):
+                nursery.start_soon(copy)
+            # A copy can take hours, and a stop must not wait for it.
+            while not self._is_ending(id):  # noqa: ASYNC110 - no event for this
+                await trio.sleep(POLL_SECONDS)
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+
+    async def _shut_out_once(self, id: str) -> None:
         async with self._locks.setdefault(id, trio.Lock()):
             if (vm := self._exposed_vm(id)) is None:
                 return
@@ -56,7 +105,9 @@ class LateWrites:
                 await self._replace_volumes(vm)
             finally:
                 self._power.waiting.pop(id, None)
-            await self._inventory.modify(id, lambda now: _without_late_writes(now, vm))
+            # The record and its cache must not come to differ.
+            with trio.CancelScope(shield=True):
+                await self._inventory.modify(id, lambda now: _without_late_writes(now, vm))
 
     async def _replace_volumes(self, vm: Vm) -> None:
         assert vm.taken is not None
@@ -76,7 +127,8 @@ class LateWrites:
             why = f"copying the VM's disks in pool {pool}, since {vm.taken.node_name} may still write to them"
             self._power.waiting[vm.id] = why
             log.warning("%s", why, extra={"vm": vm.name})
-            await driver_for(self._pools, pool).shut_out_late_writes(vm.id, names, confirm)
+            async with self._copies:
+                await driver_for(self._pools, pool).shut_out_late_writes(vm.id, names, confirm)
 
 
 def _check_same_stay(now: Vm | None, before: Vm) -> None:

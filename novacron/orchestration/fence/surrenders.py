@@ -72,27 +72,41 @@ class Surrenders:
 
     async def surrender(self, vms: Sequence[LeavingVm]) -> set[str]:
         """Return the ids of those *vms* that have left this node. A failure is only logged."""
-        killed: set[str] = set()
-        async with self._lock, trio.open_nursery() as nursery:
-            for vm in vms:
-                nursery.start_soon(self._surrender, vm, killed)
-        return killed.difference(self._hosted.vm_ids())
+        announced: dict[str, bytes] = {}
+        dropped: dict[str, tuple[Revision, bytes]] = {}
+
+        async def announce(vm: LeavingVm) -> None:
+            if (spec := await self._announce(vm)) is not None:
+                announced[vm.id] = spec
+
+        async def kill(vm: LeavingVm) -> None:
+            if vm.id in announced and self._spec_if_free(vm) == announced[vm.id]:
+                dropped[vm.id] = await self._kill(vm, announced[vm.id])
+
+        async def disown(vm: LeavingVm) -> None:
+            if vm.id in dropped:
+                token, spec = dropped[vm.id]
+                with self._arrivals.spending(vm.id, token):
+                    await self._engine.apply_change(partial(self._disown, vm.id, token, spec))
+
+        async with self._lock:
+            self.under_way = {vm.id for vm in vms}
+            try:
+                # After a failed commit, the next renewal of all other VMs needs the lock. So no
+                # commit overlaps a kill, which can take seconds.
+                for step in (announce, kill, disown):
+                    async with trio.open_nursery() as nursery:
+                        for vm in vms:
+                            nursery.start_soon(_contain, step, vm)
+            finally:
+                self.under_way = set()
+        return set(dropped)
 
     def _spec_if_free(self, vm: LeavingVm) -> bytes | None:
         is_ours = self._engine.has_lease() and vm.id in self._owned
         if not is_ours or self._engine.is_leaving() or self._hosted.is_busy(vm.id):
             return None
         return vm.describe(late_writes=True)
-
-    async def _surrender(self, vm: LeavingVm, killed: set[str]) -> None:
-        self.under_way.add(vm.id)
-        try:
-            with contained("leave a VM to another node", vm.id):
-                if (spec := await self._announce(vm)) is not None:
-                    killed.add(vm.id)
-                    await self._kill_and_disown(vm, spec)
-        finally:
-            self.under_way.discard(vm.id)
 
     async def _announce(self, vm: LeavingVm) -> bytes | None:
         """Warn of late writes before the kill, for whoever takes the VM if this node then dies."""
@@ -102,10 +116,10 @@ class Surrenders:
         self._published.pop(vm.id, None)
         put = Put(SPEC_PREFIX + vm.id, spec)
         publish = partial(self._owners.commit_as_owner, vm.id, self._owned[vm.id], put)
-        is_stored = await self._engine.apply_change(publish)
-        return spec if is_stored and self._spec_if_free(vm) == spec else None
+        return spec if await self._engine.apply_change(publish) else None
 
-    async def _kill_and_disown(self, vm: LeavingVm, spec: bytes) -> None:
+    async def _kill(self, vm: LeavingVm, spec: bytes) -> tuple[Revision, bytes]:
+        """Kill and unregister a VM; return its token, and the spec for the next node."""
         flushed_spec = vm.describe(late_writes=False)
         # From here on nothing starts the VM, or renews its deadline.
         token = self._owned.pop(vm.id)
@@ -118,9 +132,8 @@ class Surrenders:
             self._owned[vm.id] = token
             raise
         if is_flushed and flushed_spec is not None and not self._hosted.is_running(vm.id):
-            spec = flushed_spec
-        with self._arrivals.spending(vm.id, token):
-            await self._engine.apply_change(partial(self._disown, vm.id, token, spec))
+            return token, flushed_spec
+        return token, spec
 
     async def _disown(self, id: str, token: Revision, spec: bytes) -> bool:
         for _ in range(DISOWN_ATTEMPTS):
@@ -131,3 +144,8 @@ class Surrenders:
                 return True
             await trio.sleep(DISOWN_RETRY_SECONDS)
         return False
+
+
+async def _contain(step: Callable[[LeavingVm], Awaitable[None]], vm: LeavingVm) -> None:
+    with contained("leave a VM to another node", vm.id):
+        await step(vm)

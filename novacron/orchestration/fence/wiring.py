@@ -21,7 +21,7 @@ from novacron.orchestration.fence.cluster_fence import (
 )
 from novacron.orchestration.fence.engine import Failover
 from novacron.orchestration.fence.hosted import HostedVms
-from novacron.orchestration.fence.late_writes import LateWrites
+from novacron.orchestration.fence.late_writes import ENDING_TASKS, LateWrites
 from novacron.orchestration.fence.ownership import VmOwnership
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, keeps_failover, use_of_task
@@ -54,7 +54,7 @@ class FenceServices(FeatureServices):
         status = vms.replica_status
         self.fence = ClusterFence(host.records, host.inventory, host.pools, status)
         self.catalog = VmCatalog(host, context.own, context.peers, status.holder, context.cluster)
-        self._late_writes = LateWrites(host, Fence(context.hooks).confirm_lease)
+        self.late_writes = LateWrites(host, Fence(context.hooks).confirm_lease)
         self.ownership = VmOwnership(
             host,
             context.own,
@@ -62,10 +62,10 @@ class FenceServices(FeatureServices):
             query_neighbours,
             lambda: self.fence.marked,
             lambda id: self.hosted.drop(id),
-            self._late_writes.shut_out,
+            self.late_writes.shut_out,
         )
         self.hosted: HostedVms = HostedVms(
-            host, context, vms, self.fence, self.catalog, self.ownership
+            host, context, vms, self.fence, self.catalog, self.ownership, self.late_writes
         )
         self._hypervisor = "none"
 
@@ -133,8 +133,8 @@ class FenceServices(FeatureServices):
             if (vm := self._host.inventory.vms.get(id)) and task.kind != "vm.settle":
                 # If the task was queued behind a migration, the destination may own the VM now.
                 check_not_handed_over(vm)
-            if use_of_task(task.kind) is not Use.LAUNCH and task.kind != "vm.delete":
-                await self._late_writes.shut_out(id)
+            if use_of_task(task.kind) is not Use.LAUNCH and task.kind not in ENDING_TASKS:
+                await self.late_writes.shut_out(id)
             await self._host.power.claims.grant(task, id)
             if id in self.fence.marked:
                 with trio.move_on_after(QUORUM_WAIT_SECONDS):

@@ -11,6 +11,8 @@ from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 
 MAX_RESOURCES: Final = 64
 MAX_VMS: Final = 16
+EXPECT_TIMEOUT_SECONDS: Final = 15.0
+"""With the surrender itself, it stays below the time for which the other node expects the VMs."""
 
 
 class ReachRequest(PeerMessage):

@@ -23,7 +23,7 @@ from novacron.vm.storage.pools import pools_of
 if TYPE_CHECKING:
     from novacron.network import Network
 
-QUERY_SECONDS: Final = 2.0
+QUERY_SECONDS: Final = 4.0
 
 
 class HostChecks:
@@ -40,12 +40,14 @@ class HostChecks:
 
     def needs_of(self, vm: Vm) -> list[Resource]:
         """Return what a VM uses while it runs, or else the pools that it needs to start."""
-        if self._power.running_guest(vm.id) is None:
-            pools, links = pools_of(vm, self._inventory.images), set[Resource]()
-        else:
-            pools = {one.pool for one in writable_disks(vm)} | {one.pool for one in state_files(vm)}
+        shared = pools_of(vm, self._inventory.images)
+        shared &= {pool.name for pool in self._pools.all() if pool.shared}
+        links = set[Resource]()
+        if self._power.running_guest(vm.id) is not None:
             links = self.links_of(vm)
-        shared = pools & {pool.name for pool in self._pools.all() if pool.shared}
+            unused = shared - {disk.pool for disk in vm.disks if disk.kind == "disk"}
+            if unused:  # Seldom, and dear enough to matter for a thousand VMs.
+                shared -= unused - {file.pool for file in state_files(vm)}
         return [*(Resource("pool", name) for name in sorted(shared)), *sorted(links)]
 
     def has_gateway(self) -> bool:
@@ -72,6 +74,8 @@ class HostChecks:
             why = await driver_for(self._pools, resource.name).why_unreachable(writes=writes)
         except VmError as exc:
             return Finding("unusable", exc.why or exc.what)
+        except OSError as exc:
+            return Finding("unknown", str(exc))
         return Finding("lost", why) if why else Finding("works")
 
     async def exists(self, resource: Resource) -> bool:
@@ -107,15 +111,15 @@ class HostChecks:
         reachable = [ways for ways in paths if any(path.is_up for path in ways)]
         return judge_tunnels(sum(ways[0].is_up for ways in reachable), len(reachable))
 
-    async def count_writes(self, resource: Resource) -> dict[object, int]:
-        """Return how many writes to a pool each guest has completed, if its QEMU responds."""
+    async def count_requests(self, resource: Resource) -> dict[object, int]:
+        """Return how many requests to a pool each guest has completed, if its QEMU responds."""
         counts: dict[object, int] = {}
 
         async def count(guest: Guest, devices: set[str]) -> None:
             with contextlib.suppress(VmError, AttributeError, LookupError, TypeError, ValueError):
                 blocks = await guest.execute("query-blockstats", wait_while_busy=False)
                 counts[guest.process] = sum(
-                    int(block["stats"]["wr_operations"])
+                    int(block["stats"]["wr_operations"]) + int(block["stats"]["rd_operations"])
                     for block in blocks
                     if not devices.isdisjoint(str(block.get("qdev")).split("/"))
                 )
@@ -125,7 +129,7 @@ class HostChecks:
                 async with trio.open_nursery() as nursery:
                     for vm in self._power.running():
                         disks = [one for one in writable_disks(vm) if one.pool == resource.name]
-                        # Any other VM's writes complete in the host's page cache.
+                        # Any other VM's requests complete in the host's page cache.
                         if disks and vm.on_node_loss == "restart":
                             devices = {drive_of(disk).device_id for disk in disks}
                             nursery.start_soon(count, self._power.guests[vm.id], devices)

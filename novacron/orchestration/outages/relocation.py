@@ -21,7 +21,12 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.wiring import NodeServices
-from novacron.orchestration.outages.calls import EXPECT, MAX_VMS, ExpectRequest
+from novacron.orchestration.outages.calls import (
+    EXPECT,
+    EXPECT_TIMEOUT_SECONDS,
+    MAX_VMS,
+    ExpectRequest,
+)
 from novacron.orchestration.outages.core import (
     MIGRATION_ATTEMPTS,
     RECOVERY_SECONDS,
@@ -47,8 +52,8 @@ from novacron.vm.spec import Vm
 
 log = logging.getLogger("novacron.failover")
 
-EXPECT_TIMEOUT_SECONDS: Final = 15.0
-"""With the surrender itself, it stays below the time for which the other node expects the VMs."""
+MIGRATION_RETRY_SECONDS: Final = 30.0
+"""So that a passing refusal, as by a node that restarts, does not get a VM killed."""
 FLUSH_SECONDS: Final = 5.0
 CANCELLED_SECONDS: Final = 600.0
 """How long a VM stays after an operator has cancelled its migration."""
@@ -248,8 +253,8 @@ class Relocation:
             attempts.refusals[node.id] += 1
             attempts.failed_migrations += 1
             why = f"it cannot migrate to {node.name}: {why}"
-            if attempts.failed_migrations >= MIGRATION_ATTEMPTS:
-                attempts.pause_migrations(why, RECOVERY_SECONDS)
+            is_last = attempts.failed_migrations >= MIGRATION_ATTEMPTS
+            attempts.pause_migrations(why, RECOVERY_SECONDS if is_last else MIGRATION_RETRY_SECONDS)
             self._note_stay(vm, decision, why)
 
     async def _restart(self, node: Node, vms: Sequence[tuple[Vm, Decision]]) -> None:

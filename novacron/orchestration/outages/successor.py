@@ -13,7 +13,12 @@ from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.fence.late_writes import exposed_volumes
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.outages.calls import EXPECT, ExpectRequest, ExpectResponse
+from novacron.orchestration.outages.calls import (
+    EXPECT,
+    EXPECT_TIMEOUT_SECONDS,
+    ExpectRequest,
+    ExpectResponse,
+)
 from novacron.vm.storage.drivers import driver_for
 
 
@@ -37,7 +42,12 @@ class Successor:
         EXPECT.serve(context.peers, self._expect)
 
     async def _expect(self, node: str, request: ExpectRequest) -> ExpectResponse:
-        asked = {id: spec.encode() for id, spec in request.specs.items()}
+        # The caller has given up by then, and a pool that hangs must not keep the lock.
+        with trio.move_on_after(EXPECT_TIMEOUT_SECONDS):
+            return await self._promise({id: spec.encode() for id, spec in request.specs.items()})
+        return ExpectResponse(refusals=dict.fromkeys(request.specs, "its checks have timed out"))
+
+    async def _promise(self, asked: dict[str, bytes]) -> ExpectResponse:
         # One at a time, or two hosts in the same outage would be promised the same room.
         async with self._lock:
             engine, why = self._fence.engine, self._why_unsettled()

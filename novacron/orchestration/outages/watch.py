@@ -36,7 +36,7 @@ class Checks(Protocol):
 
     async def exists(self, resource: Resource) -> bool: ...
 
-    async def count_writes(self, resource: Resource) -> Mapping[object, int]: ...
+    async def count_requests(self, resource: Resource) -> Mapping[object, int]: ...
 
 
 class OutageWatch:
@@ -132,10 +132,10 @@ class OutageWatch:
             self._recovered_at[resource] = trio.current_time()
 
     async def _end_on_progress(self, resource: Resource, outage: Outage) -> None:
-        """A check may only be queued behind the guests' own writes."""
+        """A check may only be queued behind the guests' own requests."""
         before: Mapping[object, int] = {}
         while self.outages.get(resource) is outage and outage.finding.state == "lost":
-            counts = await self._checks.count_writes(resource)
+            counts = await self._checks.count_requests(resource)
             has_progress = any(count > before.get(one, count) for one, count in counts.items())
             if has_progress and self.outages.get(resource) is outage:
                 self._end(resource)

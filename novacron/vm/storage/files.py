@@ -93,7 +93,7 @@ async def used_bytes(pool: Pool, names: Iterable[str]) -> int:
                 total += os.stat(path).st_blocks * 512
         return total
 
-    return await trio.to_thread.run_sync(sum_allocated_bytes)
+    return await trio.to_thread.run_sync(sum_allocated_bytes, abandon_on_cancel=True)
 
 
 def missing_volume_error(pool: str, name: str) -> VmNotFoundError:

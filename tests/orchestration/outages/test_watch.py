@@ -66,7 +66,7 @@ class SimulatedHost:
     async def exists(self, resource):
         return True
 
-    async def count_writes(self, resource):
+    async def count_requests(self, resource):
         self.counts["writes"] += self.guest_writes
         return {"guest": self.counts["writes"]}
 

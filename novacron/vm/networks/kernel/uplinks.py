@@ -64,8 +64,9 @@ def read_links() -> dict[str, Link]:
 def uplinks_of(name: str, links: Mapping[str, Link]) -> list[Link]:
     """Return the ports through which a bridge or a bond leaves the host."""
     ports = [one for one in links.values() if one.master == name and one.kind not in _NO_UPLINKS]
-    # A veth beside another port leads to a container. Without one, this host is in a container.
-    return [one for one in ports if one.kind != "veth"] or ports
+    # A veth leads to a container, unless this host has no NIC and so is in one itself.
+    has_nic = any(not one.kind and one.name != "lo" for one in links.values())
+    return [one for one in ports if one.kind != "veth" or not has_nic]
 
 
 def why_cut_off(name: str, links: Mapping[str, Link]) -> str:

@@ -84,7 +84,8 @@ class DirectoryDriver(PoolDriver):
         self, vm_id: str, names: Sequence[str], confirm: Callable[[], Awaitable[None]]
     ) -> None:
         async with self._changing():
-            await late_writes.replace_files(self.pool, vm_id, names, confirm)
+            reserved_bytes = self._pools.reserved_bytes
+            await late_writes.replace_files(self.pool, vm_id, names, confirm, reserved_bytes)
 
     async def publish(self, path: Path, name: str, *, written: bool, replace: bool = False) -> None:
         move = partial(publish, self.pool, path, name, written=written, replace=replace)

@@ -13,42 +13,60 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
+from novacron.pacing import stalls
 from novacron.units import MIB
 from novacron.vm.storage.pool import Pool, publish
 
+Result = TypeVar("Result")
+
 STEP_BYTES: Final = 64 * MIB
+REMOVE_SECONDS: Final = 10.0
 _FICLONE: Final = 0x40049409
 _CANNOT_COPY_RANGES: Final = (errno.EXDEV, errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL)
 
 
 async def replace_files(
-    pool: Pool, vm_id: str, names: Iterable[str], confirm: Callable[[], Awaitable[None]]
+    pool: Pool,
+    vm_id: str,
+    names: Iterable[str],
+    confirm: Callable[[], Awaitable[None]],
+    reserved_bytes: int = 0,
 ) -> None:
-    """Replace each file by a copy, if *confirm* finds the VM still this node's. Raises OSError."""
-    await trio.to_thread.run_sync(_remove_copies, pool, vm_id)
+    """Replace each file by a copy, if *confirm* finds the VM still this node's. Raises OSError.
+
+    No copy takes the last *reserved_bytes* of the pool, which its running guests need.
+    """
+    await _in_own_thread(partial(_remove_copies, pool, vm_id))
     for name in names:
         copy = Path(f"{pool.new_temp_path()}.{vm_id}")
         try:
-            if await trio.to_thread.run_sync(_copy, pool.path_of(name), copy):
+            if await _in_own_thread(partial(_copy, pool.path_of(name), copy, reserved_bytes)):
                 # Only now: whoever takes the VM later finds the copy, and so stops this rename.
                 await confirm()
                 move = partial(publish, pool, copy, name, written=True, replace=True)
                 await trio.to_thread.run_sync(move)
         finally:
-            with trio.CancelScope(shield=True), contextlib.suppress(OSError):
-                await trio.to_thread.run_sync(copy.unlink)
+            with stalls.move_on_after(REMOVE_SECONDS, shield=True), contextlib.suppress(OSError):
+                await _in_own_thread(copy.unlink)
+
+
+async def _in_own_thread(function: Callable[[], Result]) -> Result:
+    """A mount that hangs must hold up neither a cancellation nor the node's other threads."""
+    limiter = trio.CapacityLimiter(1)
+    return await trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=limiter)
 
 
 def _remove_copies(pool: Pool, vm_id: str) -> None:
     for path in pool.incoming.glob(f"*.{vm_id}"):
+        trio.from_thread.check_cancelled()  # By then it may be the copy of a later attempt.
         path.unlink(missing_ok=True)
 
 
-def _copy(path: Path, copy: Path) -> bool:
+def _copy(path: Path, copy: Path, reserved_bytes: int) -> bool:
     """Return False if there is no such file, as before a device has stored its first state."""
     # It makes an NFS client forget an inode that another node has replaced.
     if path.name not in os.listdir(path.parent):
@@ -62,12 +80,19 @@ def _copy(path: Path, copy: Path) -> bool:
         try:
             fcntl.ioctl(target, _FICLONE, source)
         except OSError:
-            size_bytes = os.fstat(source).st_size
-            for start, end in _data_ranges(source, size_bytes):
-                _copy_range(source, target, start, end)
-            os.ftruncate(target, size_bytes)
+            status = os.fstat(source)
+            _require_space(target, status.st_blocks * 512 + reserved_bytes)
+            for start, end in _data_ranges(source, status.st_size):
+                _copy_range(source, target, start, end, reserved_bytes)
+            os.ftruncate(target, status.st_size)
         os.fsync(target)
     return True
+
+
+def _require_space(descriptor: int, size_bytes: int) -> None:
+    space = os.fstatvfs(descriptor)
+    if space.f_bavail * space.f_frsize < size_bytes:
+        raise OSError(errno.ENOSPC, "a copy of the VM's disks would use up the pool's reserve")
 
 
 def _data_ranges(descriptor: int, size_bytes: int) -> Iterator[tuple[int, int]]:
@@ -83,10 +108,11 @@ def _data_ranges(descriptor: int, size_bytes: int) -> Iterator[tuple[int, int]]:
         yield start, end
 
 
-def _copy_range(source: int, target: int, offset: int, end: int) -> None:
+def _copy_range(source: int, target: int, offset: int, end: int, reserved_bytes: int) -> None:
     while offset < end:
         trio.from_thread.check_cancelled()
         length = min(STEP_BYTES, end - offset)
+        _require_space(target, length + reserved_bytes)  # Other nodes copy too.
         try:
             # With NFS 4.2 the server copies, and nothing crosses the network.
             copied = os.copy_file_range(source, target, length, offset, offset)

@@ -32,6 +32,9 @@ from novacron.vm.storage.rbd.streams import CHUNK_BYTES
 PROBE_TIMEOUT_SECONDS = 10.0
 MAX_OUTAGE_SECONDS = 30.0
 """After the first failed probe; then running operations fail. Ceph takes about 25 seconds to replace a dead OSD."""
+WORKER_ATTEMPTS: Final = 3
+WORKER_CRASH_SECONDS: Final = 4.0
+"""A worker that is gone sooner has crashed, which QEMU's own connection does not notice."""
 FORMAT: Final = "1"
 CAPABILITIES: Final = Capabilities(
     max_chain_length=1000,
@@ -111,16 +114,23 @@ class RbdServer:
         raise error
 
     async def why_unreachable(self, *, writes: bool) -> str:
-        """Wait for an OSD to serve the index. Raises VmError if Ceph responds with an error."""
-        try:
-            await self.call("keys", "format/")
-            if writes:
-                await self.call("update", {f"format/{FORMAT}": FORMAT})
-        except VmError as exc:
-            if exc.why != unreachable_error(self.pool.name).why:
-                raise
-            return exc.why
-        return ""
+        """Wait for an OSD to serve the index. Raises VmError if Ceph or the worker fails."""
+        for _ in range(WORKER_ATTEMPTS):
+            began = trio.current_time()
+            try:
+                await self.call("keys", "format/")
+                if writes:
+                    await self.call("update", {f"format/{FORMAT}": FORMAT})
+            except VmError as exc:
+                if exc.why != unreachable_error(self.pool.name).why:
+                    raise
+                # A broken socket may mean that :meth:`probe` has ended a worker which hung.
+                has_hung = trio.current_time() - began >= WORKER_CRASH_SECONDS
+                if has_hung or not isinstance(exc.__cause__, OSError):
+                    return exc.why
+            else:
+                return ""
+        raise unreachable_error(self.pool.name, "the node's Ceph client exits again and again")
 
     async def call_briefly(self, method: str, *arguments: Any) -> Any:
         """Make a call on behalf of a loop that serves other pools too."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 
 import pytest
@@ -43,6 +44,16 @@ async def test_a_late_write_misses_the_copy_which_stays_sparse(pool, monkeypatch
     assert path.read_bytes() == CONTENT
     assert path.stat().st_blocks * 512 < 4 * MIB
     assert (os.listdir(path.parent), os.listdir(pool.incoming)) == ([path.name], [])
+
+
+async def test_a_copy_leaves_the_pools_reserve(pool, monkeypatch):
+    def cannot_clone(*arguments):
+        raise OSError(errno.EOPNOTSUPP, "not supported")
+
+    monkeypatch.setattr(fcntl, "ioctl", cannot_clone)
+    with pytest.raises(OSError, match="reserve"):
+        await late_writes.replace_files(pool, VM, [DISK], trio.lowlevel.checkpoint, 1 << 60)
+    assert (pool.path_of(DISK).read_bytes(), os.listdir(pool.incoming)) == (CONTENT, [])
 
 
 async def test_a_node_that_has_lost_the_vm_replaces_nothing(pool):
