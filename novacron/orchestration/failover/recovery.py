@@ -236,7 +236,7 @@ class VmRecovery:
         if volume := await locked_volume(self._pools, vm):
             raise VmConflictError(
                 f"{vm.name} may still be running on {record.node_name}",
-                why=f"a QEMU process holds the lock on {volume.name} in pool {volume.pool}",
+                why=f"a QEMU process holds the lock, or its host an NFS delegation, on {volume.name} in pool {volume.pool}",
                 remedy="power that host off, then wait until the file server's lease on its locks expires, or clear them there",
             )
 

@@ -163,10 +163,8 @@ def _open_recalling_locks(path: Path) -> BinaryIO:
     """An NFS client with a delegation keeps its locks to itself until another opens for writing."""
     try:
         return open(path, "r+b")
-    except OSError as exc:
-        if exc.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
-            raise
-    return open(path, "rb")
+    except OSError:
+        return open(path, "rb")
 
 
 def _is_locked_by_qemu(file: BinaryIO, command: int) -> bool:

@@ -6,7 +6,9 @@
 
 from __future__ import annotations
 
+import math
 import secrets
+import threading
 from collections.abc import Awaitable, Callable, Collection
 from pathlib import Path
 from typing import Any
@@ -21,11 +23,30 @@ from novacron.vm.storage.table_cache import CLUSTER_BYTES, table_cache_options
 RECALL_TIMEOUT_SECONDS = 5.0
 """A live host returns an NFS delegation at once, and a dead one's lasts until its lease ends."""
 
+_overdue: set[Path] = set()
+"""The files for which a thread still waits, so that repeated questions take no further one."""
+
 
 async def is_locked(pools: Pools, pool: Pool, path: Path) -> bool:
     """Return whether a QEMU holds *path*, or an unreachable host may. Raises PoolUnavailableError."""
-    with stalls.move_on_after(RECALL_TIMEOUT_SECONDS):
-        return await pools.in_thread(pool, lambda _: qcow2.is_in_use(path), on_volumes=True)
+    is_waiting, turn = False, threading.Lock()
+
+    def ask(pool: Pool) -> bool:
+        nonlocal is_waiting
+        is_waiting = True
+        try:
+            return qcow2.is_in_use(path)
+        finally:
+            with turn:
+                is_waiting = False
+                _overdue.discard(path)
+
+    if path not in _overdue:
+        with stalls.move_on_after(RECALL_TIMEOUT_SECONDS if pool.shared else math.inf):
+            return await pools.in_thread(pool, ask, on_volumes=True)
+        with turn:
+            if is_waiting:
+                _overdue.add(path)
     await pools.require_present([pool.name])
     return True
 

@@ -29,7 +29,14 @@ from novacron.vm.storage import (
     qemu_img,
 )
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
-from novacron.vm.storage.directory import chains, paced_commit, pulling, rebasing, stored_bitmaps
+from novacron.vm.storage.directory import (
+    chains,
+    image_locks,
+    paced_commit,
+    pulling,
+    rebasing,
+    stored_bitmaps,
+)
 from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pool import Pool, sync
 from novacron.vm.storage.pools import Pools
@@ -163,7 +170,7 @@ class OverlayMerger:
     async def _check_unused(self, name: str) -> None:
         """Raise VmConflictError if a QEMU has the overlay open; the records may be stale."""
         path = self._pool.path_of(name)
-        if name in self._nodes or await trio.to_thread.run_sync(qcow2.is_in_use, path):
+        if name in self._nodes or await image_locks.is_locked(self._pools, self._pool, path):
             raise VmConflictError(
                 f"cannot delete the overlay {name}",
                 why="a QEMU process has the file open",

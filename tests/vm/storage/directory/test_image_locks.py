@@ -8,9 +8,12 @@ import fcntl
 import signal
 
 import pytest
+import trio
 
 from novacron.vm.storage import qcow2
 from novacron.vm.storage.directory import image_locks
+from novacron.vm.storage.pools import MAX_VOLUME_THREADS
+from tests.waiting import DEADLINE
 
 NAME = "machines/vm/root.qcow2"
 
@@ -32,13 +35,20 @@ def delegated(path):
 
 
 async def test_a_file_counts_as_locked_until_its_delegation_ends(pools, driver, path, monkeypatch):
-    with monkeypatch.context() as patch, delegated(path):
-        patch.setattr(image_locks, "RECALL_TIMEOUT_SECONDS", 0.05)
-        for _ in range(4):  # Each leaves a thread waiting, as the VMs of a dead host do.
-            assert await driver.is_volume_locked(NAME)
+    shared = driver.pool._replace(shared=True)
+    files = [path.with_stem(str(number)) for number in range(3)]
+    with monkeypatch.context() as patch, contextlib.ExitStack() as dead_host:
+        patch.setattr(image_locks, "RECALL_TIMEOUT_SECONDS", 0.2)
+        for file in files:
+            file.touch()
+            dead_host.enter_context(delegated(file))
+        for file in files * MAX_VOLUME_THREADS:
+            assert await image_locks.is_locked(pools, shared, file)
         assert (await pools.refresh(driver.pool)).state == "available"
         assert await driver.exists(NAME)
-    assert not await driver.is_volume_locked(NAME)
+    with trio.fail_after(DEADLINE):
+        while await image_locks.is_locked(pools, shared, files[0]):
+            await trio.sleep(0.01)
 
 
 def test_the_lock_on_a_file_that_the_node_may_only_read_is_seen(path, monkeypatch):
