@@ -36,9 +36,8 @@ REVIEW_SECONDS: Final = 5.0
 SWEEP_SECONDS: Final = 5.0
 """The minimum between two probes of all sessions."""
 REDIAL_SECONDS: Final = 1.0
-PATIENT_REDIALS: Final = 10
-"""Unwatched peers are redialled this much more rarely, as long as their other path answers."""
-MAX_PATIENT_DIALS: Final = 8
+MAX_UNWATCHED_DIALS: Final = 8
+"""A failed one keeps its slot for the pause. Once the network is back, the queue empties at once."""
 RENEW_SECONDS: Final = 10.0
 """The minimum between two attempts to replace a node's session that has only one path."""
 
@@ -75,7 +74,7 @@ class PathKeeper:
         self._watched: set[str] = set()
         self._dialling: set[PeerSession] = set()
         self._renewed_at: dict[str, float] = {}
-        self._patient_dials = trio.CapacityLimiter(MAX_PATIENT_DIALS)
+        self._dial_slots = trio.CapacityLimiter(MAX_UNWATCHED_DIALS)
         self._is_sweep_due = False
         self._swept_at = -math.inf
 
@@ -143,19 +142,14 @@ class PathKeeper:
         try:
             while (path := self._missing_path(session)) is not None:
                 is_watched = session.node_id in self._watched
-                async with contextlib.nullcontext() if is_watched else self._patient_dials:
-                    is_connected = await self._dial(session, path)
-                for _ in range(1 if is_connected else PATIENT_REDIALS):
-                    await trio.sleep(REDIAL_SECONDS)
-                    if self._is_urgent(session):
-                        break
+                async with contextlib.nullcontext() if is_watched else self._dial_slots:
+                    if not await self._dial(session, path):
+                        await trio.sleep(REDIAL_SECONDS)
+                        continue
+                # The peer may close the new connection at once.
+                await trio.sleep(REDIAL_SECONDS)
         finally:
             self._dialling.discard(session)
-
-    def _is_urgent(self, session: PeerSession) -> bool:
-        return session.node_id in self._watched or (
-            session.multipath is not None and session.multipath.silent_seconds() > REDIAL_SECONDS
-        )
 
     async def _dial(self, session: PeerSession, path: Path) -> bool:
         if not is_open(session):

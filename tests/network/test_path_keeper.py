@@ -15,7 +15,7 @@ from novacron.network.errors import ConnectError
 from novacron.network.members import Member, Members
 from novacron.network.metrics import PATHS_DOWN
 from novacron.network.multipath_stream import MultipathStream
-from novacron.network.path_keeper import PathKeeper, choose_watched
+from novacron.network.path_keeper import SWEEP_SECONDS, PathKeeper, choose_watched
 from novacron.network.path_outages import GRACE_SECONDS, PathOutages
 from novacron.network.paths import Path, Paths
 from novacron.network.registry import SessionRegistry
@@ -108,7 +108,7 @@ class World:
 async def running(count: int) -> AsyncIterator[World]:
     async with trio.open_nursery() as nursery:
         world = World(count, nursery)
-        await trio.sleep(2)
+        await trio.sleep(SWEEP_SECONDS + 1)
         assert world.down("first") == world.down("second") == []
         world.dials.clear()
         yield world
@@ -151,7 +151,7 @@ async def test_a_dead_switch_is_found_towards_all_nodes_at_once_and_reported_unt
         await trio.sleep(30)
         assert world.dials.total() < 30 * 6
         world.cuts.clear()
-        await trio.sleep(13 + STEADY_SECONDS + 2)
+        await trio.sleep(3 + STEADY_SECONDS + 2)
         assert (world.down(name), PATHS_DOWN.values, world.outages.problems()) == ([], {}, [])
 
 
@@ -173,14 +173,13 @@ async def test_a_node_that_is_down_on_both_paths_is_no_network_outage(seconds_be
             assert world.outages.problems() == []
 
 
-async def test_a_path_is_redialled_without_delay_once_the_other_falls_silent() -> None:
-    async with running(20) as world:
-        id = world.ids[9]
+async def test_data_passes_when_one_network_returns_just_as_the_other_fails() -> None:
+    async with running(100) as world:
+        id = world.ids[60]
         stream = cast(Any, world.registry.find(id)).multipath
-        world.cuts.add(("first", id))
-        stream.probe_soon()
-        await trio.sleep(4)
-        world.cuts = {("second", id)}
-        await stream.send_all(b"heartbeat")
-        with trio.fail_after(3.5):
-            assert await world.far[id].receive_some() == b"heartbeat"
+        world.cuts = {("first", one) for one in world.ids}
+        await trio.sleep(10)
+        world.cuts = {("second", one) for one in world.ids}
+        await world.far[id].send_all(b"heartbeat")
+        with trio.fail_after(4):
+            assert await stream.receive_some() == b"heartbeat"
