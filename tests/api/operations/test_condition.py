@@ -95,6 +95,12 @@ async def test_an_unmounted_pool_a_full_disk_and_a_lost_quorum_are_critical(
             assert codes(await node.get("/condition")) == ["disk.full"]
 
         service = await node.real[StateComponent].service()
+        with monkeypatch.context() as patch:
+            patch.setattr(service.voter, "network_problem", "etcd cannot use both networks")
+            found = await node.get("/condition")
+            assert found["state"] == "warning"
+            assert "cluster.one_network" in codes(found)
+
         monkeypatch.setattr(type(service), "health_problem", "cannot reach a quorum")
         found = await node.get("/condition")
         assert (found["state"], codes(found)) == ("critical", ["cluster.state"])
