@@ -112,7 +112,7 @@ class Pools:
         """*trash_entries* counts those in a named pool; *admit_write* guards the node's own disk."""
         self._node_name, self.admit_write = node_name, admit_write
         self._trash_entries = trash_entries
-        self.reserved_bytes = settings.reserved_disk_bytes
+        self._reserved_bytes = settings.reserved_disk_bytes
         self._node_identity = data.identity
         self._evidence = evidence
         self._known = KnownPools(data.root / "vm" / "pools.json")
@@ -460,12 +460,17 @@ class Pools:
         if staged and size and not pool.capabilities.on_file_system:
             await self.require_space(self.get(LOCAL), size, f"a temporary copy of {what}")
         free = (await self._storage(pool).space()).free_bytes
-        fits = size + self.reserved_bytes <= free
+        fits = size + self._reserved_bytes <= free
         if pool.capabilities.on_file_system:
             await self.admit_write(pool.path, size if fits else 0, what)
         if not fits:
             where, remedy = f"{pool.name} on {self._node_name}", self.how_to_free_space(pool)
-            raise pool_full_error(what, where, size, free, self.reserved_bytes, remedy)
+            raise pool_full_error(what, where, size, free, self._reserved_bytes, remedy)
+
+    @property
+    def reserved_bytes(self) -> int:
+        """The free space that each pool keeps for its running guests."""
+        return self._reserved_bytes
 
     def how_to_free_space(self, pool: Pool) -> str:
         """Return the remedy text for a full pool."""
