@@ -44,8 +44,11 @@ log = logging.getLogger("novacron.api")
 MAX_FORWARDED_ROLE: Final = Role.OPERATOR
 """A stolen node certificate must not grant admin rights. The exceptions are ``gathered`` reads,
 such as the audit log, and :data:`FORWARDED_ADMIN_ACTIONS`."""
-FORWARDED_ADMIN_ACTIONS: Final = frozenset({"site.migrate"})
-"""Only the VM's node can run it. A node gains nothing: it can switch any VM to a site anyway."""
+FORWARDED_ADMIN_ACTIONS: Final = frozenset(
+    {"site.migrate", "node.address.set", "node.address.remove"}
+)
+"""Only one node can run these, and a peer gains little: it can switch any VM to a site anyway, and
+stop a node. A second address must be one that the node's host already has."""
 AUDIT_TIMEOUT_SECONDS: Final = hang_timeout(2.0)  # For recording the outcome of a change.
 MAX_PENDING_STREAMS: Final = 64  # Requested but not yet opened; beyond this the oldest is dropped.
 _MAX_CALLER_FIELD_CHARS: Final = 200
