@@ -17,8 +17,6 @@ from novacron.cluster.state.voters.networks.choice import (
     PathName,
 )
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 ELECTION_SECONDS = 0.9
 ROUND_TRIP_SECONDS = 0.001
 
@@ -75,7 +73,9 @@ async def running(*dead: PathName) -> AsyncIterator[World]:
         nursery.cancel_scope.cancel()
 
 
-async def test_losing_the_first_link_closes_no_connection() -> None:
+async def test_losing_the_first_link_closes_no_connection(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with running() as world:
         world.dead.add("first")
         await trio.sleep(60)
@@ -83,7 +83,9 @@ async def test_losing_the_first_link_closes_no_connection() -> None:
 
 
 @pytest.mark.parametrize("phase", [0.0, 0.01, 0.1, 0.19])
-async def test_etcd_leaves_a_dead_second_link_before_an_election(phase: float) -> None:
+async def test_etcd_leaves_a_dead_second_link_before_an_election(
+    phase: float, autojump_clock: trio.testing.MockClock
+) -> None:
     async with running() as world:
         await trio.sleep(phase)
         world.dead.add("second")
@@ -92,19 +94,25 @@ async def test_etcd_leaves_a_dead_second_link_before_an_election(phase: float) -
 
 
 @pytest.mark.parametrize(("dead", "living"), [("first", "second"), ("second", "first")])
-async def test_a_start_finds_the_living_link(dead: PathName, living: PathName) -> None:
+async def test_a_start_finds_the_living_link(
+    dead: PathName, living: PathName, autojump_clock: trio.testing.MockClock
+) -> None:
     async with running(dead) as world:
         assert world.used == [living]
 
 
-async def test_connections_stay_while_neither_path_answers() -> None:
+async def test_connections_stay_while_neither_path_answers(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with running() as world:
         world.dead = {"first", "second"}
         await trio.sleep(60)
         assert world.used == ["second"]
 
 
-async def test_a_flapping_second_link_is_used_again_only_once_it_is_steady() -> None:
+async def test_a_flapping_second_link_is_used_again_only_once_it_is_steady(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with running("second") as world:
         for _ in range(5):
             world.dead.clear()
@@ -117,7 +125,9 @@ async def test_a_flapping_second_link_is_used_again_only_once_it_is_steady() -> 
         assert world.used == ["first", "second"]
 
 
-async def test_a_second_link_that_has_just_returned_replaces_a_dead_first_one() -> None:
+async def test_a_second_link_that_has_just_returned_replaces_a_dead_first_one(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with running("second") as world:
         world.dead.clear()
         await trio.sleep(2)
@@ -126,7 +136,9 @@ async def test_a_second_link_that_has_just_returned_replaces_a_dead_first_one() 
         assert world.used == ["first", "second"]
 
 
-async def test_a_relay_that_only_answers_pings_takes_no_connection_from_the_first_path() -> None:
+async def test_a_relay_that_only_answers_pings_takes_no_connection_from_the_first_path(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with running("second") as world:
         world.relay_reaches_etcd = False
         world.dead.clear()
@@ -134,7 +146,9 @@ async def test_a_relay_that_only_answers_pings_takes_no_connection_from_the_firs
         assert world.used == ["first"]
 
 
-async def test_a_connection_that_fell_back_to_the_first_path_is_watched() -> None:
+async def test_a_connection_that_fell_back_to_the_first_path_is_watched(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     world = World()
     world.relay_reaches_etcd = False
     choice = PathChoice(world)
@@ -147,6 +161,8 @@ async def test_a_connection_that_fell_back_to_the_first_path_is_watched() -> Non
             await choice.follow_paths()
 
 
-async def test_a_dial_gives_up_when_both_links_are_dead() -> None:
+async def test_a_dial_gives_up_when_both_links_are_dead(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     world = World("first", "second")
     assert not await PathChoice(world).carry(world.use)

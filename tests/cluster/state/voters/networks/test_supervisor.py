@@ -64,7 +64,11 @@ def own_relays() -> set[int]:
         for file in Path("/proc/self/task").glob("*/children")
         for pid in file.read_text().split()
     )
-    return {int(pid) for pid in children if b"relay" in Path(f"/proc/{pid}/cmdline").read_bytes()}
+    return {
+        int(pid)
+        for pid in children
+        if b"networks.relay" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    }
 
 
 async def test_a_relay_admits_only_members_and_is_replaced_when_it_dies(
