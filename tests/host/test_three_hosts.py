@@ -302,8 +302,7 @@ def test_no_guest_notices_the_loss_of_one_of_two_links(
     """The other faults are in matrix/test_two_networks.py."""
     networks = TwoNetworks(site)
     with networks.no_guest_disturbed(witnessed):
-        networks.follow("2. Tell the nodes")
-        networks.wait_until_up()
+        networks.tell_nodes()
         with networks.silent(hosts[2], FIRST):
             witnessed.wait_for_writes(PAST_THE_LEASE)
         networks.wait_until_up()

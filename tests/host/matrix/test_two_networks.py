@@ -42,8 +42,7 @@ def hosts(site: Site) -> list[Host]:
 @pytest.fixture(scope="module")
 def networks(site: Site, hosts: list[Host]) -> TwoNetworks:
     networks = TwoNetworks(site)
-    networks.follow("2. Tell the nodes")
-    networks.wait_until_up()
+    networks.tell_nodes()
     networks.follow("3. Name the data network")
     return networks
 
