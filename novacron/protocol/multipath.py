@@ -25,11 +25,13 @@ HEADER: Final = struct.Struct("!BQQH")
 PROBE: Final = 1
 """Asks for an answer at once."""
 ANSWER: Final = 2
-"""A probe or data has arrived on this connection."""
+"""A probe has arrived on this connection."""
 DOUBT: Final = 4
 """The sender's other path is behind, so the receiver should probe too."""
 END: Final = 8
 """The stream ends with this record."""
+RECEIPT: Final = 16
+"""Data has arrived on this connection. Unlike an answer, it may be older than the last probe."""
 
 MAX_DATA_BYTES: Final = 16384 - HEADER.size
 """So that a record fits one TLS record."""
@@ -40,8 +42,8 @@ WINDOW_BYTES: Final = 4 * MIB
 PROBE_SECONDS: Final = 0.5
 QUICK_PROBE_SECONDS: Final = 0.25
 """While a path is behind. It is longer than TCP needs to repeat a lost packet."""
-ANSWER_DELAY_SECONDS: Final = 0.2
-"""Data is answered this late, since a response often carries the answer anyway."""
+RECEIPT_DELAY_SECONDS: Final = 0.2
+"""Data is acknowledged this late, since a response often carries the receipt anyway."""
 MAX_PATIENCE_SECONDS: Final = 1.5
 """For unacknowledged data, before both paths are probed. A slow peer gets more than the minimum."""
 OVERTAKES_TO_SWITCH: Final = 2
@@ -62,7 +64,7 @@ class PathState:
         self.probed_at: float | None = None
         """When the probe was sent that is still unanswered."""
         self.overtaken = 0
-        self.answer_at = math.inf
+        self.receipt_at = math.inf
         self.flags = 0
         """For the next record."""
         self.next_offset = 0
@@ -153,8 +155,8 @@ class Multipath:
         self._read += len(data)
         if data and (path := self._data_path) is not None:
             if self._read - self._read_as_told >= WINDOW_BYTES // 4:
-                path.flags |= ANSWER
-            path.answer_at = min(path.answer_at, now + ANSWER_DELAY_SECONDS)
+                path.flags |= RECEIPT
+            path.receipt_at = min(path.receipt_at, now + RECEIPT_DELAY_SECONDS)
         return data
 
     def has_output(self, path: PathState) -> bool:
@@ -169,13 +171,13 @@ class Multipath:
             unsent = self._unsent_bytes(path)
             size = min(unsent, MAX_DATA_BYTES)
             offset = max(path.next_offset, self._acknowledged)
-            flags = path.flags | (ANSWER if path.answer_at < math.inf else 0)
+            flags = path.flags | (RECEIPT if path.receipt_at < math.inf else 0)
             if self._is_ending and size == unsent:
                 flags, path.has_sent_end = flags | END, True
             records += HEADER.pack(flags, self._read, offset, size)
             start = offset - self._acknowledged
             records += self._unacknowledged[start : start + size]
-            path.flags, path.answer_at, path.next_offset = 0, math.inf, offset + size
+            path.flags, path.receipt_at, path.next_offset = 0, math.inf, offset + size
             self._read_as_told = self._read
         return bytes(records)
 
@@ -185,7 +187,7 @@ class Multipath:
         incoming += data
         while len(incoming) >= HEADER.size and self.paths.get(path.name) is path:
             flags, acknowledged, offset, size = HEADER.unpack_from(incoming)
-            if flags > PROBE | ANSWER | DOUBT | END or size > MAX_DATA_BYTES:
+            if flags > PROBE | ANSWER | DOUBT | END | RECEIPT or size > MAX_DATA_BYTES:
                 raise ViolationError(ErrorCode.FRAMING, "the peer sent an invalid record on a path")
             if len(incoming) < HEADER.size + size:
                 return
@@ -197,13 +199,13 @@ class Multipath:
 
     def next_deadline(self) -> float:
         """Return when :meth:`tick` is next due."""
-        return min([self._next_probe_at(), *(path.answer_at for path in self.paths.values())])
+        return min([self._next_probe_at(), *(path.receipt_at for path in self.paths.values())])
 
     def tick(self, now: float) -> None:
-        """Prepare the answers and probes that are due."""
+        """Prepare the receipts and probes that are due."""
         for path in self.paths.values():
-            if now >= path.answer_at:
-                path.flags, path.answer_at = path.flags | ANSWER, math.inf
+            if now >= path.receipt_at:
+                path.flags, path.receipt_at = path.flags | RECEIPT, math.inf
         if now < self._next_probe_at():
             return
         self._probed_at, self._wants_probe = now, False
@@ -256,13 +258,15 @@ class Multipath:
             raise ViolationError(ErrorCode.LIMIT, "the peer sent more than the window allows")
         self._unread += data[received - offset :]
         self._data_path = path
-        path.answer_at = min(path.answer_at, now + ANSWER_DELAY_SECONDS)
+        path.receipt_at = min(path.receipt_at, now + RECEIPT_DELAY_SECONDS)
         # The answer to a probe may be queued behind much data.
         path.overtaken = 0
 
     def _take_flags(self, path: PathState, flags: int, now: float) -> None:
         if flags & END:
             self.has_peer_ended = True
+        if flags & RECEIPT:
+            path.overtaken = 0  # The probe may be queued behind much data.
         if flags & PROBE:
             path.flags |= ANSWER
         # Not after a recent probe, or two nodes would keep each other probing a slow path.

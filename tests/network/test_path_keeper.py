@@ -10,6 +10,7 @@ from typing import Any, cast
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from novacron.network.errors import ConnectError
 from novacron.network.members import Member, Members
@@ -23,8 +24,6 @@ from novacron.protocol.multipath import STEADY_SECONDS, PathName
 from novacron.protocol.states import Role, State
 from tests.network.authority import node_id
 from tests.network.memory import MemoryStream
-
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 class CuttableStream(MemoryStream):
@@ -125,7 +124,9 @@ def test_a_node_watches_its_neighbours_and_a_voter_also_the_voters() -> None:
     assert choose_watched("a", (), "b") == set()
 
 
-async def test_idle_paths_cost_no_more_among_a_hundred_nodes_than_among_six() -> None:
+async def test_idle_paths_cost_no_more_among_a_hundred_nodes_than_among_six(
+    autojump_clock: MockClock,
+) -> None:
     records = []
     for count in (6, 100):
         async with running(count) as world:
@@ -137,6 +138,7 @@ async def test_idle_paths_cost_no_more_among_a_hundred_nodes_than_among_six() ->
 
 @pytest.mark.parametrize("name", ["first", "second"])
 async def test_a_dead_switch_is_found_towards_all_nodes_at_once_and_reported_until_it_is_back(
+    autojump_clock: MockClock,
     name: PathName,
 ) -> None:
     async with running(100) as world:
@@ -155,7 +157,9 @@ async def test_a_dead_switch_is_found_towards_all_nodes_at_once_and_reported_unt
         assert (world.down(name), PATHS_DOWN.values, world.outages.problems()) == ([], {}, [])
 
 
-async def test_a_fault_between_two_nodes_that_do_not_watch_each_other_is_found_too() -> None:
+async def test_a_fault_between_two_nodes_that_do_not_watch_each_other_is_found_too(
+    autojump_clock: MockClock,
+) -> None:
     async with running(20) as world:
         world.cuts.add(("second", world.ids[9]))
         await trio.sleep(10 + GRACE_SECONDS + 1)
@@ -163,7 +167,9 @@ async def test_a_fault_between_two_nodes_that_do_not_watch_each_other_is_found_t
 
 
 @pytest.mark.parametrize("seconds_between", [0, 2])
-async def test_a_node_that_is_down_on_both_paths_is_no_network_outage(seconds_between: int) -> None:
+async def test_a_node_that_is_down_on_both_paths_is_no_network_outage(
+    autojump_clock: MockClock, seconds_between: int
+) -> None:
     async with running(3) as world:
         world.cuts.add(("first", world.ids[0]))
         await trio.sleep(seconds_between)
@@ -173,7 +179,9 @@ async def test_a_node_that_is_down_on_both_paths_is_no_network_outage(seconds_be
             assert world.outages.problems() == []
 
 
-async def test_data_passes_when_one_network_returns_just_as_the_other_fails() -> None:
+async def test_data_passes_when_one_network_returns_just_as_the_other_fails(
+    autojump_clock: MockClock,
+) -> None:
     async with running(100) as world:
         id = world.ids[60]
         stream = cast(Any, world.registry.find(id)).multipath

@@ -242,7 +242,7 @@ def test_the_last_bytes_and_the_end_pass_a_cut_that_nobody_has_noticed() -> None
 @pytest.mark.parametrize(
     ("record", "said"),
     [
-        (HEADER.pack(16, 0, 0, 0), "invalid record"),
+        (HEADER.pack(32, 0, 0, 0), "invalid record"),
         (HEADER.pack(0, 0, 0, MAX_DATA_BYTES + 1), "invalid record"),
         (HEADER.pack(PROBE, 1, 0, 0), "not sent"),
         (HEADER.pack(0, 0, 1, 1) + b"x", "gap"),
