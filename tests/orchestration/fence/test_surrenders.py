@@ -141,7 +141,7 @@ def test_a_fault_at_any_step_leaves_one_vm_whose_next_node_knows_of_late_writes(
 
     async def drop(id, drop=first.drop):
         nonlocal was_killed
-        was_killed = True
+        was_killed |= id in first.failover.surrenders.under_way
         await drop(id)
 
     async def surrender(scope):

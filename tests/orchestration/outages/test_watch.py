@@ -31,7 +31,7 @@ POOL = Resource("pool", "team")
 
 
 @pytest.fixture(autouse=True)
-def _simulated_time(autojump_clock, monkeypatch):
+def _fewer_ticks(monkeypatch):
     monkeypatch.setattr(stalls, "TICK_SECONDS", 1.0)
 
 
@@ -97,7 +97,7 @@ async def cluster(count=3, settle_seconds=START_SECONDS + 1):
         nursery.cancel_scope.cancel()
 
 
-async def test_a_host_that_alone_loses_its_pool_gives_its_vm_up_after_half_a_minute():
+async def test_a_host_that_alone_loses_its_pool_gives_its_vm_up_after_half_a_minute(autojump_clock):
     async with cluster() as (a, *_):
         a.hangs = True
         assert (
@@ -108,7 +108,7 @@ async def test_a_host_that_alone_loses_its_pool_gives_its_vm_up_after_half_a_min
         assert not a.watch.outages
 
 
-async def test_a_pool_that_stalls_again_and_again_kills_nothing():
+async def test_a_pool_that_stalls_again_and_again_kills_nothing(autojump_clock):
     async with cluster() as (a, *_):
         for _ in range(5):
             a.hangs = True
@@ -117,13 +117,13 @@ async def test_a_pool_that_stalls_again_and_again_kills_nothing():
             await trio.sleep(1)
 
 
-async def test_a_slow_pool_kills_nothing():
+async def test_a_slow_pool_kills_nothing(autojump_clock):
     async with cluster() as (a, *_):
         a.check_seconds = FAULT_SECONDS
         assert await a.seconds_until_due(100) is None
 
 
-async def test_a_check_that_is_queued_behind_the_guests_writes_kills_nothing():
+async def test_a_check_that_is_queued_behind_the_guests_writes_kills_nothing(autojump_clock):
     async with cluster() as (a, *_):
         a.hangs = a.guest_writes = True
         assert await a.seconds_until_due(100) is None
@@ -133,7 +133,7 @@ async def test_a_check_that_is_queued_behind_the_guests_writes_kills_nothing():
 
 @pytest.mark.parametrize("down_seconds", [16, 100])
 async def test_nothing_moves_while_the_server_is_down_or_its_clients_return_one_by_one(
-    down_seconds,
+    autojump_clock, down_seconds
 ):
     async with cluster() as (a, b, c):
         a.hangs = b.hangs = c.hangs = True
@@ -146,25 +146,25 @@ async def test_nothing_moves_while_the_server_is_down_or_its_clients_return_one_
         assert await a.seconds_until_due(30)
 
 
-async def test_a_server_that_only_answers_from_its_cache_is_no_evidence():
+async def test_a_server_that_only_answers_from_its_cache_is_no_evidence(autojump_clock):
     async with cluster() as (a, b, c):
         a.hangs = b.writes_hang = c.writes_hang = True
         assert await a.seconds_until_due(RECOVERY_SECONDS + 60) is None
 
 
-async def test_nodes_of_earlier_releases_give_no_evidence():
+async def test_nodes_of_earlier_releases_give_no_evidence(autojump_clock):
     async with cluster() as (a, b, c):
         a.hangs = b.is_older = c.is_older = True
         assert await a.seconds_until_due(RECOVERY_SECONDS + 60) is None
 
 
-async def test_a_node_that_starts_during_an_outage_waits_for_its_own_recovery():
+async def test_a_node_that_starts_during_an_outage_waits_for_its_own_recovery(autojump_clock):
     async with cluster(settle_seconds=0) as (a, *_):
         a.hangs = True
         assert await a.seconds_until_due(2 * RECOVERY_SECONDS) >= RECOVERY_SECONDS
 
 
-async def test_a_host_with_the_same_fault_is_no_destination():
+async def test_a_host_with_the_same_fault_is_no_destination(autojump_clock):
     async with cluster() as (a, b, c):
         a.hangs = b.hangs = True
         assert await a.seconds_until_due(40)
@@ -172,7 +172,9 @@ async def test_a_host_with_the_same_fault_is_no_destination():
         assert [outage.works_on(host.name, now) for host in (b, c)] == [False, True]
 
 
-async def test_a_gateway_goes_only_to_a_host_without_the_fault_and_not_before_a_vm_would():
+async def test_a_gateway_goes_only_to_a_host_without_the_fault_and_not_before_a_vm_would(
+    autojump_clock,
+):
     handover, network = create_autospec(GatewayHandover, instance=True), SimpleNamespace(name="n")
     handover.own_networks.return_value = [network]
     async with cluster() as (a, b, c):
@@ -184,7 +186,7 @@ async def test_a_gateway_goes_only_to_a_host_without_the_fault_and_not_before_a_
         handover.evacuate.assert_awaited_with(network, None, [b.name])
 
 
-async def test_a_vm_does_not_bounce_back_and_the_outage_is_known_after_it_has_left():
+async def test_a_vm_does_not_bounce_back_and_the_outage_is_known_after_it_has_left(autojump_clock):
     async with cluster(2) as (a, b):
         a.hangs = True
         assert await a.seconds_until_due(40)
@@ -195,14 +197,14 @@ async def test_a_vm_does_not_bounce_back_and_the_outage_is_known_after_it_has_le
         assert await b.seconds_until_due(2 * RECOVERY_SECONDS) >= RECOVERY_SECONDS
 
 
-async def test_a_large_cluster_is_asked_only_a_few_questions():
+async def test_a_large_cluster_is_asked_only_a_few_questions(autojump_clock):
     async with cluster(40) as (a, *_):
         a.hangs = True
         rounds = await a.seconds_until_due(40) / CHECK_SECONDS
         assert 0 < a.counts["questions"] <= MAX_WITNESSES * rounds
 
 
-async def test_a_check_that_began_before_the_question_is_no_answer():
+async def test_a_check_that_began_before_the_question_is_no_answer(autojump_clock):
     async with cluster() as (_, b, _), trio.open_nursery() as nursery:
         b.check_seconds = 2
         nursery.start_soon(b.witness.testify, [POOL])
