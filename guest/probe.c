@@ -2,7 +2,7 @@
  * The guest's side of `novacron cluster test`. It only reports what it finds; the node judges.
  *
  * - facts: print the CPUs, memory and firmware as JSON.
- * - clock: print the time of day in milliseconds.
+ * - clock: print the monotonic clock and the time of day, in milliseconds.
  * - disk, journal: see probe_disk.c.
  * - reflect, frames, echo, connect: see probe_network.c.
  */
@@ -128,7 +128,7 @@ static int run_facts(char **arguments)
 static int run_clock(char **arguments)
 {
     (void)arguments;
-    printf("%" PRIu64 "\n", read_clock_ms(CLOCK_REALTIME));
+    printf("%" PRIu64 " %" PRIu64 "\n", now_ms(), read_clock_ms(CLOCK_REALTIME));
     return 0;
 }
 

@@ -42,7 +42,7 @@ def cluster() -> Iterator[Cluster]:
     build(print)
     with tempfile.TemporaryDirectory() as directory, Lab() as lab:
         Path(directory).chmod(0o755)  # QEMU runs as another user
-        cluster = Cluster(lab, Path(directory), {}, record=False)
+        cluster = Cluster(lab, Path(directory), {"vm.bridges": '["lan0"]'}, record=False)
         try:
             wire_up_guest_lan(cluster)
             cluster.host(C)._module = ("tests.guest.self_test_plants", directory)

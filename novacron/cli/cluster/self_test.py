@@ -54,7 +54,10 @@ def run_cluster_test(args: argparse.Namespace) -> int:
         except KeyboardInterrupt:
             runner.progress.close()
             print("novacron: ending the test; the node finishes that by itself", file=sys.stderr)
-            _run(args, runner, {"clean": True})
+            if args.power_cut:
+                print(f"novacron: if {args.power_cut} is off, switch it on", file=sys.stderr)
+            if not args.clean:
+                _run(args, runner, {"clean": True})
             return exits.INTERRUPTED
     if task["state"] != "done":
         print_result(args, task, ())
@@ -86,12 +89,11 @@ def _run(args: argparse.Namespace, runner: TaskRunner, body: dict[str, Any]) -> 
 
 
 def _write_report(path: Path, text: str | None) -> None:
-    """Without a *text*, only find out before the test whether the file can be written."""
+    """Without a *text*, empty the file before the test: no older report may pass for this one."""
     try:
         with rights.as_writer(path):
             existed = path.exists()
-            with path.open("a" if text is None else "w") as file:
-                file.write(text or "")
+            path.write_text(text or "")
             if text is None and not existed:
                 path.unlink()
     except OSError as exc:

@@ -62,6 +62,10 @@ class ReadBackupStatus(Request):
 
 class OfBackup(OfBackupTarget):
     backup: Reference = Field(description="The backup's id, or its first eight characters.")
+    prune: bool = Field(
+        True,
+        description="Also free its data, which locks a large target for long. Any later prune does that too.",
+    )
 
 
 class CreateBackup(OfBackupTarget, OfVm):

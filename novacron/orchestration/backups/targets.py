@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import trio
 
+from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.library import BackupLibrary
 from novacron.orchestration.backups.lineage import Projects
@@ -38,6 +39,7 @@ class DeleteBackupTask(TaskArguments):
     KIND = "backup.delete"
     target: str
     backup: str
+    skips_prune: Annotated[bool, OMITTED_IF_EMPTY] = False
 
 
 class PruneTargetTask(TaskArguments):
@@ -128,7 +130,9 @@ class BackupTargets:
 
     async def delete_backup(self, request: OfBackup, caller: str) -> Task:
         target = await self._library.find_target(request.target)
-        arguments = DeleteBackupTask(target=target.name, backup=request.backup)
+        arguments = DeleteBackupTask(
+            target=target.name, backup=request.backup, skips_prune=not request.prune
+        )
         return await self._tasks.enqueue(arguments, request.backup, caller=caller)
 
     async def _run_delete(self, task: TaskContext, arguments: DeleteBackupTask) -> None:
@@ -142,7 +146,7 @@ class BackupTargets:
         holds = self._library.holds
         await holds.check_unheld(f"cannot delete backup {arguments.backup}", backup=found[0].id)
         task.progress("deleting the backup and freeing space")
-        await repository.delete(index, found, held=holds.files)
+        await repository.delete(index, found, held=holds.files, prunes=not arguments.skips_prune)
         result: responses.BackupResult = {"backup": backup_view(repository.name, found[0])}
         await task.commit(result=result)
 

@@ -7,6 +7,8 @@ has been unreachable for a while.
 from __future__ import annotations
 
 import contextlib
+import logging
+from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -24,6 +26,10 @@ from novacron.vm.errors import VmConflictError, VmNotFoundError
 if TYPE_CHECKING:
     from novacron import responses
 
+log = logging.getLogger("novacron.orchestration")
+
+MAX_FAILED_DELETIONS: Final = 3
+"""For each target. An append-only one refuses them all, and each attempt locks it."""
 BACKGROUND_CALLER: Final = "node:cluster-test"
 FOREIGN_POLL_SECONDS: Final = 60.0
 ABANDONED_SECONDS: Final = 600.0
@@ -38,6 +44,8 @@ class Cleanup:
         self._running: set[str] = set()
         self._ended_at: dict[str, float] = {}
         """When another node's test was first found not to run, by project."""
+        self._failed_deletions: Counter[tuple[str, str]] = Counter()
+        """By project and target."""
         self._lock = trio.Lock()
         self.controller = Controller(
             "remove what a cluster test has left",
@@ -82,23 +90,32 @@ class Cleanup:
         await self.remove(project, self._calls)
         return None
 
-    async def remove(self, project: str, calls: Calls) -> None:
+    async def remove(self, project: str, calls: Calls) -> list[str]:
         """Remove a test's project with its contents and backups, and then its record.
 
-        A part that fails does not hold up the others. Raises the first NovaCronError.
+        Returns the targets that keep its backups. A part that fails does not hold up the others.
+        Raises the first NovaCronError.
         """
         async with self._lock:
             collections = await self._cluster.start()
             record, _ = await collections.read(RUNS, project)
             if record is None:
-                return
+                return []
+            removal = _Removal(project, record, calls, self._failed_deletions)
             if is_test_project(project):
-                await _Removal(project, record, calls).run()
+                await removal.run()
             await collections.update(RUNS, project, lambda old: None)
+            for target in record.targets:
+                del self._failed_deletions[project, target]
+            return removal.refusing_targets
 
 
 class _Removal:
-    def __init__(self, project: str, record: RunRecord, calls: Calls) -> None:
+    def __init__(
+        self, project: str, record: RunRecord, calls: Calls, failed: Counter[tuple[str, str]]
+    ) -> None:
+        self.refusing_targets: list[str] = []
+        self._failed_deletions = failed
         self._project = project
         self._record = record
         self._calls = calls
@@ -163,8 +180,29 @@ class _Removal:
                     await self._calls.call("cluster.image.delete", image=image["reference"])
 
     async def _delete_backups(self, target: str) -> None:
+        if self._failed_deletions[self._project, target] >= MAX_FAILED_DELETIONS:
+            log.warning("backup target %s keeps the backups of project %s", target, self._project)
+            self.refusing_targets.append(target)
+            return
         listed: responses.VmBackupList = await self._calls.read("backup.list", target=target)
-        # Oldest first: only the last deletion of a chain frees data, which locks the target.
         for backup in listed["backups"]:
             if self._owns(backup["vm"]):
-                await self._calls.task("backup.delete", target=target, backup=backup["id"])
+                task = await self._start_deletion(target, backup["id"])
+                try:
+                    with contextlib.suppress(VmNotFoundError):
+                        await self._calls.follow(task)
+                except NovaCronError as exc:
+                    self._failed_deletions[self._project, target] += not exc.retryable
+                    raise
+
+    async def _start_deletion(self, target: str, backup: str) -> responses.Task:
+        """That of an earlier attempt may still wait for the operator's backups."""
+        active: responses.TaskList = await self._calls.call("task.list", state="active")
+        for task in active["tasks"]:
+            if (task["kind"], task["subject"]) == ("backup.delete", backup):
+                return task
+        # A prune would lock the operator's whole repository for the sake of a few MiB.
+        started: responses.TaskStarted = await self._calls.call(
+            "backup.delete", target=target, backup=backup, prune=False
+        )
+        return started["task"]

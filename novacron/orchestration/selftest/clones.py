@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -14,7 +15,7 @@ from novacron.orchestration.selftest.results import CheckError, LeftOutError
 from novacron.orchestration.selftest.run import GUEST_DISK_BYTES, Run
 from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import with_project
-from novacron.vm.errors import VmError, VmUnresponsiveError
+from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.storage.pools import LOCAL
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 BOOT_SECONDS = hang_timeout(600.0)
 """Windows may check its disk first, as after a power cut."""
 RESUME_SECONDS: Final = hang_timeout(60.0)
-ABSENT_PROGRAM: Final = "novacron-cluster-test"
+ABSENT_PROGRAM: Final = "no-such-program"
 """The agent of any OS answers that it cannot run this, so nothing runs in the guest."""
 SNAPSHOT: Final = "cluster-test"
 
@@ -38,11 +39,12 @@ async def check_clone(run: Run, guests: Guests, reference: str) -> None:
         host = next((one for one in run.hosts if one.name == node), None)
         if host is None:
             raise LeftOutError("node.cordoned", f"the VM's node {node} does not take part")
-        await _require_room(run, vm, host)
+        await _require_room(run, vm, host, copies_shared=True)
         images = [with_project(image["name"]) for image in vm.get("images", ())]
         await run.calls.call("project.edit", project=run.project, images=images)
         clone = Guest(run, guests.new_name("clone"), host)
         await run.calls.task("vm.clone", vm=name, name=clone.name, isolated=True)
+        await run.require_room(host, vm["memory_bytes"], 1)  # The copy may have taken hours.
         await clone.task("vm.start")
         seconds = check.figures["seconds"] = await _wait_for_agent(run, clone, BOOT_SECONDS)
         check.passed(f"a clone without NICs booted, and its agent answered after {seconds} s")
@@ -56,22 +58,27 @@ async def check_clone(run: Run, guests: Guests, reference: str) -> None:
         check.passed(f"to {to.name} in {figures}; the agent answers")
     run.results.announce("restoring the clone from a snapshot")
     with run.results.check("restore", clone.host.name, subject=name, kind=kind) as check:
-        await run.require_space(clone.host, _pools_of(vm)[0], vm["memory_bytes"])
+        pool = next((disk["pool"] for disk in vm["disks"] if disk["kind"] != "cdrom"), LOCAL)
+        await run.require_space(clone.host, pool, vm["memory_bytes"])
         await clone.task("vm.snapshot", name=SNAPSHOT)
         await clone.task("vm.restore", snapshot=SNAPSHOT)
         await _wait_for_agent(run, clone, RESUME_SECONDS)
         check.passed("the agent answers after the restore of a snapshot with memory")
 
 
-def _pools_of(vm: responses.Vm) -> list[str]:
-    return [disk["pool"] for disk in vm["disks"] if disk["kind"] != "cdrom"] or [LOCAL]
-
-
-async def _require_room(run: Run, vm: responses.Vm, host: HostStatus) -> None:
+async def _require_room(
+    run: Run, vm: responses.Vm, host: HostStatus, *, copies_shared: bool
+) -> None:
     await run.require_room(host, vm["memory_bytes"], 1)
-    for pool in dict.fromkeys(_pools_of(vm)):
-        used_bytes = sum(disk["used_bytes"] for disk in vm["disks"] if disk["pool"] == pool)
-        await run.require_space(host, pool, used_bytes + GUEST_DISK_BYTES)
+    shared = {pool.name for pool in host.pools if pool.shared}
+    needed: Counter[str] = Counter()
+    for disk in vm["disks"]:
+        if disk["kind"] != "cdrom" and (copies_shared or disk["pool"] not in shared):
+            # What a disk uses counts neither its snapshots nor its image, which a copy includes.
+            is_layered = vm["snapshots"] or disk["image"]
+            needed[disk["pool"]] += disk["size_bytes" if is_layered else "used_bytes"]
+    for pool, size_bytes in needed.items():
+        await run.require_space(host, pool, size_bytes + GUEST_DISK_BYTES)
 
 
 async def _destination(run: Run, vm: responses.Vm, clone: Guest) -> HostStatus:
@@ -82,7 +89,7 @@ async def _destination(run: Run, vm: responses.Vm, clone: Guest) -> HostStatus:
         raise LeftOutError("node.only_one", "it takes two hosts")
     # If no host fits, the migration to any says why.
     best = min(others, key=lambda host: ranks.get(host.id, len(ranks)))
-    await _require_room(run, vm, best)
+    await _require_room(run, vm, best, copies_shared=False)
     return best
 
 
@@ -93,8 +100,8 @@ async def _wait_for_agent(run: Run, clone: Guest, limit_seconds: float) -> float
         try:
             await run.calls.call("vm.exec", vm=clone.name, command=(ABSENT_PROGRAM,), timeout=5)
         except VmError as exc:
-            has_answered = not isinstance(exc, VmUnresponsiveError)
-        # The error may also have been that the VM does not run.
+            # Only the agent's own refusal names the program in a conflict.
+            has_answered = isinstance(exc, VmConflictError) and ABSENT_PROGRAM in exc.what
         vm: responses.Vm = await run.calls.read("vm.read", vm=clone.name)
         waited_seconds = round(trio.current_time() - began, 1)
         if vm["state"] in ("stopped", "paused"):

@@ -38,7 +38,7 @@ def lacking_flags(cpu_model: str, flags: Set[str]) -> list[str]:
 
 
 class ClockReading(Record):
-    """A guest's time of day, which it read between two times of the node's monotonic clock."""
+    """A guest's monotonic clock, which it read between two times of the node's."""
 
     asked_at: float
     guest_seconds: float

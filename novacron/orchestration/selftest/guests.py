@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from itertools import count
 from typing import Any, Final
 
@@ -68,7 +69,7 @@ class Guest:
         self.boot_seconds = 0.0
         self.facts: dict[str, Any] = {}
 
-    async def task(self, operation: str, **fields: object) -> Any:
+    async def task(self, operation: str, **fields: Any) -> Any:
         return await self._calls.task(operation, vm=self.name, **fields)
 
     async def shell(self, line: str, timeout_seconds: float = COMMAND_SECONDS) -> str:
@@ -82,14 +83,28 @@ class Guest:
         output: str = done["stdout"]
         return output.strip()
 
+    async def match(
+        self, line: str, pattern: str, timeout_seconds: float = COMMAND_SECONDS
+    ) -> re.Match[str]:
+        """Return the output of a command line, which a damaged guest may garble. Raises CheckError."""
+        output = await self.shell(line, timeout_seconds)
+        if (found := re.fullmatch(pattern, output)) is None:
+            said = " ".join(output.split())[-300:] or "nothing"
+            raise CheckError("guest.error", f"the guest on {self.host.name} reports: {said}")
+        return found
+
+    async def number(self, line: str) -> int:
+        return int((await self.match(line, r"\d{1,20}"))[0])
+
     async def wait_booted(self) -> None:
         """Wait until the guest answers, and read its :attr:`facts`. Raises CheckError."""
         began, console = trio.current_time(), ""
-        while READY_LINE not in console:
-            await trio.sleep(POLL_SECONDS)
-            vm = await self._calls.read("vm.read", vm=self.name)
+        while True:
             with contextlib.suppress(NovaCronError):  # There is none until QEMU has started.
                 console = (await self._calls.call("vm.log", vm=self.name))["text"]
+            if READY_LINE in console:
+                break
+            vm = await self._calls.read("vm.read", vm=self.name)
             is_late = trio.current_time() - began > BOOT_SECONDS
             if vm["state"] == "stopped" or is_late or "Kernel panic" in console:
                 cause = vm["last_exit"] or vm["why"] or f"it is {vm['state']}"
@@ -99,8 +114,10 @@ class Guest:
                     f"the guest did not boot on {self.host.name}: {cause}; its console says {last}",
                     f"run `novacron doctor --node {self.host.name}`, and read `journalctl -k` there",
                 )
+            await trio.sleep(POLL_SECONDS)
         self.boot_seconds = round(trio.current_time() - began, 1)
-        self.facts = json.loads(await self.shell(f"[ -x {PROBE} ] && {PROBE} facts || echo {{}}"))
+        with contextlib.suppress(ValueError):
+            self.facts = json.loads(await self.shell(f"[ ! -x {PROBE} ] || {PROBE} facts"))
         if self.facts.get("version") != GUEST_VERSION:
             raise CheckError("guest.outdated", "the guest is of another release", INSTALL_REMEDY)
 
@@ -116,7 +133,7 @@ class Guest:
 
     async def _use_disk(self, verb: str, pattern: Pattern) -> None:
         line = f"{PROBE} disk {verb} {DISK} {pattern.seed} {pattern.offset_mib} {PATTERN_MIB}"
-        if wrong := int(await self.shell(line)):
+        if wrong := await self.number(line):
             raise CheckError(
                 "disk.wrong_data",
                 f"on {self.host.name}, {wrong} disk blocks differ from what the guest has written",
@@ -148,7 +165,7 @@ class Guests:
     async def import_image(self, name: str, kind: str, pool: str, content: bytes) -> str:
         """Import an image into the test's project on this node, and return its full name."""
 
-        async def chunks() -> AsyncIterator[bytes]:
+        async def chunks() -> AsyncGenerator[bytes, None]:
             for start in range(0, len(content), MIB):
                 yield content[start : start + MIB]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import re
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +13,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.selftest import core
 from novacron.orchestration.selftest.boots import CPU_REMEDY
+from novacron.orchestration.selftest.calls import PAUSE_SECONDS
 from novacron.orchestration.selftest.guests import (
     DISK,
     LARGE_MEMORY_BYTES,
@@ -37,6 +38,8 @@ WRITTEN_MIB: Final = 8
 MAX_REPLACEMENTS: Final = 3
 """Of guests that a migration has damaged. By then the fault is known."""
 CONNECTION_SECONDS: Final = hang_timeout(30.0)
+SET_TIME_SECONDS: Final = 10.0
+TIME_TOLERANCE_SECONDS: Final = 2.0
 LONG_DOWNTIME_SECONDS: Final = 3.0
 DATA_LOSS_REMEDY: Final = "migrate no VM between these hosts, except with --offline; test their memory, and report it with --report"
 CONNECTION_REMEDY: Final = "let the switch accept a MAC address that moves between its ports: turn off port security, and make them edge ports"
@@ -123,17 +126,17 @@ class _Traveller:
     async def travel(self, check: Check, origin: HostStatus, to: HostStatus) -> None:
         guest = self.guest or await self._start(origin)
         await self._run.require_space(to, LOCAL)
-        clock = await _read_clock(guest)
+        clock, _ = await _read_clocks(guest)
         result = await migrate(self._run, guest, to)
         self.is_in_doubt = True
         figures = note_figures(check, result)
         await _verify_contents(guest)
         downtime = result["downtime_seconds"]
-        if jump := core.clock_jump(clock, await _read_clock(guest), downtime):
+        if jump := core.clock_jump(clock, (await _read_clocks(guest))[0], downtime):
             raise CheckError(
                 "migration.clock",
-                f"the guest's clock jumped by {jump:+.1f} s",
-                "check that both hosts use the clock source tsc (/sys/devices/system/clocksource), and that their time is synchronised",
+                f"the guest's monotonic clock jumped by {jump:+.1f} s",
+                "check that both hosts use the clock source tsc (/sys/devices/system/clocksource)",
             )
         if self._has_connection:
             await _verify_connection(guest)
@@ -143,12 +146,16 @@ class _Traveller:
             if self._has_connection
             else "memory, disk and clock"
         )
-        summary = f"{figures}; {parts} are right"
-        if downtime > LONG_DOWNTIME_SECONDS:
+        if error := await _error_of_time_of_day(guest):
+            summary = f"{figures}; on {to.name}, the guest's time of day is {error:+.0f} s from that of {self._run.context.own.name}"
+            check.end(
+                "warning", "migration.time", summary, "synchronise the hosts' clocks with chrony"
+            )
+        elif downtime > LONG_DOWNTIME_SECONDS:
             remedy = "check the load of both hosts, and the link between them: `novacron links`"
-            check.end("warning", "migration.downtime", summary, remedy)
+            check.end("warning", "migration.downtime", f"{figures}; {parts} are right", remedy)
         else:
-            check.passed(summary)
+            check.passed(f"{figures}; {parts} are right")
 
     async def _start(self, host: HostStatus) -> Guest:
         rooms = []
@@ -192,19 +199,30 @@ class _Traveller:
             self._has_connection, self._is_explained = True, False
 
 
-async def _read_clock(guest: Guest) -> core.ClockReading:
-    asked_at = trio.current_time()
-    milliseconds = int(await guest.shell(f"{PROBE} clock"))
-    return core.ClockReading(asked_at, milliseconds / 1000, trio.current_time())
+async def _read_clocks(guest: Guest) -> tuple[core.ClockReading, float]:
+    """Return the guest's monotonic clock, and how far its time of day is from this host's."""
+    asked_at, earliest = trio.current_time(), time.time()
+    found = await guest.match(f"{PROBE} clock", r"(\d+) (\d+)")
+    monotonic, of_day = int(found[1]) / 1000, int(found[2]) / 1000
+    error = of_day - min(max(of_day, earliest), time.time())
+    return core.ClockReading(asked_at, monotonic, trio.current_time()), error
+
+
+async def _error_of_time_of_day(guest: Guest) -> float:
+    """The destination sets the guest's time to its own soon after a migration. 0 if it is right."""
+    deadline = trio.current_time() + SET_TIME_SECONDS
+    while abs(error := (await _read_clocks(guest))[1]) > TIME_TOLERANCE_SECONDS:
+        if trio.current_time() > deadline:
+            return error
+        await trio.sleep(PAUSE_SECONDS)
+    return 0.0
 
 
 async def _verify_contents(guest: Guest) -> None:
-    output = await guest.shell(_READ_LOSSES)
-    if (found := re.fullmatch(r"\d+ (\d+) (\d+)\n(good|LOST) \w+", output)) is None:
-        said = " ".join(output.split())[-300:] or "nothing"
-        raise CheckError(
-            "migration.crash", f"a program in the guest died: {said}", DATA_LOSS_REMEDY
-        )
+    try:
+        found = await guest.match(_READ_LOSSES, r"\d+ (\d+) (\d+)\n(good|LOST) \w+")
+    except CheckError as exc:
+        raise CheckError("migration.crash", exc.summary, DATA_LOSS_REMEDY) from exc
     if int(found[2]) or found[3] == "LOST":
         summary = "the guest has lost memory pages: they differ from what it wrote"
         raise CheckError("migration.lost_pages", summary, DATA_LOSS_REMEDY)
@@ -217,7 +235,7 @@ async def _verify_connection(guest: Guest) -> None:
     """Two more exchanges prove that one has begun and ended on the new host."""
     first, deadline = None, trio.current_time() + CONNECTION_SECONDS
     while True:
-        state, exchanges = (await guest.shell("cat /run/connection")).split()
+        state, exchanges = (await guest.match("cat /run/connection", r"(\w+) (\d+)")).groups()
         first = int(exchanges) if first is None else first
         if state == "corrupt":
             raise CheckError("connection.corrupt", "a connection's data changed", DATA_LOSS_REMEDY)

@@ -103,13 +103,13 @@ async def _check_network(
     async def send(pair: core.Pair) -> None:
         (guest, mac), (_, peer) = ends[pair[0]], ends[pair[1]]
         with _check_of(run, network, *pair):
-            output = await guest.shell(
+            found = await guest.match(
                 f"{PROBE} frames {mac} {mtu} {peer} {PORT_DELAY_SECONDS:.0f} {ranges}",
+                r"(\d+ \d+(\n|$))*",
                 COMMAND_SECONDS + SECONDS_PER_VLAN * len(vlans),
             )
-            survey[pair] = {
-                int(vlan): int(size) for vlan, size in map(str.split, output.splitlines())
-            }
+            lines = map(str.split, found[0].splitlines())
+            survey[pair] = {int(vlan): int(size) for vlan, size in lines}
 
     async def detach(host: HostStatus) -> None:
         with _check_of(run, network, host.name):

@@ -96,13 +96,16 @@ async def _check_pool(
             await guest.verify(*patterns)
             with run.results.check("move", host.name, subject=name, kind=kind) as move:
                 await _move_and_back(run, move, guest, patterns, name, other_pools)
-            for other in hosts[1:]:
+            # After a failed move, the disk may be in the other pool.
+            for other in () if move.has_failed else hosts[1:]:
                 with run.results.check(
                     "pool", guest.host.name, other.name, subject=name, kind=kind
                 ) as visit:
                     await _visit(run, visit, guest, patterns, other)
-                if not visit.has_passed and guest.host == other:
+                if visit.has_failed and guest.host == other:
                     break  # The damage would be blamed on the next host too.
+        if is_residents and move.has_failed:
+            await guests.discard_resident(host)
         check.passed("the contents are right after a snapshot, a restore and a resize")
 
 

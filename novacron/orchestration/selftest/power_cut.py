@@ -19,6 +19,7 @@ from novacron.orchestration.selftest.networks import list_networks
 from novacron.orchestration.selftest.results import Check, CheckError
 from novacron.orchestration.selftest.run import Run, listed
 from novacron.pacing.timeouts import hang_timeout
+from novacron.parsing.project_names import project_of
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.pools import LOCAL
@@ -29,12 +30,15 @@ if TYPE_CHECKING:
 OPERATOR_SECONDS: Final = 1800.0
 """For the way to the host, and for its boot."""
 FAIL_OVER_SECONDS: Final = hang_timeout(300.0)
+SLOW_SECONDS: Final = 75.0
+"""Over twice a usual fail-over, and below the 90 s for which NFS honours a dead host's delegation."""
+RECHECK_SECONDS: Final = 5.0
 POLL_LIMIT_SECONDS: Final = 3.0
 REPLICATE_SECONDS: Final = 10
 DATA_OFFSET_MIB: Final = 64
 """Behind the kernel and the initrd."""
 JOURNAL_OFFSET_MIB: Final = DATA_OFFSET_MIB + PATTERN_MIB
-LOST_WRITES_REMEDY: Final = "the storage confirms writes that a power cut loses: export NFS with sync, and turn off write caches that have no battery"
+LOST_WRITES_REMEDY: Final = "the host or its storage client confirms writes that it has not passed on: check the pool's mount options, and report it with --report"
 
 
 async def check_power_cut(run: Run, guests: Guests, reference: str) -> None:
@@ -64,28 +68,41 @@ async def check_power_cut(run: Run, guests: Guests, reference: str) -> None:
 async def _harmless_host(run: Run, reference: str) -> HostStatus:
     node = (await run.orchestration.feature(Nodes).use()).neighbours.find(reference.strip())
 
-    def refusal(why: str, remedy: str) -> VmConflictError:
-        return VmConflictError(f"cannot test a power cut of {node.name}", why=why, remedy=remedy)
-
-    if node.id == run.context.own.id:
-        raise refusal("the test runs on that node", "run the command on another voter")
-    found: responses.ClusterVms = await run.calls.read("cluster.vm.list", fresh=True)
-    if names := [vm["name"] for vm in found["elsewhere"] if vm.get("node") == node.name]:
-        remedy = f"move them away with `novacron node drain {node.name}`, then run `novacron node uncordon {node.name}`"
-        raise refusal(f"it has the VMs {listed(names)}", remedy)
     host = next((one for one in run.hosts if one.id == node.id), None)
-    if host is None:
+    if node.id == run.context.own.id:
+        why, remedy = "the test runs on that node", "run the command on another voter"
+    elif host is None:
+        why = "it is unreachable or cordoned, or has no QEMU"
         remedy = f"start it, or run `novacron node uncordon {node.name}`"
-        raise refusal("it is unreachable or cordoned, or has no QEMU", remedy)
+    elif harm := await _harm_of_cut(run, host):
+        why, remedy = harm
+    else:
+        return host
+    raise VmConflictError(f"cannot test a power cut of {node.name}", why=why, remedy=remedy)
+
+
+async def _harm_of_cut(run: Run, host: HostStatus) -> tuple[str, str] | None:
+    """Return what production would lose with *host*, and what to do about it."""
+    found: responses.ClusterVms = await run.calls.read("cluster.vm.list", fresh=True)
+    own = [vm["name"] for vm in found["elsewhere"] if vm.get("node") == host.name]
+    if names := [name for name in own if project_of(name) != run.project]:
+        remedy = f"move them away with `novacron node drain {host.name}`, then run `novacron node uncordon {host.name}`"
+        return f"it has the VMs {listed(names)}", remedy
     if names := [
-        one["name"] for one in await list_networks(run) if one["gateway_node"] == node.name
+        one["name"] for one in await list_networks(run) if one["gateway_node"] == host.name
     ]:
         remedy = "hand it over with `novacron network edit NETWORK --gateway-node NODE`"
-        raise refusal(f"it is the gateway of the network {listed(names)}", remedy)
+        return f"it is the gateway of the network {listed(names)}", remedy
     if (await _forecast(run, host)) is None:
         remedy = "fail-over needs three voters that are up; see `novacron cluster status`"
-        raise refusal("the cluster would lose its quorum", remedy)
-    return host
+        return "the cluster would lose its quorum", remedy
+    return None
+
+
+async def _require_still_harmless(run: Run, host: HostStatus) -> None:
+    """The scheduler prefers an empty host, and the way to it may be long."""
+    if (harm := await _harm_of_cut(run, host)) and await _is_up(run, host):
+        raise CheckError("failover.in_use", f"do NOT cut the power any more: {harm[0]}", harm[1])
 
 
 async def _forecast(run: Run, host: HostStatus) -> responses.NodeLoss | None:
@@ -113,14 +130,17 @@ async def _fail_over(
     await guest.shell(f"{PROBE} journal write {journal}")
     promised = await _confirmed_writes(guest)
     await _wait_until_protected(run, guest, is_replicated=pool is None)
+    await _require_still_harmless(run, host)
     run.results.announce(
-        f"Cut the power of {host.name} now, at its plug or through its BMC. Do not shut it down."
+        f"Cut the power of {host.name} now, at its plug or BMC, unless it serves storage or anything else."
     )
     confirmed, last_seen_at = await _watch_until_taken_over(run, guest)
     run.results.announce(f"checking the guest's data on {guest.host.name}")
     await guest.wait_booted()
     seconds = round(trio.current_time() - last_seen_at, 1)
-    newest, wrong = map(int, (await guest.shell(f"{PROBE} journal check {journal}")).split())
+    newest, wrong = map(
+        int, (await guest.match(f"{PROBE} journal check {journal}", r"(\d+) (\d+)")).groups()
+    )
     lost = max(0, confirmed - newest)
     check.figures.update(seconds=seconds, confirmed_writes=confirmed, lost_writes=lost + wrong)
     await guest.verify(pattern)
@@ -130,7 +150,12 @@ async def _fail_over(
     data = f"all {confirmed} writes that it had seen confirmed"
     if pool is None:
         data = f"its replica, which lacks the last {lost} of {confirmed} writes"
-    check.passed(f"after {seconds} s the guest ran on {guest.host.name}, with {data}")
+    summary = f"after {seconds} s the guest ran on {guest.host.name}, with {data}"
+    if seconds > SLOW_SECONDS:
+        remedy = "on an NFS server, turn off delegations; see docs/guide/shared-storage.md"
+        check.end("warning", "failover.slow", summary, remedy)
+    else:
+        check.passed(summary)
 
 
 async def _create_guest(run: Run, guests: Guests, host: HostStatus, pool: str | None) -> Guest:
@@ -153,7 +178,7 @@ async def _create_guest(run: Run, guests: Guests, host: HostStatus, pool: str | 
 
 
 async def _confirmed_writes(guest: Guest) -> int:
-    return int(await guest.shell("cat /run/journal"))
+    return await guest.number("cat /run/journal")
 
 
 async def _wait_until_protected(run: Run, guest: Guest, *, is_replicated: bool) -> None:
@@ -184,7 +209,7 @@ async def _wait_until_protected(run: Run, guest: Guest, *, is_replicated: bool) 
 async def _watch_until_taken_over(run: Run, guest: Guest) -> tuple[int, float]:
     """Return the last confirmed write that the guest reported, and when it did."""
     confirmed, asked_at = await _confirmed_writes(guest), trio.current_time()
-    seen_at, why = asked_at, ""
+    seen_at, checked_at, why = asked_at, asked_at, ""
     while (now := trio.current_time()) - seen_at < FAIL_OVER_SECONDS:
         if seen_at - asked_at > OPERATOR_SECONDS:
             raise CheckError(
@@ -194,8 +219,12 @@ async def _watch_until_taken_over(run: Run, guest: Guest) -> tuple[int, float]:
             )
         with trio.move_on_after(POLL_LIMIT_SECONDS), contextlib.suppress(NovaCronError, CheckError):
             confirmed, seen_at = await _confirmed_writes(guest), now
-        if seen_at != now:
-            with contextlib.suppress(NovaCronError):
+        if seen_at == now and now - checked_at > RECHECK_SECONDS:
+            checked_at = now
+            with trio.move_on_after(POLL_LIMIT_SECONDS), contextlib.suppress(NovaCronError):
+                await _require_still_harmless(run, guest.host)
+        elif seen_at != now:
+            with trio.move_on_after(2 * POLL_LIMIT_SECONDS), contextlib.suppress(NovaCronError):
                 vm: responses.Vm = await run.calls.call("vm.read", vm=guest.name)
                 hosts = [
                     host for host in run.hosts if host.name == vm.get("node", run.context.own.name)

@@ -42,6 +42,10 @@ class Check:
     def has_passed(self) -> bool:
         return self._result["status"] == "passed"
 
+    @property
+    def has_failed(self) -> bool:
+        return self._result["status"] == "failed"
+
     def passed(self, summary: str) -> None:
         self.end("passed", "", summary)
 

@@ -21,6 +21,7 @@ from novacron.orchestration.selftest.guest_files import GUESTLESS_PARTS, find_gu
 from novacron.orchestration.selftest.records import RUNS, RunRecord
 from novacron.orchestration.selftest.requests import RunClusterTest
 from novacron.orchestration.selftest.results import Results
+from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import TEST_PROJECT_PREFIX
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
@@ -29,6 +30,7 @@ from novacron.vm.errors import VmConflictError, VmInvalidError
 if TYPE_CHECKING:
     from novacron import responses
 
+CLEANUP_SECONDS: Final = hang_timeout(300.0)
 CLEANUP_ATTEMPTS: Final = 5
 """What was deleted a moment ago may still be listed. Later attempts run in the background."""
 
@@ -162,22 +164,31 @@ class ClusterTests:
     async def _remove(
         self, project: str, calls: Calls, results: Results, *, is_asked_for: bool
     ) -> None:
-        for attempts_left in reversed(range(CLEANUP_ATTEMPTS)):
-            try:
-                await self._cleanup.remove(project, calls)
-            except NovaCronError as exc:
-                if attempts_left:
+        check, why = results.check("cleanup"), "it takes longer than expected"
+        with trio.move_on_after(CLEANUP_SECONDS):
+            for _ in range(CLEANUP_ATTEMPTS):
+                try:
+                    targets = await self._cleanup.remove(project, calls)
+                except NovaCronError as exc:
+                    why = ": ".join(filter(None, (exc.what, exc.why)))
                     await trio.sleep(PAUSE_SECONDS)
                     continue
-                results.check("cleanup").end(
-                    "failed" if is_asked_for else "warning",
-                    "cleanup.pending",
-                    f"project {project} is not removed yet: {exc.what}: {exc.why}".rstrip(": "),
-                    "the nodes keep trying; once the cause is gone, `novacron cluster test --clean` does it at once",
-                )
-            else:
-                results.check("cleanup").passed(f"removed project {project} and all that was in it")
-            return
+                if targets:
+                    check.end(
+                        "warning",
+                        "cleanup.backups",
+                        f"backup target {', '.join(targets)} refuses to delete the backups of project {project}",
+                        "once it allows deletions, use `novacron backup list` and `novacron backup delete`",
+                    )
+                else:
+                    check.passed(f"removed project {project} and all that was in it")
+                return
+        check.end(
+            "failed" if is_asked_for else "warning",
+            "cleanup.pending",
+            f"project {project} is not removed yet: {why}",
+            "the nodes keep trying; once the cause is gone, `novacron cluster test --clean` does it at once",
+        )
 
 
 def _needs_guest(request: RunClusterTest) -> bool:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, get_args
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, get_args
 
 from novacron.orchestration.selftest import backups, boots, migrations, networks, pools
 from novacron.orchestration.selftest.clones import check_clone
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Run", "run_stages"]
 
+NO_ROOM_CODES: Final = ("room.", "node.cordoned")
+
 
 async def run_stages(
     run: Run, request: RunClusterTest, fsync: FsyncTimer
@@ -33,16 +36,25 @@ async def run_stages(
         await check_power_cut(run, guests, request.power_cut)
     else:
         await _run_parts(run, guests, {*(request.only or get_args(Part))}, fsync)
-    ran = [one for one in run.results.checks[surveyed:] if one["status"] != "left_out"]
-    is_whole = not request.only
-    if not any(one["check"] not in GUESTLESS_PARTS for one in ran) and is_whole:
+    _require_some_guest(run, run.results.checks[surveyed:], request)
+    return run.described
+
+
+def _require_some_guest(
+    run: Run, checks: Sequence[responses.ClusterCheck], request: RunClusterTest
+) -> None:
+    """A test that found no room anywhere has proved nothing, so it must not pass."""
+    if request.only and GUESTLESS_PARTS.issuperset(request.only):
+        return
+    checks = [one for one in checks if one["check"] not in GUESTLESS_PARTS]
+    lacks_room = not run.hosts or any(one["code"].startswith(NO_ROOM_CODES) for one in checks)
+    if lacks_room and all(one["status"] == "left_out" for one in checks):
         run.results.check("node").end(
             "failed",
             "test.no_guest",
             "no guest could be tried on any host",
             "remove the reasons for which the checks were left out",
         )
-    return run.described
 
 
 async def _run_parts(run: Run, guests: Guests, parts: set[str], fsync: FsyncTimer) -> None:
@@ -56,7 +68,12 @@ async def _run_parts(run: Run, guests: Guests, parts: set[str], fsync: FsyncTime
     if parts <= GUESTLESS_PARTS or not run.hosts:
         return
     run.results.announce("importing the guest")
-    await guests.import_guest()
+    is_imported = False
+    with check("boot", run.context.own.name):
+        await guests.import_guest()
+        is_imported = True
+    if not is_imported:
+        return
     if "boot" in parts:
         await boots.check_boots(run, guests)
     if "pools" in parts:

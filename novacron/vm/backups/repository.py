@@ -182,15 +182,17 @@ class Repository:
         backups: Sequence[Backup],
         *,
         is_full: bool = False,
+        prunes: bool = True,
         held: Callable[[], Awaitable[set[str]]] | None = None,
     ) -> None:
         """Delete *backups*, and free what only they or interrupted backups have stored.
 
         *is_full*: a backup has run out of space, and may have left data without a snapshot.
+        Unless it *prunes*, the data stays until a later deletion does.
         *held* returns the files that VMs are reading; it is asked once the manifests are gone.
         """
         try:
-            if await self._forget_backups(index, backups, held) or is_full:
+            if (await self._forget_backups(index, backups, held) and prunes) or is_full:
                 await self._prune()
         except VmCapacityError:
             await self._delete_without_space(backups, held)
