@@ -9,7 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from novacron.config.rules import is_email_address, is_host_and_port
 from novacron.config.schema import URL
-from novacron.parsing import urls
+from novacron.parsing import pem, urls
 from novacron.parsing.address import join_address
 from novacron.vm.settings import NAME_PATTERN
 
@@ -17,6 +17,7 @@ Address = Annotated[str, Field(max_length=320)]
 
 _HTTP_FIELDS: Final = ("url", "authorization")
 _MAIL_FIELDS: Final = ("server", "tls", "to", "sender", "user", "password")
+_MAX_CA_CHARS: Final = 16_384
 _MIN_SECRET_PATH_CHARS: Final = 16
 """A shorter path, such as /alerts, holds no token, and masking it would garble the log."""
 
@@ -51,15 +52,16 @@ class ReceiverDefinition(BaseModel):
     )
     server_ca: str = Field(
         "",
-        max_length=16_384,
+        max_length=_MAX_CA_CHARS,
         description="CA certificates in PEM, trusted for this server besides those of the node.",
     )
 
     @field_validator("server_ca")
     @classmethod
-    def _keep_ascii(cls, pem: str) -> str:
-        """Bundles name each CA in a comment, in any script, and ``ssl`` takes only ASCII."""
-        return pem.encode("ascii", "replace").decode()
+    def _tidy_ca(cls, text: str) -> str:
+        tidied = pem.tidy(text)
+        # It is stored and validated again, so it must still fit.
+        return tidied if len(tidied) <= _MAX_CA_CHARS else text.encode("ascii", "replace").decode()
 
     def shown_server(self) -> str:
         """Return the host and port of a receiver without faults, which viewers may see."""
@@ -117,9 +119,9 @@ class ReceiverDefinition(BaseModel):
             yield "without TLS the password would be sent unencrypted"
 
 
-def _has_certificates(pem: str) -> bool:
+def _has_certificates(text: str) -> bool:
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
     except (ssl.SSLError, ValueError):
         return False
     return True

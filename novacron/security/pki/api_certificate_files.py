@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
 from novacron.durable import dangling_link
+from novacron.parsing import pem
 from novacron.parsing.text import as_utf8
 from novacron.record import Record
 from novacron.security.errors import CertificateError
@@ -97,7 +98,7 @@ def _read_file(path: Path, setting: str) -> bytes:
         ) as file:
             found = os.fstat(file.fileno())
             if stat.S_ISREG(found.st_mode) and found.st_size <= _MAX_FILE_BYTES:
-                return as_utf8(file.read())
+                return pem.tidy(as_utf8(file.read()).decode(errors="replace")).encode()
     except OSError as exc:
         raise _unreadable_error(path, setting, exc) from exc
     raise CertificateError(

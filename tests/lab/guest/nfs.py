@@ -21,13 +21,19 @@ GUIDE = (CHECKOUT / "docs/guide/shared-storage.md").read_text()
 CONTROL = Path("/proc/fs/nfsd")
 
 
+def load_modules() -> None:
+    """The kernel would load most on demand, but from the boot's root, which has no cache."""
+    run(
+        "modprobe", "-a", "tun", "veth", "bridge", "nfsd", "nfsv4", "loop", "ext4", "crc32c_generic"
+    )
+
+
 class Server:
     """Runs in a *namespace* whose eth0 reaches *clients*. :attr:`directory` is what it exports."""
 
     def __init__(
         self, lab: Lab, namespace: Namespace, root: Path, clients: Sequence[str], lease_seconds: int
     ) -> None:
-        run("modprobe", "-a", "nfsd", "nfsv4", "loop", "ext4", "crc32c_generic")
         namespace.configure(f"address add {ADDRESS}/24 dev eth0")
         # The guest's own root is an overlay, which NFS 4 cannot show as the top of its exports.
         top = lab.enter(mounted("tmpfs", root / "server", "-t", "tmpfs", "-o", "mode=755"))

@@ -42,6 +42,7 @@ class Clients(NamedTuple):
 
 @pytest.fixture(scope="module")
 def clients() -> Iterator[Clients]:
+    nfs.load_modules()
     with tempfile.TemporaryDirectory() as directory, Lab() as lab:
         root = Path(directory)
         root.chmod(0o755)

@@ -26,6 +26,7 @@ def hosts(monkeypatch: pytest.MonkeyPatch, own_trio_threads: None) -> Iterator[H
     monkeypatch.setattr(client, "WRITE_TIMEOUT_SECONDS", 300.0)
     monkeypatch.setattr(bench_cluster, "DEADLINE_SECONDS", 400.0)
     monkeypatch.setitem(client.NodeClient.post.__kwdefaults__, "timeout_seconds", 300.0)
+    nfs.load_modules()
     with open_hosts({"api.request_timeout": "300"}) as hosts:
         yield hosts
 
@@ -49,14 +50,9 @@ def test_guests_lose_no_write_in_migrations_and_takeovers(hosts: Hosts, server: 
     a, b, c = hosts.all
     server.allow_delegations(allowed=False)
     hosts.create(b, "db", "--pool team --on-node-loss restart")
-    # Without fail-over, QEMU uses the page cache, of which each host has its own.
-    hosts.create(a, "cached", "--pool team")
     hosts.wait_writing("db", b)
     hosts.novacron(b, "vm snapshot db before --no-memory")
     hosts.migrate("db", b, c)
-    hosts.wait_writing("cached", a)
-    hosts.migrate("cached", a, b)
-    hosts.assert_nothing_lost(b, "cached", server.directory)
 
     # A server that is left as Debian installs it lets a host keep its locks to itself.
     server.allow_delegations(allowed=True)
@@ -87,3 +83,9 @@ def test_guests_lose_no_write_in_migrations_and_takeovers(hosts: Hosts, server: 
         )
         hosts.wait_writing(vm, host)
         hosts.assert_nothing_lost(host, vm, server.directory)
+
+    # Without fail-over, QEMU uses the page cache, of which each host has its own.
+    hosts.create(a, "cached", "--pool team")
+    hosts.wait_writing("cached", a)
+    hosts.migrate("cached", a, b)
+    hosts.assert_nothing_lost(b, "cached", server.directory)

@@ -62,8 +62,9 @@ def test_keys_in_openssls_traditional_format_are_accepted(certbot: Certbot, kind
         lambda data: codecs.BOM_UTF8 + data.replace(b"\n", b"\r\n"),
         lambda data: data.decode().encode("utf-16"),
         lambda data: b"Bag Attributes\n    friendlyName: caf\xe9\n" + data.rstrip(),
+        lambda data: data.replace(b"\n", b"\n\n"),
     ],
-    ids=["notepad", "powershell", "pkcs12"],
+    ids=["notepad", "powershell", "pkcs12", "mail"],
 )
 def test_files_from_other_programs_are_accepted(
     certbot: Certbot, rewrite: Callable[[bytes], bytes]

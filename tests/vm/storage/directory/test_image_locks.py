@@ -51,7 +51,7 @@ async def test_a_file_counts_as_locked_until_its_delegation_ends(pools, driver, 
             await trio.sleep(0.01)
 
 
-def test_the_lock_on_a_file_that_the_node_may_only_read_is_seen(path, monkeypatch):
+async def test_the_lock_on_a_file_that_the_node_may_only_read_is_seen(path, monkeypatch):
     def open_only_for_reading(name, mode):
         if "+" in mode:
             raise PermissionError(13, "Permission denied")
