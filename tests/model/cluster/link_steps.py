@@ -84,6 +84,11 @@ class LossSteps(BadDays):
         delay = random.uniform(0, 0.8) if random.random() < 0.3 else None
         during = "" if delay is None else f", {delay:.2f} s into vm migrate {name} to {target.name}"
         self._announce(kind, [victim], f"until {', '.join(leaving)} left{during}")
+
+        def is_migrating() -> bool:
+            tasks = victim.ask("tasks?state=active")["tasks"]
+            return any(task["kind"] == "vm.migrate" for task in tasks)
+
         before = self._stays()
         if delay is not None:
             self._submit(victim, "migrate", name, "--to", target.name)
@@ -91,6 +96,8 @@ class LossSteps(BadDays):
         with loss([victim]):
             if delay is None:  # Otherwise the host may have no VM left that needs it.
                 self._wait_for_alert(LOSS_ALERT, [victim])
+            else:  # A VM stays until its task has ended, which a hung QEMU leaves to timeouts.
+                site.until(lambda: not is_migrating(), "the end of the migration", every=1.0)
             site.until_counting(site.without([victim]), leaving)
             self._wait_for_lan()
         self._protection.wait_until_idle()
