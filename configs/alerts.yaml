@@ -39,6 +39,15 @@ groups:
           description: The nodes may be down, or unreachable from this node only. `novacron nodes` shows which peers reach them.
           runbook: docs/runbook/alerts.md#nodes-are-missing
 
+      - alert: NovaCronNetworkDown
+        expr: novacron_network_paths_down > 0
+        for: 15s
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.network }} network is down from {{ $labels.instance }} towards {{ $labels.nodes }}"
+          description: The nodes use their other network, and have none left to fall back on. `novacron peers` shows each path, and why it is down.
+          runbook: docs/runbook/network-down.md
+
       - alert: NovaCronComponentDown
         expr: novacron_component_state{state="failed"} == 1
         for: 5m
@@ -242,6 +251,14 @@ groups:
           summary: "{{ $labels.vm }} on {{ $labels.instance }} has been without its fail-over for half an hour"
           description: No other node would start the VM if this one were lost. `novacron vm show` shows why.
           runbook: docs/runbook/alerts.md#a-vm-cannot-fail-over
+
+      - alert: NovaCronHostCutOff
+        expr: novacron_host_cut_off == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost {{ $labels.lost }}"
+          description: Its fail-over VMs move to hosts that still have it, and all others stay. `novacron vm show` says why a VM stays.
+          runbook: docs/runbook/cut-off-host.md
 
       - alert: NovaCronKvmLost
         expr: novacron_kvm_lost == 1

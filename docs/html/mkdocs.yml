@@ -65,7 +65,9 @@ nav:
       - runbook/alerts.md
       - runbook/full-disk.md
       - runbook/dead-node.md
+      - runbook/cut-off-host.md
       - runbook/host-network.md
+      - runbook/network-down.md
       - runbook/backup-target.md
       - runbook/component-down.md
       - runbook/locked-out.md
@@ -106,6 +108,8 @@ nav:
       - guide/shared-storage.md
       - guide/ceph.md
       - guide/availability.md
+      - guide/two-networks.md
+      - guide/cut-off-hosts.md
       - guide/network.md
       - guide/cluster-size.md
   - Add a second site:
@@ -164,6 +168,7 @@ nav:
       - internals/merges.md
       - internals/state.md
       - internals/shutdown.md
+      - internals/outages.md
       - internals/projects.md
       - internals/trust.md
       - internals/secrets.md

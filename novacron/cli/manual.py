@@ -46,8 +46,8 @@ COMMAND_GROUPS = {
         "Migration and recovery": ("migrate", "place recover release-name"),
     },
     "novacron cluster": {
-        "Membership": ("status init add join", ""),
-        "Maintenance": ("maintain shutdown", "scrub"),
+        "Membership": ("status init add join", "data-network"),
+        "Maintenance": ("test maintain shutdown", "scrub"),
         "Backup and recovery": ("backup restore recover", ""),
     },
 }

@@ -6,11 +6,13 @@ not fit the line, its docstring. A field that older nodes omit is ``NotRequired`
 ``api/operations/response_models.py`` derives the schemas.
 """
 
+from novacron.responses.addresses import *  # noqa: F403
 from novacron.responses.alerts import *  # noqa: F403
 from novacron.responses.backups import *  # noqa: F403
 from novacron.responses.cluster import *  # noqa: F403
 from novacron.responses.cluster_activity import *  # noqa: F403
 from novacron.responses.cluster_shutdown import *  # noqa: F403
+from novacron.responses.cluster_test import *  # noqa: F403
 from novacron.responses.condition import *  # noqa: F403
 from novacron.responses.doctor import *  # noqa: F403
 from novacron.responses.imports import *  # noqa: F403

@@ -61,6 +61,10 @@ async def check_condition(services: Services) -> responses.NodeCondition:
     stores = await _measure_storage(services, orchestration)
     reasons += _storage_reasons(services, orchestration, stores)
     reasons += _cluster_state_reasons(services)
+    reasons += _data_network_reasons(services)
+    for problem in services.network.path_problems() if services.network is not None else ():
+        remedy = "run `novacron peers`, and see the runbook network-down"
+        reasons.append(Reason("network.down", "warning", problem, remedy))
     if orchestration is not None:
         reasons += _host_reasons(services, orchestration)
     reasons += list(component_reasons(view.degraded(), {one.code for one in reasons}))
@@ -185,6 +189,8 @@ def _cluster_state_reasons(services: Services) -> Iterator[Reason]:
     if state is None or not state.available or state.is_standalone:
         return
     service = state.started_service
+    if service is not None and service.voter.network_problem:
+        yield Reason("cluster.one_network", "warning", service.voter.network_problem, remedy)
     if service is None:
         yield Reason("cluster.unchecked", "unknown", "the cluster state is starting", remedy)
     elif problem := service.health_problem:
@@ -199,11 +205,23 @@ def _cluster_state_reasons(services: Services) -> Iterator[Reason]:
         yield Reason("cluster.unchecked", "unknown", text, remedy)
 
 
+def _data_network_reasons(services: Services) -> Iterator[Reason]:
+    dwcp, network = services.dwcp, services.network
+    if dwcp is None or network is None or not network.has_members:
+        return
+    if warnings := dwcp.data_paths().warnings():
+        more = f"; likewise for {len(warnings) - 1} more" if len(warnings) > 1 else ""
+        yield Reason("data.fallback", "warning", warnings[0] + more, "run `novacron doctor`")
+
+
 def _host_reasons(services: Services, orchestration: Orchestration) -> Iterator[Reason]:
     host = orchestration.host
     if (accelerator := host.hypervisor.accelerator) is not None and accelerator.lost:
         text = f"the host has lost KVM, so its VMs start emulated: {accelerator.why}"
         yield Reason("kvm.lost", "critical", text, "run `novacron doctor`")
+    if (outages := orchestration.hooks.outages.loaded) is not None:
+        for text in outages.lost():
+            yield Reason("host.cut_off", "critical", text, "follow the runbook cut-off-host")
     for record in host.inventory.unreadable:
         yield Reason("record.unreadable", "warning", record.notice)
     if (vms := orchestration.feature(Vms).loaded) is None:

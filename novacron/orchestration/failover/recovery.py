@@ -70,6 +70,7 @@ class _RecoveryPlan(Record):
     """The VM's fail-over owner entry."""
     fenced: bool
     """Whether a watchdog has stopped the VM's previous QEMU."""
+    late_writes: bool
 
 
 class VmRecovery:
@@ -92,6 +93,7 @@ class VmRecovery:
         self._fence = fencing.fence
         self._takeovers = takeovers
         self._ownership = fencing.ownership
+        self._late_writes = fencing.late_writes
         self._neighbours = neighbours
         self._replica_store = takeovers.replica_store
         self._own = neighbours.own
@@ -180,7 +182,15 @@ class VmRecovery:
                 await self._takeovers.check_admission(fitted, runs=vm.wanted == "running")
         else:
             await self._takeovers.check_admission(vm, runs=vm.wanted == "running")
-        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, watched)
+        late_writes = await self._has_late_writes(vm)
+        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, watched, late_writes)
+
+    async def _has_late_writes(self, vm: Vm) -> bool:
+        """Return whether a host that has surrendered the VM may still write to its volumes."""
+        published = await (await self._catalog.service()).store.get(SPEC_PREFIX + vm.id)
+        specs = [Description(machine=vm)]
+        specs += [Description.decode(published.value)] if published else []
+        return any(one.has_late_writes for one in specs)
 
     async def _newest_record(self, id: str, shared: VmRecord) -> VmRecord:
         """Return the pool's VM record if it is newer: the VM may have changed without a quorum."""
@@ -236,7 +246,7 @@ class VmRecovery:
         if volume := await locked_volume(self._pools, vm):
             raise VmConflictError(
                 f"{vm.name} may still be running on {record.node_name}",
-                why=f"a QEMU process holds the lock on {volume.name} in pool {volume.pool}",
+                why=f"a QEMU process holds the lock, or its host an NFS delegation, on {volume.name} in pool {volume.pool}",
                 remedy="power that host off, then wait until the file server's lease on its locks expires, or clear them there",
             )
 
@@ -279,6 +289,7 @@ class VmRecovery:
             with trio.CancelScope(shield=True):
                 await self._register_vm(plan.record, await self._claim_vm(plan))
             notes += plan.notes
+        await self._late_writes.shut_out(arguments.id)
         vm = self._inventory.find_vm(arguments.id)
         notes += notes_on_name(away_vms(self._catalog.cluster), vm.name, vm.id)
         if not vm.replicate_seconds:
@@ -307,9 +318,13 @@ class VmRecovery:
         """Record this node as the VM's owner, in the cluster state and in the VM's pool."""
         id, record = plan.vm.id, plan.record
         update: dict[str, object] = {"generation": next_generation(record.generation), "move": None}
-        if record.node != self._own.id:
+        if record.node != self._own.id or plan.late_writes:
             update["taken"] = Taken(
-                node=record.node, node_name=record.node_name, at=time.time(), locks=not plan.fenced
+                node=record.node,
+                node_name=record.node_name,
+                at=time.time(),
+                locks=not plan.fenced,
+                late_writes=plan.late_writes,
             )
         vm = plan.vm.model_copy(update=update)
         claimed = record.model_copy(

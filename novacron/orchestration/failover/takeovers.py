@@ -15,6 +15,7 @@ from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.containment import contained
 from novacron.orchestration.fence.cluster_fence import failover_mark_record
 from novacron.orchestration.fence.hosted import Description
+from novacron.orchestration.fence.lost_vms import EXPECT_SECONDS
 from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
@@ -79,6 +80,7 @@ class Takeovers:
         self._vms = nodes.local_vms
         self._neighbours = nodes.neighbours
         self._proofs = proofs
+        self._outages = context.hooks.outages
         self.replica_store = replica_store
         self._refused_at: dict[str, float] = {}
         """When VMs last failed their check. They are ranked last, to keep no other from its room."""
@@ -88,6 +90,8 @@ class Takeovers:
     ) -> None:
         """Register a VM taken over from a lost node, promoting its replica if this node has it."""
         described = Description.decode(description)
+        if described.surrender is not None:
+            lost = described.node
         if described.holder != self._neighbours.own.id:
             described = await self._with_current_volumes(described)
             if lost:
@@ -136,13 +140,20 @@ class Takeovers:
         if lost:
             name = self._catalog.name_of(lost)
             update["taken"] = Taken(
-                node=lost, node_name=name, at=time.time(), replica_at=replica_at
+                node=lost,
+                node_name=name,
+                at=time.time(),
+                replica_at=replica_at,
+                why=described.surrender.why if described.surrender else "",
+                late_writes=described.has_late_writes,
             )
         vm = vm.model_copy(update=update)
         await self.register(
             described.model_copy(update={"machine": vm}), marked=True, confirm=confirm
         )
-        if lost:
+        if described.surrender is not None:
+            log.warning("taking over VM because %s", described.surrender.why, extra={"vm": vm.name})
+        elif lost:
             log.warning("taking over VM from lost node %s", name, extra={"vm": vm.name})
 
     async def register(
@@ -294,8 +305,11 @@ class Takeovers:
             fleet.add_vm(need_to_recover(vm, own, runs=True), 0)
         specs, refusals = _decode_specs(described)
         passed = set[_Storage]()
+        refusals |= await self._refuse_surrendered(specs)
         # Replicated VMs get their room first: no other node can run them.
         for id in sorted(specs, key=lambda id: not specs[id].machine.replicate_seconds):
+            if id in refusals:
+                continue
             try:
                 if why := await self._reserve(specs[id], fleet, own, passed):
                     refusals[id] = why
@@ -332,6 +346,26 @@ class Takeovers:
             fleet.remove_vm(need_to_recover(vm, own, runs=runs), 0)
             raise
         return ""
+
+    async def _refuse_surrendered(self, specs: Mapping[str, Description]) -> dict[str, str]:
+        """Return why this node leaves some surrendered VMs to others. Each fault is checked once."""
+        refusals, verdicts = {}, dict[object, str]()
+        for id, described in specs.items():
+            if (surrender := described.surrender) is None:
+                continue
+            # Clocks that differ only cost that node its head start.
+            is_promised = abs(time.time() - surrender.at) < EXPECT_SECONDS
+            if is_promised and surrender.to != self._neighbours.own.id:
+                refusals[id] = f"the VM is promised to {self._catalog.name_of(surrender.to)}"
+                continue
+            if (lacking := surrender.lacking) not in verdicts:
+                try:
+                    verdicts[lacking] = await (await self._outages.use()).why_lacking(lacking)
+                except NovaCronError as exc:
+                    verdicts[lacking] = str(exc)
+            if verdicts[lacking]:
+                refusals[id] = verdicts[lacking]
+        return refusals
 
     async def check_admission(self, vm: Vm, *, runs: bool) -> None:
         """Raise NovaCronError if this node cannot host the VM."""

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.cluster.fence.owners import Owner
     from novacron.orchestration.requests import CreateVm
+    from novacron.security import Principal
     from novacron.tasks.queue import Task, TaskContext
     from novacron.vm.networks.driver import PortOpener
     from novacron.vm.qemu.guest import Guest
@@ -268,12 +269,28 @@ class Takeover(Protocol):
     ) -> None: ...
 
 
+class Outages(Protocol):
+    """Documented in :class:`novacron.orchestration.outages.service.HostOutages`."""
+
+    def lost(self) -> Sequence[str]: ...
+
+    def note_on(self, id: str) -> str: ...
+
+    def why_unfit(self, vm: Vm) -> str: ...
+
+    async def why_lacking(self, resources: Sequence[tuple[str, str]]) -> str: ...
+
+
 class LiveRestores(Protocol):
     """Documented in :class:`novacron.orchestration.backups.live_copies.LiveCopies`."""
 
     async def prepare_start(self, id: str) -> Vm: ...
 
     def progress(self, vm: Vm) -> tuple[int, str]: ...
+
+
+async def _has_no_api(*call: object) -> Any:
+    raise VmUnavailableError("this node was composed without the API")
 
 
 class Hooks:
@@ -302,6 +319,8 @@ class Hooks:
         # projects
         self.projects: Hook[ProjectRules] = Hook()
         self.has_project_record: FunctionHook[[str], Awaitable[bool]] = FunctionHook(_has_no_record)
+        # drains
+        self.outages: Hook[Outages] = Hook()
         # replication
         self.replication: Hook[ReplicationRounds] = Hook()
         # backups
@@ -326,3 +345,7 @@ class Hooks:
         )
         # site_migration: from a SiteTarget to its SiteRoute, two types that the host cannot import
         self.route_to_site: Hook[Callable[[Any], Any]] = Hook()
+        # api: takes the caller, an operation's name, its request's fields, and a node or ""
+        self.call_operation: FunctionHook[
+            [Principal, str, Mapping[str, object], str], Awaitable[Any]
+        ] = FunctionHook(_has_no_api)

@@ -172,7 +172,12 @@ RULES: dict[str, Rule] = {
     "node.doctor": Rule(Role.OPERATOR, changes=True),
     "cluster.rebalance": Rule(Role.OPERATOR, changes=True),
     "cluster.shutdown": Rule(Role.ADMIN, changes=True),
+    "cluster.test": Rule(Role.ADMIN, changes=True),  # creates a project, and deletes backups
     "node.remove": Rule(Role.OPERATOR, changes=True),
+    "node.address.set": Rule(Role.ADMIN, changes=True),
+    "node.address.remove": Rule(Role.ADMIN, changes=True),
+    "cluster.data_network.set": Rule(Role.ADMIN, changes=True),
+    "cluster.data_network.remove": Rule(Role.ADMIN, changes=True),
     "audit.read": Rule(Role.ADMIN),
     "token.read": Rule(Role.ADMIN),
     "token.create": Rule(Role.ADMIN, changes=True),
@@ -308,6 +313,8 @@ RULES: dict[str, Rule] = {
     # A host's resources and VMs, and the remainder of a long response.
     "host.read": Rule(None, node=True),
     "host.versions": Rule(None, node=True),
+    "host.probe_path": Rule(None, node=True),
+    "host.time_fsync": Rule(None, node=True),
     # Whether a pool is mounted, and whether two nodes share its storage.
     "pool.identity": Rule(None, node=True),
     "pool.check_shared": Rule(None, node=True),
@@ -336,6 +343,8 @@ RULES: dict[str, Rule] = {
     "gateway.import": Rule(None, node=True),
     "gateway.activate": Rule(None, node=True),
     "gateway.hand_over": Rule(None, node=True),
+    "host.reach": Rule(None, node=True),
+    "vm.expect": Rule(None, node=True),
     "peers.rest": Rule(None, node=True),
     # These only let nodes forward calls; the handling node authorizes and audits the caller.
     "vm.obstacles": Rule(None, node=True),

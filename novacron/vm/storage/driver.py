@@ -28,6 +28,7 @@ from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import RunningVm
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.nbd import Extent
+from novacron.vm.storage.pool import Pool, revalidate
 from novacron.vm.storage.pools import PoolStorage
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.trash import PoolTrash
@@ -146,6 +147,28 @@ class PoolDriver(PoolStorage, ABC):
     def writers(self, vm_id: str) -> Writers:
         return Writers()
 
+    async def why_unreachable(self, *, writes: bool) -> str:
+        """Ask a shared pool's server, past every cache; return why it is out of reach, if so.
+
+        It may hang for as long as the server does. With *writes*, the server must also store
+        something. Raises VmError for any other fault, such as a missing mount or a refused key.
+        """
+        await self.probe()
+        return ""
+
+    async def shut_out_late_writes(
+        self, vm_id: str, names: Sequence[str], confirm: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Keep what a killed QEMU's host has queued from reaching these volumes.
+
+        Only for a shared pool without ``fences_writers``. *confirm* raises VmError if the VM may
+        be another node's by now.
+        """
+        raise VmConflictError(
+            f"cannot keep another host from writing to pool {self.pool.name}",
+            remedy="switch the VM's former host off, and restore the VM from a backup",
+        )
+
     def client_config(self) -> str:
         """Return the text of the file ``Pool.client_config``, if QEMU needs one."""
         return ""
@@ -237,7 +260,12 @@ class PoolDriver(PoolStorage, ABC):
         return set()
 
     async def exists(self, name: str) -> bool:
-        return await self._pools.in_thread(self.pool, lambda pool: pool.path_of(name).exists())
+        def find_file(pool: Pool) -> bool:
+            if pool.shared:
+                revalidate(pool.path_of(name).parent)
+            return pool.path_of(name).exists()
+
+        return await self._pools.in_thread(self.pool, find_file, on_volumes=True)
 
     @abstractmethod
     async def info(self, name: str) -> VolumeInfo:
