@@ -52,10 +52,10 @@ from novacron.cluster.state.remote import RemoteEngine
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.succession import outdates_etcd, same_store
 from novacron.cluster.state.voter_list import VoterList
-from novacron.cluster.state.voters.addresses import PeerUrlUpdater, use_second_address
+from novacron.cluster.state.voters import maintenance
+from novacron.cluster.state.voters.addresses import PeerUrlUpdater
 from novacron.cluster.state.voters.eligibility import Eligibility, EligibilityProbe
 from novacron.cluster.state.voters.handover import copy_to_etcd
-from novacron.cluster.state.voters.maintenance import restart_if_outdated, run_maintenance
 from novacron.cluster.state.voters.process import EtcdProcess
 from novacron.cluster.state.voters.reconciler import VOTER_LIST_KEY, MembershipReconciler
 from novacron.config.dwcp import AssSettings
@@ -277,7 +277,7 @@ class ClusterStateService:
             self.eligibility = await trio.to_thread.run_sync(self._eligibility_probe.check)
             nursery.start_soon(self.voter_list.run)
             nursery.start_soon(find_cluster_state, self)
-            await nursery.start(use_second_address, self, self._security)
+            await nursery.start(maintenance.use_second_address, self, self._security)
             await self._start_voter(nursery)
             nursery.start_soon(self._run_membership_reconciler)
             nursery.start_soon(self._monitor_etcd)
@@ -375,11 +375,13 @@ class ClusterStateService:
                         status = await self.voter.member.get_etcd_status()
                     self._has_leader, self._revision = status.leader != 0, status.revision
                     self._etcd_migration_failure = ""
-                    await run_maintenance(self.voter, status)
+                    await maintenance.run_maintenance(self.voter, status)
                 except (StateError, trio.TooSlowError) as exc:
                     self._has_leader, self._revision = False, 0
                     logger.debug("local etcd check failed: %s", exc)
-                await restart_if_outdated(self.voter, self.node_id, self.voter_list.current)
+                await maintenance.restart_if_outdated(
+                    self.voter, self.node_id, self.voter_list.current
+                )
             if self.voter.member_config is not None:
                 _VOTES.set(float(self._has_leader))
             await self._remove_if_unlisted()

@@ -48,21 +48,6 @@ class VoterNode(Protocol):
         """Return this node's report on its etcd member."""
 
 
-async def use_second_address(
-    service: VoterNode, security: Security, *, task_status: trio.TaskStatus[None]
-) -> None:
-    """Carry etcd over both networks once the node has a second address. Start etcd after this."""
-    members = service.network.members
-    if not members.own.second_address:
-        task_status.started()
-        task_status = trio.TASK_STATUS_IGNORED
-        while not members.own.second_address:
-            await members.wait_changed(members.version)
-    from novacron.cluster.state.voters.networks.supervisor import RelaySupervisor
-
-    await RelaySupervisor(service, security).run(task_status=task_status)
-
-
 class PeerUrlUpdater:
     def __init__(self, service: VoterNode, security: Security) -> None:
         self._service = service

@@ -1,4 +1,4 @@
-"""Maintains the local etcd: reclaims database space and picks up CA changes."""
+"""Maintains the local etcd: reclaims database space, and picks up a new CA or a second address."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ import trio
 from novacron.cluster.state.errors import StateCompactedError
 from novacron.cluster.state.etcd.member import Member, MemberStatus
 from novacron.cluster.state.messages import VoterSet
+from novacron.cluster.state.voters.addresses import VoterNode
 from novacron.cluster.state.voters.process import EtcdProcess
+from novacron.security import Security
 
 logger = logging.getLogger("novacron.state")
 
@@ -39,6 +41,21 @@ async def restart_if_outdated(voter: EtcdProcess, own: str, voter_set: VoterSet 
             "restarting the local etcd: the CA bundle changed, or the relay is no longer needed"
         )
         voter.restart()
+
+
+async def use_second_address(
+    service: VoterNode, security: Security, *, task_status: trio.TaskStatus[None]
+) -> None:
+    """Carry etcd over both networks once the node has a second address. Start etcd after this."""
+    members = service.network.members
+    if not members.own.second_address:
+        task_status.started()
+        task_status = trio.TASK_STATUS_IGNORED
+        while not members.own.second_address:
+            await members.wait_changed(members.version)
+    from novacron.cluster.state.voters.networks.supervisor import RelaySupervisor
+
+    await RelaySupervisor(service, security).run(task_status=task_status)
 
 
 async def reclaim_space(member: Member, status: MemberStatus) -> None:
