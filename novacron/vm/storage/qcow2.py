@@ -148,23 +148,15 @@ def strip_backing_prefix(path: Path, prefix: str) -> bool:
 def is_in_use(path: Path) -> bool:
     """Return whether a QEMU process, on any host that shares locks, has the file open.
 
-    On NFS 4 this can block until the lease of a dead host that had the file open has ended.
+    If a dead NFS client has a write delegation of the file, this blocks until its lease ends.
     """
     if path.name.endswith(LINKED_SUFFIX):
         return False  # The lock may be another VM's; this VM's shows on the overlay.
     try:
-        with _open_recalling_locks(path) as file:
+        with open(path, "rb") as file:
             return _is_locked_by_qemu(file, fcntl.F_OFD_GETLK)
     except FileNotFoundError:
         return False
-
-
-def _open_recalling_locks(path: Path) -> BinaryIO:
-    """An NFS client with a delegation keeps its locks to itself until another opens for writing."""
-    try:
-        return open(path, "r+b")
-    except OSError:
-        return open(path, "rb")
 
 
 def _is_locked_by_qemu(file: BinaryIO, command: int) -> bool:

@@ -90,6 +90,7 @@ def locked_as_by_qemu(path: Path) -> Iterator[None]:
 
 def test_a_new_identity_is_seen_by_a_host_that_has_just_missed_it(clients: Clients) -> None:
     with as_node():
+        revalidate_directories(clients.b)
         assert pool_identity.read_identity(clients.b.path) == ""
         id = pool_identity.create_identity(clients.a.path)
         assert pool_identity.read_identity(clients.b.path) == "", "the client has cached that"
@@ -137,10 +138,8 @@ def test_a_lock_is_seen_also_if_its_host_has_a_delegation(
         with as_node():
             qemu.enter_context(locked_as_by_qemu(clients.a.path_of(name)))
         held = clients.server.held_by("a", name)
-        assert ("deleg" in held, "lock" in held) == (delegations, not delegations)
+        assert ("deleg" in held) == delegations, held
         with as_node():
-            with clients.b.path_of(name).open("rb") as file:
-                print("READ-ONLY SEES", qcow2._is_locked_by_qemu(file, fcntl.F_OFD_GETLK))
             assert qcow2.is_in_use(clients.b.path_of(name))
     with as_node():
         assert not qcow2.is_in_use(clients.b.path_of(name))
@@ -160,8 +159,6 @@ def test_the_lock_probe_of_pool_add_passes_and_leaves_no_file(clients: Clients) 
 
 @pytest.mark.parametrize("delegations", [False, True])
 def test_a_dead_hosts_lock_ends_with_its_lease(clients: Clients, delegations: bool) -> None:
-    import time
-
     name = f"machines/dead/{delegations}.qcow2"
     clients.server.allow_delegations(allowed=delegations)
     with as_node():
@@ -170,10 +167,9 @@ def test_a_dead_hosts_lock_ends_with_its_lease(clients: Clients, delegations: bo
     with contextlib.ExitStack() as qemu:
         with as_node():
             qemu.enter_context(locked_as_by_qemu(clients.a.path_of(name)))
-        assert ("deleg" if delegations else "lock") in clients.server.held_by("a", name)
+        assert ("deleg" in clients.server.held_by("a", name)) == delegations
         clients.namespace_of_a.configure("link set eth0 down")
         qemu.callback(clients.namespace_of_a.configure, "link set eth0 up")
-        began = time.monotonic()
         with as_node():
+            assert qcow2.is_in_use(clients.b.path_of(name))
             wait_until(lambda: not qcow2.is_in_use(clients.b.path_of(name)), "the lease's end")
-        print("FREE AFTER", time.monotonic() - began)

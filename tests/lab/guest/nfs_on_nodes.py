@@ -6,6 +6,7 @@ The steps are one test, because the nodes take minutes to start.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 
 import pytest
@@ -37,6 +38,10 @@ def server(hosts: Hosts) -> nfs.Server:
     server = nfs.Server(lab, hosts.cluster.outside, hosts.root, addresses, LEASE_SECONDS)
     for host in hosts.all:
         lab.enter(nfs.client(host.namespace, host.name, hosts.mounts_of(host) / "team"))
+    # Before their server goes, for which they would wait.
+    cleanup = lab.enter(contextlib.ExitStack())
+    for host in hosts.all:
+        cleanup.callback(host.kill, "")
     hosts.start()
     return server
 
@@ -48,19 +53,15 @@ def runs_qemu(host: Host, vm: str) -> bool:
 @pytest.mark.timeout(2400)
 def test_guests_lose_no_write_in_migrations_and_takeovers(hosts: Hosts, server: nfs.Server) -> None:
     a, b, c = hosts.all
+    # This VM begins on a server that is left as Debian installs it, and the other as the guide says.
+    hosts.create(c, "delegated", "--pool team --on-node-loss restart")
     server.allow_delegations(allowed=False)
     hosts.create(b, "db", "--pool team --on-node-loss restart")
     hosts.wait_writing("db", b)
-    hosts.novacron(b, "vm snapshot db before --no-memory")
     hosts.migrate("db", b, c)
-
-    # A server that is left as Debian installs it lets a host keep its locks to itself.
-    server.allow_delegations(allowed=True)
-    hosts.create(c, "delegated", "--pool team --on-node-loss restart")
     hosts.wait_writing("delegated", c)
     files = {vm: hosts.written_file(vm, server.directory) for vm in ("db", "delegated")}
     assert "deleg" in server.held_by(c.name, files["delegated"])
-    server.allow_delegations(allowed=False)
     for vm in files:
         hosts.wait_protected(c, vm)
 
@@ -87,5 +88,6 @@ def test_guests_lose_no_write_in_migrations_and_takeovers(hosts: Hosts, server: 
     # Without fail-over, QEMU uses the page cache, of which each host has its own.
     hosts.create(a, "cached", "--pool team")
     hosts.wait_writing("cached", a)
+    hosts.novacron(a, "vm snapshot cached before --no-memory")
     hosts.migrate("cached", a, b)
     hosts.assert_nothing_lost(b, "cached", server.directory)

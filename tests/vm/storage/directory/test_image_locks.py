@@ -1,6 +1,6 @@
 """Whether a volume is locked, while a host that does not respond has been promised its file.
 
-A lease on a local file holds up other openers as an NFS delegation does: the kernel's server uses one.
+A lease on a local file holds up other openers as an NFS write delegation does: the kernel's server uses one.
 """
 
 import contextlib
@@ -10,7 +10,6 @@ import signal
 import pytest
 import trio
 
-from novacron.vm.storage import qcow2
 from novacron.vm.storage.directory import image_locks
 from novacron.vm.storage.pools import MAX_VOLUME_THREADS
 from tests.waiting import DEADLINE
@@ -28,9 +27,9 @@ def path(pools):
 
 @contextlib.contextmanager
 def delegated(path):
-    with path.open("rb") as file:
+    with path.open("r+b") as file:
         fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # The recall, which nobody hears.
-        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
         yield
 
 
@@ -49,17 +48,3 @@ async def test_a_file_counts_as_locked_until_its_delegation_ends(pools, driver, 
     with trio.fail_after(DEADLINE):
         while await image_locks.is_locked(pools, shared, files[0]):
             await trio.sleep(0.01)
-
-
-async def test_the_lock_on_a_file_that_the_node_may_only_read_is_seen(path, monkeypatch):
-    def open_only_for_reading(name, mode):
-        if "+" in mode:
-            raise PermissionError(13, "Permission denied")
-        return open(name, mode)
-
-    monkeypatch.setattr(qcow2, "open", open_only_for_reading, raising=False)
-    with path.open("rb") as qemu:
-        assert not qcow2.is_in_use(path)
-        request = qcow2.LOCK_REQUEST.pack(fcntl.F_RDLCK, 0, qcow2.QEMU_LOCK_BYTES[0], 1, 0)
-        fcntl.fcntl(qemu, fcntl.F_OFD_SETLK, request)
-        assert qcow2.is_in_use(path)
