@@ -527,7 +527,7 @@ class Network(ObservableComponent, ReloadableComponent):
 
     async def _dial(self, host: str, port: int) -> PeerSession:
         assert self._handshakes is not None
-        connect = self._second and partial(self._second.connect, host, port)
+        connect = partial(self._second.connect, host, port) if self._second else None
         session = await self._handshakes.dial(host, port, connect)
         if session.uses_paths:
             await self._load_second_network().connections.begin(session)

@@ -75,7 +75,7 @@ class PathHandshakes:
         paths = self._paths.to(node_id)
         if len(paths) > 1:
             named = next((one for one in paths if one.remote_host == host), None)
-            routes = [Route(host, port, named and _source_of(named))]
+            routes = [Route(host, port, _source_of(named) if named else None)]
             if named is not paths[1]:
                 routes.append(Route(paths[1].remote_host, port, paths[1].local_host))
         # Only TCP races. Two whole sessions could each be closed by one end as the duplicate.

@@ -118,7 +118,7 @@ class PathKeeper:
 
     def _is_second_outdated(self, session: PeerSession) -> bool:
         """Return whether the second path's connection has an address that was changed since."""
-        connection = session.multipath and session.multipath.connection("second")
+        connection = session.multipath.connection("second") if session.multipath else None
         if connection is None:
             return False
         if connection.local_host != self._paths.own_second:
