@@ -136,6 +136,7 @@ async def test_idle_paths_cost_no_more_among_a_hundred_nodes_than_among_six(
     assert 0 < records[1] < 1.1 * records[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["first", "second"])
 async def test_a_dead_switch_is_found_towards_all_nodes_at_once_and_reported_until_it_is_back(
     autojump_clock: MockClock,

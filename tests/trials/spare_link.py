@@ -1,4 +1,7 @@
-"""A node without a vote loses one of its two networks, and stays a member with a heartbeat."""
+"""A node without a vote loses one of its two networks, and stays a member with a heartbeat.
+
+It runs only by name, as root on an idle host: ``make test ARGS=tests/trials/spare_link.py``.
+"""
 
 from __future__ import annotations
 
