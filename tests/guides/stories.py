@@ -313,6 +313,7 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
     "two-networks.md": {
         "2. Tell the nodes": [_add_second_network],
         "3. Name the data network": [_until("node address node-a", r"(?s)(second +\S+ +up.*){2}")],
+        "Change or remove the address": [_until("node address node-c", r"data network +10\.")],
     },
     "shutdown.md": {
         "Switch it off": [

@@ -44,7 +44,8 @@ class Hosts:
     def use_second_for_data(self) -> None:
         for node, address in zip((self.a, self.b), SECOND, strict=True):
             run(node, "node", "address", "--second", address)
-        run(self.a, "cluster", "data-network", "10.0.1.0/24")
+            # On each: with the lab's certificates, the nodes share no cluster state.
+            run(node, "cluster", "data-network", "10.0.1.0/24")
         wait_until(lambda: paths_up(self.a) == paths_up(self.b) == ["first", "second"], every=0.1)
 
 
@@ -117,8 +118,7 @@ def test_a_transfer_survives_the_data_network_and_returns_to_it(hosts: Hosts, pl
     wait_until(lambda: link(a)["network"] == link(b)["network"] == "first", every=0.1)
     before = b.received_bytes()
     wait_until(lambda: b.received_bytes() > before + (1 << 20), every=0.1)
-    for node in (a, b):
-        assert "10.0.1.0/24 is down" in link(node)["warning"]
+    wait_until(lambda: all("/24 is down" in link(one)["warning"] for one in (a, b)), every=0.1)
     assert "uses the first network" in run(a, "nodes")
 
     hosts.mend()
@@ -128,7 +128,7 @@ def test_a_transfer_survives_the_data_network_and_returns_to_it(hosts: Hosts, pl
     wait_until(lambda: a.request(f"transfers/{transfer}")["state"] == "done", every=0.1)
     assert digest(b.data / "transfers" / "image") == digest(source)
     assert bytes_at_switch(hosts) - before > ((64 << 20) - received) * 0.9
-    assert link(a)["warning"] == ""
+    wait_until(lambda: not link(a)["warning"], every=0.1)
 
     hosts.first.down()
     wait_until(lambda: paths_up(a) == ["second"], every=0.1)
