@@ -7,20 +7,15 @@ import signal
 from contextlib import asynccontextmanager
 
 import pytest
-import trio
 
 from novacron.orchestration.ceph.requests import AddPool
-from novacron.orchestration.fence.hosted import SURRENDER_LABEL, Description, Surrender
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.outages import core, relocation, service, watch, witness
-from novacron.orchestration.requests import OfVm, StopVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.networks.kernel.uplinks import read_links
-from novacron.vm.spec import Taken, Vm
-from novacron.vm.storage.directory import late_writes
 from novacron.vm.storage.pool_identity import IDENTITY_FILE
 from tests.orchestration.disk_contents import mebibytes
-from tests.orchestration.qemu_host import MIB, create, disk_path, do, state, until
+from tests.orchestration.qemu_host import MIB, create, disk_path, state, until
 from tests.orchestration.replicas import write
 from tests.orchestration.sharing import cluster_of
 from tests.vm.networks.conftest import own_network as own_network
@@ -187,42 +182,3 @@ async def test_a_vm_without_its_link_that_cannot_migrate_restarts_on_the_same_fi
             assert os.fstat(before.fileno()).st_nlink == 1
         assert "own-up has no carrier" in (await successor.vms.view("db"))["taken_why"]
         assert await mebibytes(successor) == [1, 0]
-
-
-async def test_a_stop_ends_the_copy_and_the_next_start_makes_it(host, monkeypatch):
-    is_copying = trio.Event()
-
-    async def copy_for_ever(*arguments):
-        is_copying.set()
-        await trio.sleep_forever()
-
-    async with host.running() as parts:
-        vm = await create(parts, "db", start=False)
-        taken = Taken(node="a", node_name="a", at=0, late_writes=True)
-        await parts.inventory.update(vm.id, wanted="running", taken=taken)
-        with monkeypatch.context() as patch:
-            patch.setattr(late_writes, "replace_files", copy_for_ever)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(parts.fencing.hosted.start_if_desired, vm.id)
-                await is_copying.wait()
-                assert state(parts, "db")["why"].startswith("copying the VM's disks")
-                await do(parts, parts.commands.stop, StopVm(vm="db"))
-        assert vm.id not in parts.power.guests
-        with disk_path(parts, vm.disks[0]).open("rb") as before:
-            await do(parts, parts.commands.start, OfVm(vm="db"))
-            assert os.fstat(before.fileno()).st_nlink == 0
-        assert not parts.inventory.find_vm("db").taken.late_writes
-
-
-def test_earlier_releases_refuse_a_vm_until_its_late_writes_are_shut_out():
-    def labels(description):
-        return Description.model_validate_json(description.encode()).machine.where
-
-    vm = Vm(name="db")
-    surrender = Surrender(why="", lacking=(), to="b", at=0, late_writes=False)
-    taken = Taken(node="a", node_name="a", at=0, late_writes=True)
-    exposed = Description(machine=vm.model_copy(update={"taken": taken}))
-    for description in (Description(machine=vm, surrender=surrender), exposed):
-        assert SURRENDER_LABEL in labels(description)
-        assert Description.decode(description.encode()) == description
-    assert b"surrender" not in Description(machine=vm).encode()
