@@ -6,7 +6,6 @@ from collections import Counter
 from typing import Any
 
 from novacron.cli.cluster.self_test import format_result
-
 from tests.host import builds
 from tests.host.hosts import DATA, Host, Shell
 

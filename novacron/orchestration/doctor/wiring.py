@@ -53,7 +53,7 @@ class DoctorServices(FeatureServices):
     ) -> None:
         self.paths = paths
         """None on a node without the network component."""
-        self.second_address = paths and SecondAddress(paths)
+        self.second_address = SecondAddress(paths) if paths else None
         self._sites = sites
         self._projects = projects
         self._cluster = context.cluster

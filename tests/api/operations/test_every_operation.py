@@ -11,6 +11,7 @@ import os
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -266,11 +267,13 @@ async def people(call: Rest) -> None:
     await call("user.remove", user="ada")
 
 
-async def projects(call: Rest) -> None:
-    def listing(*values: str) -> object:
-        """By gRPC a list is wrapped, so that an empty one differs from none."""
-        return {"values": values} if isinstance(call, Grpc) else values
+def as_list(call: Rest, *values: str) -> object:
+    """By gRPC a list is wrapped, so that an empty one differs from none."""
+    return {"values": values} if isinstance(call, Grpc) else values
 
+
+async def projects(call: Rest) -> None:
+    listing = partial(as_list, call)
     await call(
         "project.create", name="shop", cpus=4, pools=listing("local"), allows=listing("ports")
     )
@@ -432,7 +435,7 @@ async def test_every_operation_of_one_node_answers_as_declared(
         await projects(call)
         await sites(call)
         await people(call)
-        await call.task("cluster.test", only=listing("fsync"))
+        await call.task("cluster.test", only=as_list(call, "fsync"))
         await the_cluster_state(call)
         await lists(call, ROWS.keys() - BACKUPS)
     call.assert_covered(ROWS.keys() - BACKUPS - NEED_A_PEER - NEED_A_SITE - ELSEWHERE.keys())
