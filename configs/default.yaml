@@ -369,6 +369,11 @@ network:
   # host:port at which peers reach this node. Unset: the bound address.
   # Accepts text, or null.
   advertise_address: null
+  # IP address of this host on a second network, on which peers reach the same ports. Nodes that
+  # both have one stay connected when either network fails. Unset: one network. Reloadable with
+  # SIGHUP.
+  # Accepts text, or null.
+  second_address: null
   # host:port of peers to stay connected to.
   # Accepts a list in brackets, each text, at most 1024 of them.
   seeds: []
@@ -420,7 +425,8 @@ dwcp:
     # Data transport. auto: RDMA if it works on both nodes, otherwise TCP.
     # Accepts one of auto, off.
     rdma: auto
-    # RDMA device to use, such as mlx5_0. Unset: the first.
+    # RDMA device to use, such as mlx5_0. Unset: the one that has the address of the TCP link,
+    # or else the first.
     # Accepts text, or null.
     rdma_device: null
     # Absolute directories that peers and operators may transfer files from and to; relative
