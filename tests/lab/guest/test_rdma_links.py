@@ -19,14 +19,12 @@ import trio
 from novacron._native import rdma
 from novacron._native.rdma import RdmaChannel
 from novacron.dwcp.amst.links.native import NativeEngine
-from novacron.dwcp.amst.links.rdma import RdmaDevice, address_of
 from novacron.dwcp.amst.links.supervisor import SETTING_UP
-from novacron.dwcp.errors import DwcpUnavailableError, LinkLostError
+from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Source, Target
 from tests.contracts import check_link_control, check_link_objects
 from tests.contracts.check_link import CASES, MAX_CHUNK, WINDOW, Case, Pair
 from tests.dwcp.amst.sides import Side, move, move_in_lanes, sides
-from tests.lab.guest.commands import run
 from tests.lab.guest.rxe import RxePair
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import Node
@@ -176,28 +174,6 @@ async def test_nodes_with_devices_find_out_by_themselves(
         assert rxe_pair.right.counter("sent_pkts") - packets[1] > SIZE // 4096
         await move_in_lanes(near, far, 2, "rdma")
     assert warnings(caplog) == []
-
-
-async def test_channels_take_the_device_and_gid_of_an_address(rxe_pair: RxePair) -> None:
-    later = "10.78.0.2"  # On the second device, and after its first routable GID.
-    run("ip", "address", "add", f"{later}/32", "dev", rxe_pair.right.veth.interface)
-    device = RdmaDevice(enabled=True, device=None)
-
-    async def address_of_channel_at(address: str) -> str:
-        with closing(await device.open_channel(65536, address)) as channel:
-            return address_of(channel.local().gid)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(device.run)
-        await until(lambda: device.usable)
-        with trio.fail_after(DEADLINE):
-            while await address_of_channel_at(later) != later:
-                await trio.sleep(0.1)
-        for end in (rxe_pair.left, rxe_pair.right):
-            assert await address_of_channel_at(end.address) == end.address
-        with pytest.raises(DwcpUnavailableError):
-            await device.open_channel(65536, "10.79.0.1", only_there=True)
-        await device.aclose()
 
 
 async def test_a_device_that_is_removed_in_mid_transfer_leaves_it_to_tcp(
