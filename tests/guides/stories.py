@@ -115,17 +115,6 @@ def _add_lost_node(first: Host) -> None:
         first.lan.host(name).wait_for("novacron nodes", r"\A(?![^$]*node-d +up)")
 
 
-def _add_second_network(first: Host) -> None:
-    router = first.lan.router
-    router.configure("link add data up type bridge")
-    for number, letter in enumerate("abc"):
-        namespace = first.lan.host(f"node-{letter}").namespace
-        router.configure(
-            f"link add data{number} master data up type veth peer name eno3 netns {namespace.name}"
-        )
-        namespace.configure(f"address add 10.0.1.1{number}/24 dev eno3", "link set eno3 up")
-
-
 def _add_desk(first: Host) -> None:
     """A machine outside the cluster, with a context that the other hosts do not see."""
     desk = first.lan.add_host("desk")
@@ -310,11 +299,6 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "4. Log in": ["cp /var/lib/novacron/pki/ca.pem ."],
     },
     "transfers.md": {"novacron send": ["head -c 8M /dev/urandom >disk.qcow2"]},
-    "two-networks.md": {
-        "2. Tell the nodes": [_add_second_network],
-        "3. Name the data network": [_until("node address node-a", r"(?s)(second +\S+ +up.*){2}")],
-        "Change or remove the address": [_until("node address node-c", r"data network +10\.")],
-    },
     "shutdown.md": {
         "Switch it off": [
             _delete_vms,
@@ -366,5 +350,6 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "boot-analysis.md": {"": "shows no output; tests/boot/analysis has each analysis"},
     "from-proxmox.md": {"": "shows no output; importing.md runs the same import"},
     "from-vmware.md": {"": "needs an OVA from VMware"},
+    "two-networks.md": {"": "tests/integration/test_second_address.py runs its commands"},
 }
 """The reasons, by heading or beginning of the command; "" is the whole page. All are still parsed."""

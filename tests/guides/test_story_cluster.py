@@ -17,7 +17,6 @@ STORY = Story(
         "migration.md",
         "maintenance.md",
         "transfers.md",
-        "two-networks.md",
         "shutdown.md",
     ],
 )
