@@ -37,8 +37,8 @@ async def check_path(probe: PathProbe, name: PathName) -> Finding:
     results = await probe.probe(name)
     if faults := find_faults(probe.network.members.own.name, results):
         # On one network, a node that only dials out may be intended; its sessions work.
-        may_be_meant = faults[0].kind == "unreachable" and not probe.network.paths.own_second
-        report = failed if faults[0].is_fatal and not may_be_meant else warning
+        excused = "" if probe.network.paths.own_second else "unreachable"
+        report = failed if any(one.is_fatal and one.kind != excused for one in faults) else warning
         summary = listed([one.text for one in faults])
         return report(f"path.{faults[0].kind}", summary, remedy_for(faults))
     if not results:

@@ -35,11 +35,14 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.address import split_address
 from novacron.security import Security
 from novacron.security.pki.names import canonical_name
+from novacron.system.system_calls import memfd_create
 
 logger = logging.getLogger("novacron.state")
 
 UPDATE_INTERVAL_SECONDS: Final = 1.0
 REPORT_TIMEOUT_SECONDS: Final = hang_timeout(5.0)
+START_TIMEOUT_SECONDS: Final = hang_timeout(30.0)
+"""For the first report. A busy host must not kill the relay again and again while it imports."""
 PROBLEM_AFTER_SECONDS: Final = 30.0
 """Longer than the voters take to learn of an address and to restart one after the other."""
 MAX_QUOTED_BYTES: Final = 1024
@@ -104,7 +107,7 @@ class RelaySupervisor:
         package = str(Path(novacron.__file__).parents[1])
         try:
             # A full pipe would block the relay, and a full disk would hide its last words.
-            with os.fdopen(os.memfd_create("etcd-relay"), "rb") as errors:
+            with os.fdopen(memfd_create("etcd-relay"), "rb") as errors:
                 process = await trio.lowlevel.open_process(
                     [sys.executable, "-I", "-c", _MAIN, package, str(proxy.fileno())],
                     stdin=subprocess.PIPE,
@@ -146,12 +149,14 @@ class RelaySupervisor:
     async def _exchange_until_unneeded(
         self, to_relay: trio.abc.SendStream, from_relay: trio.abc.ReceiveStream
     ) -> None:
+        timeout_seconds = START_TIMEOUT_SECONDS
         async with contextlib.aclosing(read_lines(from_relay)) as lines:
             while (config := self._update_voter()) is not None:
                 settings = self._settings(config)
-                with stalls.fail_after(REPORT_TIMEOUT_SECONDS):
+                with stalls.fail_after(timeout_seconds):
                     await to_relay.send_all(json.dumps(settings._asdict()).encode() + b"\n")
                     report = Report._read(json.loads(await anext(lines)))
+                timeout_seconds = REPORT_TIMEOUT_SECONDS
                 self._log_moves(report)
                 self._note_problem(self._find_problem(settings, report))
                 await self._pause()
