@@ -111,7 +111,8 @@ async def _boot_as_windows(run: Run, guests: Guests, host: HostStatus) -> None:
                 f"the host lacks {' and '.join(missing)}, so it cannot run VMs with --os windows",
                 f"for Windows guests, run `apt install {' '.join(missing)}` there",
             )
-        cpus = max(1, min(2, (await run.room_on(host)).cpus))
+        # A second vCPU proves the Hyper-V features for SMP, but would only slow an emulation.
+        cpus = max(1, min(2 if host.accelerator == "kvm" else 1, (await run.room_on(host)).cpus))
         # Secure Boot would refuse the guest's kernel, which comes without a boot loader.
         settings = {"os": "windows", "secure_boot": False, "memory_bytes": WINDOWS_MEMORY_BYTES}
         async with guests.temporary("windows", host, cpus=cpus, **settings) as guest:

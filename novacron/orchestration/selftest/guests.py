@@ -15,6 +15,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.nodes.status import HostStatus
+from novacron.orchestration.selftest.calls import PAUSE_SECONDS
 from novacron.orchestration.selftest.guest_files import FILES, INSTALL_REMEDY, find_guest
 from novacron.orchestration.selftest.results import CheckError, LeftOutError
 from novacron.orchestration.selftest.run import Run
@@ -36,7 +37,8 @@ LARGE_MEMORY_BYTES: Final = 4608 * MIB
 MAX_CPUS: Final = 4
 DISK_MIB: Final = 16
 PATTERN_MIB: Final = 4
-BOOT_SECONDS: Final = hang_timeout(180.0)
+BOOT_SECONDS: Final = hang_timeout(120.0)
+EMULATED_BOOT_SECONDS: Final = hang_timeout(600.0)
 COMMAND_SECONDS: Final = hang_timeout(120.0)
 POLL_SECONDS: Final = 0.25
 STORAGE_REMEDY: Final = "put no VMs on this storage until you know why: check `journalctl -k` on the host and the storage's own logs, and report it with --report"
@@ -99,13 +101,16 @@ class Guest:
     async def wait_booted(self) -> None:
         """Wait until the guest answers, and read its :attr:`facts`. Raises CheckError."""
         began, console = trio.current_time(), ""
+        is_real = self.host.accelerator == "kvm"
         while True:
             with contextlib.suppress(NovaCronError):  # There is none until QEMU has started.
                 console = (await self._calls.call("vm.log", vm=self.name))["text"]
             if READY_LINE in console:
                 break
             vm = await self._calls.read("vm.read", vm=self.name)
-            is_late = trio.current_time() - began > BOOT_SECONDS
+            is_late = trio.current_time() - began > (
+                BOOT_SECONDS if is_real else EMULATED_BOOT_SECONDS
+            )
             if vm["state"] == "stopped" or is_late or "Kernel panic" in console:
                 cause = vm["last_exit"] or vm["why"] or f"it is {vm['state']}"
                 last = " | ".join(console.strip().splitlines()[-3:]) or "nothing"
@@ -114,7 +119,8 @@ class Guest:
                     f"the guest did not boot on {self.host.name}: {cause}; its console says {last}",
                     f"run `novacron doctor --node {self.host.name}`, and read `journalctl -k` there",
                 )
-            await trio.sleep(POLL_SECONDS)
+            # An emulated guest needs the CPU time that polling takes.
+            await trio.sleep(POLL_SECONDS if is_real else PAUSE_SECONDS)
         self.boot_seconds = round(trio.current_time() - began, 1)
         with contextlib.suppress(ValueError):
             self.facts = json.loads(await self.shell(f"[ ! -x {PROBE} ] || {PROBE} facts"))

@@ -162,13 +162,14 @@ class _Traveller:
         for one in self._run.hosts:
             with contextlib.suppress(LeftOutError, NovaCronError):  # Its own step will say so.
                 rooms.append(await self._run.room_on(one))
-        is_large = all(room.memory_bytes >= LARGE_MEMORY_BYTES for room in rooms)
+        # Under emulation, a large guest would take most of the test's time.
+        is_real = host.accelerator == "kvm"
+        is_large = is_real and all(room.memory_bytes >= LARGE_MEMORY_BYTES for room in rooms)
         memory_bytes = LARGE_MEMORY_BYTES if is_large else SMALL_MEMORY_BYTES
         cpus = max(1, min([MAX_CPUS, *(room.cpus for room in rooms)]))
         guest = await self._guests.create("busy", host, cpus=cpus, memory_bytes=memory_bytes)
         self.guest, self.is_in_doubt = guest, True
         # Enough to measure a real link by, and a rate with which 1 Gbit/s still converges.
-        is_real = host.accelerator == "kvm"
         filled_mib = 32 if not is_real else 1024 if is_large else 96
         await guest.shell(
             f"memory fill {filled_mib} random && memory dirty {10000 if is_real else 2000} && "
