@@ -101,6 +101,7 @@ nav:
       - guide/audit.md
   - Build a cluster:
       - guide/production.md
+      - guide/cluster-test.md
       - guide/cluster.md
       - guide/pools.md
       - guide/shared-storage.md

@@ -32,9 +32,9 @@ def create_neighbour(node):
     """A VM with a backup and something in the trash, in a project that looks like a test's."""
     name = "novacron-test-0a1b2c3d_web"
     node.run("project", "create", name.partition("_")[0], "--allow", "user-network")
-    node.run("vm", "create", name, "--memory", "32M", "--disk", "1M", "--no-start")
-    node.run("vm", "disk", "add", name, "old", "1M")
-    node.run("vm", "disk", "remove", name, "old")
+    for one in (name, f"{name}-old"):
+        node.run("vm", "create", one, "--memory", "32M", "--disk", "1M", "--no-start")
+    node.run("vm", "delete", f"{name}-old", "--trash")
     return name
 
 
