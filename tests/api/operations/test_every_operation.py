@@ -59,6 +59,7 @@ ONLY_BY_ERROR = {
 ELSEWHERE = {
     "node.join": "test_joining.py, because it takes a join token and TLS",
     "certificate.revoke": "test_joining.py, because it takes a node that has joined",
+    "cluster.test": "orchestration/selftest, because it boots guests",
     "cluster.recover": "test_cluster_state.py, because it takes a lost quorum",
     **{
         name: "logins/test_provider.py, because it takes an identity provider"
@@ -432,7 +433,6 @@ async def test_every_operation_of_one_node_answers_as_declared(
         await projects(call)
         await sites(call)
         await people(call)
-        await call.task("cluster.test", only=listing("fsync"))
         await the_cluster_state(call)
         await lists(call, ROWS.keys() - BACKUPS)
     call.assert_covered(ROWS.keys() - BACKUPS - NEED_A_PEER - NEED_A_SITE - ELSEWHERE.keys())
