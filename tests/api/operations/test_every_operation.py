@@ -11,7 +11,6 @@ import os
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -60,6 +59,7 @@ ONLY_BY_ERROR = {
 ELSEWHERE = {
     "node.join": "test_joining.py, because it takes a join token and TLS",
     "certificate.revoke": "test_joining.py, because it takes a node that has joined",
+    "cluster.test": "orchestration/selftest, because it boots guests",
     "cluster.recover": "test_cluster_state.py, because it takes a lost quorum",
     **{
         name: "logins/test_provider.py, because it takes an identity provider"
@@ -267,13 +267,11 @@ async def people(call: Rest) -> None:
     await call("user.remove", user="ada")
 
 
-def as_list(call: Rest, *values: str) -> object:
-    """By gRPC a list is wrapped, so that an empty one differs from none."""
-    return {"values": values} if isinstance(call, Grpc) else values
-
-
 async def projects(call: Rest) -> None:
-    listing = partial(as_list, call)
+    def listing(*values: str) -> object:
+        """By gRPC a list is wrapped, so that an empty one differs from none."""
+        return {"values": values} if isinstance(call, Grpc) else values
+
     await call(
         "project.create", name="shop", cpus=4, pools=listing("local"), allows=listing("ports")
     )
@@ -435,7 +433,6 @@ async def test_every_operation_of_one_node_answers_as_declared(
         await projects(call)
         await sites(call)
         await people(call)
-        await call.task("cluster.test", only=as_list(call, "fsync"))
         await the_cluster_state(call)
         await lists(call, ROWS.keys() - BACKUPS)
     call.assert_covered(ROWS.keys() - BACKUPS - NEED_A_PEER - NEED_A_SITE - ELSEWHERE.keys())
