@@ -14,6 +14,8 @@ DEFAULT_PROJECT: Final = "default"
 PROJECT_PATTERN: Final = r"^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$"
 SEPARATOR: Final = "_"
 MAX_SHORT_NAME_LENGTH: Final = 63
+TEST_PROJECT_MARK: Final = "Made by `novacron cluster test`"
+"""How the description of a test's project begins."""
 TEST_PROJECT_PREFIX: Final = "novacron-test-"
 
 

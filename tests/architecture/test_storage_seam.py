@@ -22,7 +22,7 @@ STORAGE_INTERNALS = tuple(
 )
 DISK_PATHS = {"volume_file_paths", "new_temp_path", "path_of", "path", "vms", "images", "incoming"}
 HOLDERS = ("pool", "home", "hypervisor", "driver")
-REPORT_DIRECTORIES = {"doctor/pools.py", "storage/pools.py"}
+REPORT_DIRECTORIES = {"doctor/pools.py", "selftest/pools.py", "storage/pools.py"}
 """They tell operators of a pool's own directory."""
 PACKAGES = {name: target.rsplit(".", 2)[0] for name, target in DRIVERS.items()}
 ADMINISTRATORS = {"novacron.orchestration.ceph": "rbd"}

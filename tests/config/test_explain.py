@@ -125,6 +125,7 @@ def test_reloadable_keys_are_the_declared_subset() -> None:
         "boot.health.cache",
         "boot.health.failures",
         "dwcp.amst.limit_bps",
+        "network.second_address",
         "security.master_key",
         "security.pkcs11_module",
         "security.pkcs11_pin",

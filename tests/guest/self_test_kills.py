@@ -4,6 +4,7 @@ import subprocess
 
 import pytest
 
+from novacron.parsing.project_names import TEST_PROJECT_MARK
 from tests.orchestration.selftest.leftovers import contents
 from tests.orchestration.selftest.test_one_node import guests_of_the_test
 from tests.orchestration.selftest.test_one_node import node as node
@@ -15,7 +16,8 @@ pytestmark = pytest.mark.timeout(600)
 def create_neighbour(node):
     """A VM with a backup and something in the trash, in a project that looks like a test's."""
     name = "novacron-test-0a1b2c3d_web"
-    node.run("project", "create", name.partition("_")[0], "--allow", "user-network")
+    project, mark = name.partition("_")[0], f"{TEST_PROJECT_MARK} (task other)"
+    node.run("project", "create", project, "--description", mark, "--allow", "user-network")
     for one in (name, f"{name}-old"):
         node.run("vm", "create", one, "--memory", "32M", "--disk", "1M", "--no-start")
     node.run("vm", "delete", f"{name}-old", "--trash")

@@ -344,7 +344,9 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "secrets.md": {"": "needs the data of an earlier release"},
     "api.md": {"": "tests/integration/test_programs.py runs its programs"},
     "certificate.md": {"": "needs a public CA; tests/api/test_own_certificate.py uses its own"},
-    "cluster-test.md": {"": "takes minutes; tests/guest/self_test.py runs it and prints its output"},
+    "cluster-test.md": {
+        "": "takes minutes; tests/guest/self_test.py runs it and prints its output"
+    },
     "security.md": {"Hardware modules": "needs a PKCS#11 module"},
     "database.md": {"The cache": "is for Redis; tests/cache/test_guide.py checks it"},
     "audit.md": {"Protecting the anchors": "is SQL; tests/cluster/anchoring/test_node.py runs it"},

@@ -37,7 +37,13 @@ from novacron.orchestration.projects.requests import (
 )
 from novacron.orchestration.projects.usage import Usage
 from novacron.orchestration.sites.copies.records import PRIMARIES
-from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
+from novacron.parsing.project_names import (
+    DEFAULT_PROJECT,
+    TEST_PROJECT_MARK,
+    full_name,
+    is_test_project,
+    project_of,
+)
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.storage.pools import Pools
@@ -92,6 +98,12 @@ class ProjectAdministration:
 
     async def create(self, request: CreateProject) -> responses.Project:
         name = request.name
+        if is_test_project(name) and not (request.description or "").startswith(TEST_PROJECT_MARK):
+            raise VmInvalidError(
+                f"cannot create project {name}",
+                why="such names are those of `novacron cluster test`, and no schedule backs them up",
+                remedy="choose another name",
+            )
         await self._neighbours.query_changes()
         settings = await self._resolve(request, None, f"cannot create project {name}")
         await self.add(name, _edited(Project(created_at=0.0), settings))

@@ -166,16 +166,17 @@ class _Traveller:
         is_real = host.accelerator == "kvm"
         is_large = is_real and all(room.memory_bytes >= LARGE_MEMORY_BYTES for room in rooms)
         memory_bytes = LARGE_MEMORY_BYTES if is_large else SMALL_MEMORY_BYTES
-        cpus = max(1, min([MAX_CPUS, *(room.cpus for room in rooms)]))
+        cpus = max(1, min([MAX_CPUS if is_real else 1, *(room.cpus for room in rooms)]))
         guest = await self._guests.create("busy", host, cpus=cpus, memory_bytes=memory_bytes)
         self.guest, self.is_in_doubt = guest, True
+        # Before the load, which would slow the boot of the other end.
+        await self._connect(guest)
         # Enough to measure a real link by, and a rate with which 1 Gbit/s still converges.
         filled_mib = 32 if not is_real else 1024 if is_large else 96
         await guest.shell(
             f"memory fill {filled_mib} random && memory dirty {10000 if is_real else 2000} && "
             f"/opt/writer {DISK} {WRITTEN_MIB} >/run/writer.log 2>&1"
         )
-        await self._connect(guest)
         self.is_in_doubt = False
         return guest
 

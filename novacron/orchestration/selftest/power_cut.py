@@ -32,6 +32,7 @@ OPERATOR_SECONDS: Final = 1800.0
 FAIL_OVER_SECONDS: Final = hang_timeout(300.0)
 SLOW_SECONDS: Final = 75.0
 """Over twice a usual fail-over, and below the 90 s for which NFS honours a dead host's delegation."""
+NOTICE_SECONDS: Final = 2.0
 RECHECK_SECONDS: Final = 5.0
 POLL_LIMIT_SECONDS: Final = 3.0
 REPLICATE_SECONDS: Final = 10
@@ -131,10 +132,18 @@ async def _fail_over(
     promised = await _confirmed_writes(guest)
     await _wait_until_protected(run, guest, is_replicated=pool is None)
     await _require_still_harmless(run, host)
+    # Read first, because the operator may cut the power at once.
+    confirmed = await _confirmed_writes(guest)
     run.results.announce(
         f"Cut the power of {host.name} now, at its plug or BMC, unless it serves storage or anything else."
     )
-    confirmed, last_seen_at = await _watch_until_taken_over(run, guest)
+    try:
+        confirmed, last_seen_at = await _watch_until_taken_over(run, guest, confirmed)
+    except CheckError:
+        # The result is printed only after the cleanup, and the command shows only the latest step.
+        run.results.announce(f"Do NOT cut the power of {host.name} any more.")
+        await trio.sleep(NOTICE_SECONDS)
+        raise
     run.results.announce(f"checking the guest's data on {guest.host.name}")
     await guest.wait_booted()
     seconds = round(trio.current_time() - last_seen_at, 1)
@@ -206,9 +215,9 @@ async def _wait_until_protected(run: Run, guest: Guest, *, is_replicated: bool) 
         await trio.sleep(PAUSE_SECONDS)
 
 
-async def _watch_until_taken_over(run: Run, guest: Guest) -> tuple[int, float]:
+async def _watch_until_taken_over(run: Run, guest: Guest, confirmed: int) -> tuple[int, float]:
     """Return the last confirmed write that the guest reported, and when it did."""
-    confirmed, asked_at = await _confirmed_writes(guest), trio.current_time()
+    asked_at = trio.current_time()
     seen_at, checked_at, why = asked_at, asked_at, ""
     while (now := trio.current_time()) - seen_at < FAIL_OVER_SECONDS:
         if seen_at - asked_at > OPERATOR_SECONDS:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.parsing.project_names import TEST_PROJECT_MARK
 
 
 class RunRecord(SharedRecord):
@@ -24,9 +25,7 @@ class RunRecord(SharedRecord):
     @property
     def mark(self) -> str:
         """The description of the test's project. A project with any other is never touched."""
-        return (
-            f"Made by `novacron cluster test` (task {self.task}), which deletes all that is in it."
-        )
+        return f"{TEST_PROJECT_MARK} (task {self.task}), which deletes all that is in it."
 
 
 # Only voters may write it, because it makes a voter delete a project.

@@ -16,8 +16,9 @@ from novacron.orchestration.backups.verification import VerifyTask
 from novacron.orchestration.controller import WHOLE
 from novacron.orchestration.projects.requests import CreateProject
 from novacron.orchestration.requests import DeleteVm
+from novacron.parsing.project_names import TEST_PROJECT_MARK
 from novacron.vm.backups.repository import Repository
-from novacron.vm.errors import VmNotFoundError
+from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from tests.orchestration.backups.nodes import back_up, listed
 from tests.orchestration.backups.test_runner import calendar as calendar
 from tests.orchestration.backups.test_runner import count, run_once, set_schedule
@@ -248,7 +249,11 @@ async def test_a_schedule_verifies_weekly_and_damage_stands_until_a_verification
 
 async def test_the_guests_of_a_cluster_test_are_no_concern_of_schedules_or_the_status(a):
     project = "novacron-test-0a1b2c3d"
-    await a.projects.create(CreateProject(name=project, allows=("user-network",)))
+    with pytest.raises(VmInvalidError, match="no schedule backs them up"):
+        await a.projects.create(CreateProject(name=project))
+    await a.projects.create(
+        CreateProject(name=project, description=TEST_PROJECT_MARK, allows=("user-network",))
+    )
     guest, db = [await create(a, name, start=False) for name in (f"{project}_guest", "db")]
     await set_schedule(a, all=True)
     [schedule] = a.context.cluster.view(SCHEDULES).values()
