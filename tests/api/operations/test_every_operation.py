@@ -365,6 +365,13 @@ async def networks(call: Rest) -> None:
     await call("network.delete", network="lan")
 
 
+async def addresses(call: Rest) -> None:
+    await call("cluster.data_network.set", subnet="127.0.0.0/8")
+    await call("cluster.data_network.remove")
+    await call("node.address.set", address="127.0.0.2", force=True)
+    await call("node.address.remove")
+
+
 async def the_cluster_state(call: Rest) -> None:
     backup = await call("cluster.backup")
     uploaded = await call("cluster.upload_backup", data=backup["data"])
@@ -433,6 +440,7 @@ async def test_every_operation_of_one_node_answers_as_declared(
         await projects(call)
         await sites(call)
         await people(call)
+        await addresses(call)
         await the_cluster_state(call)
         await lists(call, ROWS.keys() - BACKUPS)
     call.assert_covered(ROWS.keys() - BACKUPS - NEED_A_PEER - NEED_A_SITE - ELSEWHERE.keys())
