@@ -73,21 +73,23 @@ async def add_second_addresses(hosts: Sequence[Host]) -> None:
     await until_etcd_uses("second", hosts)
 
 
-async def test_leases_outlast_the_new_addresses_and_each_cut_of_one_network(tmp_path: Path) -> None:
-    async with three_voters(tmp_path) as hosts, leases_kept(hosts):
+async def test_leases_outlast_each_cut_of_one_network(tmp_path: Path) -> None:
+    async with three_voters(tmp_path) as hosts:
         assert [host.etcd_networks() for host in hosts] == [{"first"}] * 3
+        # This restarts each etcd. Unlike a node's lease, those below cannot turn to another one.
         await add_second_addresses(hosts)
-        await commit_without("first", hosts, hosts)
-        await commit_without("second", [await find_leader(hosts)], hosts)
-        # At once, while etcd has yet to return to the second network.
-        await commit_without("first", hosts, hosts)
-        await until_etcd_uses("second", hosts)
-        await commit_without("second", hosts, hosts)
+        async with leases_kept(hosts):
+            await commit_without("first", hosts, hosts)
+            await commit_without("second", [await find_leader(hosts)], hosts)
+            # At once, while etcd has yet to return to the second network.
+            await commit_without("first", hosts, hosts)
+            await until_etcd_uses("second", hosts)
+            await commit_without("second", hosts, hosts)
 
-        for host in hosts:
-            host.configure(None)
-        await until_etcd_uses("first", hosts)
-        await all_commit(hosts)
+            for host in hosts:
+                host.configure(None)
+            await until_etcd_uses("first", hosts)
+            await all_commit(hosts)
 
 
 async def test_a_voter_starts_and_joins_anew_while_its_first_link_is_down(tmp_path: Path) -> None:
