@@ -102,7 +102,6 @@ class Network(ObservableComponent, ReloadableComponent):
         self._watchers: list[ExpulsionWatcher] = []
         self._last_certificates: dict[str, tuple[str, str]] = {}
         self._port = 0
-        self._second_address = settings.second_address or ""
         self._changing_address = trio.Lock()
         self.serve_late_renewal: LateRenewalHandler | None = None
         self.is_witness: Callable[[], bool] = lambda: False
@@ -181,11 +180,11 @@ class Network(ObservableComponent, ReloadableComponent):
         async with self._changing_address:
             if self._nursery is not None and not self._stopping and (address or self._second):
                 await self._load_second_network().use(address or "", must_bind=True)
-            self._second_address = address or ""
+            self._settings = self._settings.model_copy(update={"second_address": address})
 
     async def reload(self, settings: NetworkSettings) -> None:
         """Apply a changed second address; raises as :meth:`set_second_address`."""
-        if (settings.second_address or "") != self._second_address:
+        if settings.second_address != self._settings.second_address:
             await self.set_second_address(settings.second_address)
 
     def path_problems(self) -> list[str]:
@@ -403,8 +402,8 @@ class Network(ObservableComponent, ReloadableComponent):
         self._contacts = contacts
         async with self._changing_address:
             self._nursery = nursery
-            if self._second_address:
-                await self._load_second_network().use(self._second_address, must_bind=False)
+            if address := self._settings.second_address:
+                await self._load_second_network().use(address, must_bind=False)
         await nursery.start(self._accept_loop.run, nursery)
         nursery.start_soon(self._members.run)
         nursery.start_soon(self._run_liveness)
