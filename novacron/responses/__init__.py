@@ -12,7 +12,6 @@ from novacron.responses.backups import *  # noqa: F403
 from novacron.responses.cluster import *  # noqa: F403
 from novacron.responses.cluster_activity import *  # noqa: F403
 from novacron.responses.cluster_shutdown import *  # noqa: F403
-from novacron.responses.cluster_test import *  # noqa: F403
 from novacron.responses.condition import *  # noqa: F403
 from novacron.responses.doctor import *  # noqa: F403
 from novacron.responses.imports import *  # noqa: F403

@@ -16,6 +16,11 @@ from tests.api.vm_layer import SMALL_VM, Guest, HeldTask, Vm, done, parts
 from tests.clocks import resume, slowed
 
 TASK_ID = "c0ffee00-3c1d-4d5a-8a5e-6f2b7c8d9e0f"
+ADMIN_ACTIONS = {
+    *("cluster.shutdown", "cluster.test", "site.migrate"),
+    *("node.address.set", "node.address.remove"),
+    *("cluster.data_network.set", "cluster.data_network.remove"),
+}
 
 
 def test_every_handler_takes_the_request_of_its_row_and_says_what_it_does() -> None:
@@ -38,7 +43,7 @@ async def test_viewers_look_and_operators_change(node: Node) -> None:
     async with calling(node, Role.VIEWER) as viewer, calling(node, Role.OPERATOR) as operator:
         for row in (row for row in OPERATIONS if row.orchestrated):
             allowed = row.method == "GET" and row.name not in ("vm.log", "vm.cloud_init")
-            admin_only = row.action in ("cluster.shutdown", "site.migrate")
+            admin_only = row.action in ADMIN_ACTIONS
             for client, refused in ((viewer, not allowed), (operator, admin_only)):
                 answer = await client.request(row.method, f"/api/v1{row.path}", content=b"[]")
                 assert (answer.status_code == 403) == refused, row.name
