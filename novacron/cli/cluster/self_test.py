@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import sys
-import textwrap
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +14,7 @@ from novacron.cli.options import QUIET, flag, one_of, option
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.result import is_silent, print_result
 from novacron.cli.output.tables import as_json, cell, terminal_width
+from novacron.cli.output.wrapping import wrap_with_hanging_indent
 from novacron.cli.task_progress import EXIT_FAILED, TaskFailedError, TaskRunner, task_error
 from novacron.system import exits, rights
 
@@ -122,9 +122,9 @@ def format_result(result: responses.ClusterTestResult, width: int | None) -> Ite
     title_width = min(_MAX_TITLE_CHARACTERS, max(len(_title(one)) for one in checks))
     for one in sorted(checks, key=place):
         start = f"{_LABELS.get(one['status'], '?'):<6}{_title(one):<{title_width}}  "
-        yield from _wrap(start, one["summary"], width)
+        yield from wrap_with_hanging_indent(start, cell(one["summary"]), width)
         if one["remedy"]:
-            yield from _wrap(f"{_INDENT}do: ", one["remedy"], width)
+            yield from wrap_with_hanging_indent(f"{_INDENT}do: ", cell(one["remedy"]), width)
     counts = Counter(one["status"] for one in checks)
     warnings = f"{counts['warning']} warning{'' if counts['warning'] == 1 else 's'}"
     yield ""
@@ -138,19 +138,6 @@ def _title(check: responses.ClusterCheck) -> str:
     nodes = (" to " if check["check"] in ("migration", "pool") else ", ").join(check["nodes"][:2])
     more = ", …" if len(check["nodes"]) > 2 else ""
     return cell(" ".join(filter(None, (check["check"], check["subject"], nodes + more))))
-
-
-def _wrap(start: str, text: str, width: int | None) -> list[str]:
-    if width is None:
-        return [start + cell(text)]
-    return textwrap.wrap(
-        cell(text),
-        max(width, len(start) + 20),
-        initial_indent=start,
-        subsequent_indent=" " * len(start),
-        break_long_words=False,
-        break_on_hyphens=False,
-    )
 
 
 COMMANDS = [

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import socket
-import textwrap
 from collections import Counter
 from typing import TYPE_CHECKING
 
@@ -14,6 +13,7 @@ from novacron.cli.options import flag, option
 from novacron.cli.output.manual_pages import see_lines
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, terminal_width
+from novacron.cli.output.wrapping import wrap_with_hanging_indent
 from novacron.cli.stored import parse_duration
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor.findings import BY_SEVERITY, report
@@ -65,9 +65,9 @@ def format_findings(response: responses.DoctorReport, width: int | None) -> str:
     lines = []
     for one in findings:
         start = f"{_LABELS[one['status']]:<6}{cell(one['check']):<{name_width}}  "
-        lines += _wrap_with_hanging_indent(start, cell(one["summary"]), width)
+        lines += wrap_with_hanging_indent(start, cell(one["summary"]), width)
         if one["remedy"]:
-            lines += _wrap_with_hanging_indent(f"{_INDENT}do: ", cell(one["remedy"]), width)
+            lines += wrap_with_hanging_indent(f"{_INDENT}do: ", cell(one["remedy"]), width)
         lines += [f"{_INDENT}    {cell(command)}" for command in one["commands"]]
         lines += see_lines(one["summary"], one["remedy"], start=f"{_INDENT}see: ")
     counts = Counter(one["status"] for one in findings)
@@ -76,19 +76,6 @@ def format_findings(response: responses.DoctorReport, width: int | None) -> str:
     if any(one["commands"] for one in findings):
         total += " Run the commands as root on that host."
     return "\n".join([*lines, "", total])
-
-
-def _wrap_with_hanging_indent(start: str, sentence: str, width: int | None) -> list[str]:
-    if width is None:
-        return [start + sentence]
-    return textwrap.wrap(
-        sentence,
-        max(width, len(start) + 20),
-        initial_indent=start,
-        subsequent_indent=" " * len(start),
-        break_long_words=False,
-        break_on_hyphens=False,
-    )
 
 
 COMMANDS = [
