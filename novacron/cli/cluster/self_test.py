@@ -79,7 +79,7 @@ def _run(args: argparse.Namespace, runner: TaskRunner, body: dict[str, Any]) -> 
     def show_step(task: responses.Task) -> None:
         nonlocal shown
         text = task["progress"]["text"]
-        # A power cut's steps are instructions, without which the test cannot go on.
+        # A power cut's steps are instructions, without which the test cannot continue.
         if text and text != shown and (args.power_cut or not is_silent(args)):
             runner.progress.close()
             print(cell(text[0].upper() + text[1:]), file=sys.stderr, flush=True)

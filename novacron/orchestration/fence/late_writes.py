@@ -118,7 +118,7 @@ class LateWrites:
 
         await confirm()
         if await self._hypervisor.find_own(vm.id) is not None:
-            # It would go on writing to the files that are replaced.
+            # It would keep writing to the files that are replaced.
             raise VmConflictError(
                 f"{vm.name} is already running",
                 remedy=f"stop it first: novacron vm stop --force {vm.name}",

@@ -168,7 +168,7 @@ class Relocation:
         return ""
 
     async def relocate(self, nursery: trio.Nursery) -> None:
-        """Make one pass over the VMs. Migrations go on in *nursery*."""
+        """Make one pass over the VMs. Migrations run in *nursery*."""
         for one in self._attempts.values():
             if (
                 one.failed_migrations >= MIGRATION_ATTEMPTS

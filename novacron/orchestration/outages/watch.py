@@ -86,7 +86,7 @@ class OutageWatch:
         return since < RECOVERY_SECONDS
 
     async def _is_worth_watching(self, resource: Resource) -> bool:
-        """The alert goes on after the VMs have left."""
+        """The alert persists after the VMs have left."""
         if resource in self._needs:
             return True
         outage = self.outages.get(resource)

@@ -79,7 +79,7 @@ async def try_packet(host: str, port: int, source: str = "", mtu: int = 0) -> Pa
             if is_confirmed:
                 return PacketTrial(sent_bytes, min(sent_bytes, _segment_sizes(connection)[1]))
             why = f"port {port} is not the data port of a node of this release"
-        # Or the kernel would go on repeating the packet.
+        # Or the kernel would keep repeating the packet.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     return PacketTrial(sent_bytes, 0, why)
 

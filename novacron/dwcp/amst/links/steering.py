@@ -1,6 +1,6 @@
 """Keeps each link within the cluster on the data network, or on the other while that fails.
 
-A link outlives its connections, so its transfers and byte streams go on across a change of path.
+A link outlives its connections, so its transfers and byte streams survive a change of path.
 The initiator chooses. The acceptor only abandons connections on a path that is down, which would
 otherwise hold its chunks for ten seconds.
 """
