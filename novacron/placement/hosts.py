@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Set
 from math import inf
 
+from novacron.placement.load import Load
 from novacron.record import Record
 
 CPUS = "cpus"
@@ -35,7 +36,7 @@ class Host(Record):
     free: Mapping[str, float]
     """Available CPUs, memory, bandwidth and pool space, less the reserve. Omitted means none."""
     used_cpus: float = 0.0
-    """Committed, or actually busy if that is more."""
+    """The vCPUs of its running VMs, however busy they are."""
     used_memory: float = 0.0
     barred: str = ""  # why the host accepts no VMs; empty if it does
     features: Set[str] = frozenset()  # of the CPU
@@ -49,6 +50,8 @@ class Host(Record):
     spec_version: int = 1  # the newest VM spec version that the node supports
     networks: Set[str] = frozenset()  # the guest networks to which it can attach a NIC
     packages: Set[str] = frozenset()  # installed for optional hardware, such as swtpm
+    load: Load | None = None
+    """The predicted load of its VMs and of all else on it; None if the node reports none."""
 
 
 class Demands(Record):
@@ -81,3 +84,5 @@ class Need(Record):
     """Bytes to fetch for each required image and disk that a host lacks, by key."""
     life: tuple[int, float] | None = None
     """VM class (see :mod:`novacron.placement.lifetimes`) and age in seconds; None to ignore."""
+    load: Load | None = None
+    """Its predicted load; None without a history, as for a new VM."""
