@@ -201,6 +201,7 @@ class Hypervisor:
             capabilities = await self.capabilities()
             qemu, accelerator = capabilities.qemu, capabilities.accelerator.name
             if not incoming or disks_only:
+                vm = vm.without_plugged()
                 size = command_line.memory_bytes(vm, accelerator, qemu.version)
                 vm = vm.model_copy(update={"address_bits": address_space.bits_at_boot(vm, size)})
             context = LaunchContext(
@@ -210,6 +211,7 @@ class Hypervisor:
                 images,
                 disks_only=disks_only,
                 pci_devices=devices,
+                noreserve=ram.needs_noreserve(),
             )
             guest = await self._start(vm, qemu, context, deadline, incoming=incoming, paused=paused)
             self.pci.record(vm, guest.process, devices)
@@ -235,7 +237,7 @@ class Hypervisor:
             accelerator,
             incoming,
             paused or held,
-            noreserve=ram.needs_noreserve(),
+            noreserve=context.noreserve,
             padded_ram=incoming and incoming_is_padded(vm),
         )
         sandbox = registry.sandbox(vm, context)
@@ -293,7 +295,7 @@ class Hypervisor:
                 read_write=tuple(map(str, sandbox.read_write)),
                 read_only=images,
                 descriptors=tuple(descriptors),
-                memory_max=allowances.memory_limit_bytes(size, vm.cpus, disks),
+                memory_max=allowances.memory_limit_bytes(size + sum(vm.dimms), vm.cpus, disks),
                 cpu_max=allowances.cpu_limit(vm.cpus, [nic.queues for nic in nics_of(vm)]),
                 bound=bound,
                 deadline=deadline,

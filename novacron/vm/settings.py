@@ -12,7 +12,12 @@ from typing import Annotated, Any, Final, Literal, get_args, get_type_hints
 from novacron.config.pci_addresses import NAME_PATTERN as PCI_NAME_PATTERN
 from novacron.record import Record
 from novacron.units import MIB
-from novacron.vm.versions import FIRST_SPEC_VERSION, IDENTITY_SPEC_VERSION, Since
+from novacron.vm.versions import (
+    FIRST_SPEC_VERSION,
+    GROWTH_SPEC_VERSION,
+    IDENTITY_SPEC_VERSION,
+    Since,
+)
 
 NAME_PATTERN: Final = r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$"
 """A host name's label, and dots: the guest is given it as its host name."""
@@ -35,6 +40,7 @@ ABSENT_UUIDS: Final = (
     "ffffffff-ffff-ffff-ffff-ffffffffffff",
 )
 """With these, SMBIOS says that there is no UUID."""
+MAX_CPUS: Final = 255  # More would need x2APIC and an IOMMU.
 MAX_PCI_DEVICES: Final = 8
 MAX_NIC_QUEUES: Final = 255  # one for each vCPU; a tap can have 256
 MANAGED_BY_VERSION: Final = 6  # the spec version of ``Vm.managed_by``
@@ -104,7 +110,7 @@ class HardwareSettings:
             Option("--cpus", "number of vCPUs (default for a new VM: 1)", "hardware", "N"),
             in_every_release=True,
             ge=1,
-            le=255,
+            le=MAX_CPUS,
         ),
     ] = 1
     cpu_model: Annotated[
@@ -313,6 +319,38 @@ class HardwareSettings:
             pattern=rf"^({UUID_PATTERN})?$",
         ),
     ] = ""
+    max_cpus: Annotated[
+        int,
+        Since(GROWTH_SPEC_VERSION, "--max-cpus"),
+        Setting(
+            "Number of vCPUs up to which the VM can grow while it runs. 0: it cannot.",
+            Option(
+                "--max-cpus",
+                "vCPUs up to which the VM can grow without a restart, or none (default for a new VM)",
+                "hardware",
+                "N",
+            ),
+            listed=False,
+            ge=0,
+            le=MAX_CPUS,
+        ),
+    ] = 0
+    max_memory_bytes: Annotated[
+        int,
+        Since(GROWTH_SPEC_VERSION, "--max-memory"),
+        Setting(
+            "Memory up to which the VM can grow while it runs, in bytes. 0: it cannot.",
+            Option(
+                "--max-memory",
+                "RAM size up to which the VM can grow without a restart, or none (default for a new VM)",
+                "hardware",
+                "SIZE",
+            ),
+            listed=False,
+            ge=0,
+            lt=2**48,
+        ),
+    ] = 0
 
 
 class PolicySettings:

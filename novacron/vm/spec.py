@@ -15,6 +15,7 @@ from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
 from novacron.vm.versions import (
     FIRST_SPEC_VERSION,
+    GROWTH_SPEC_VERSION,
     PROJECTS_SPEC_VERSION,
     SPEC_VERSION,
     Since,
@@ -262,6 +263,31 @@ class Hardware(Stored, HardwareSettings):
     address_bits: Annotated[int, Since(8, "about 1 TiB of memory or more"), OMITTED_IF_EMPTY] = 0
     """The physical address width that a very large guest booted with; 0 if every release derives
     the same from its memory. See ``qemu/address_space.py``."""
+    plugged_cpus: Annotated[int, Since(GROWTH_SPEC_VERSION, "--max-cpus"), OMITTED_IF_EMPTY] = 0
+    """How many of :attr:`cpus` were hot-plugged since QEMU booted the guest."""
+    dimms: Annotated[
+        tuple[int, ...], Since(GROWTH_SPEC_VERSION, "--max-memory"), OMITTED_IF_EMPTY
+    ] = ()
+    """The sizes in bytes, by slot, of the parts of :attr:`memory_bytes` that were hot-plugged."""
+
+    @property
+    def boot_cpus(self) -> int:
+        return self.cpus - self.plugged_cpus
+
+    @property
+    def boot_memory_bytes(self) -> int:
+        return self.memory_bytes - sum(self.dimms)
+
+    @property
+    def has_memory_slots(self) -> bool:
+        """Whether the guest has slots for DIMMs. That stays so when it has reached its maximum."""
+        return self.max_memory_bytes > self.boot_memory_bytes
+
+    def without_plugged(self) -> Self:
+        """Return hardware of the same size for a boot, which has all vCPUs and memory built in."""
+        if not (self.plugged_cpus or self.dimms):
+            return self
+        return self.model_copy(update={"plugged_cpus": 0, "dimms": ()})
 
     def published_ports(self) -> list[Publish]:
         """Return the ports that QEMU forwards from this host, which are those of user NICs."""

@@ -114,8 +114,16 @@ def _parse_uuid(text: str) -> str:
     return uuid
 
 
+def _parse_maximum(parse: Callable[[str], int], text: str) -> int:
+    return 0 if text.strip().lower() in ("none", "off", "0") else parse(text)
+
+
 PARSERS: Mapping[str, Callable[[str], Any]] = {
     "cpu_model": _parse_cpu_model,
+    "max_cpus": partial(
+        _parse_maximum, partial(_parse_bounded_integer, SETTINGS["cpus"].setting.limits)
+    ),
+    "max_memory_bytes": partial(_parse_maximum, sizes.parse_memory),
     "memory_bytes": sizes.parse_memory,
     "network_bps": parse_bits_per_second,
     "pci_devices": _parse_pci_name,

@@ -37,6 +37,8 @@ class LaunchContext(Record):
     """The host's device for each of the VM's PCI device names."""
     descriptors: Iterator[int] = iter(())
     """QEMU's numbers for the descriptors that it inherits; each device takes those of its own."""
+    noreserve: bool = False
+    """Whether guest RAM is exempt from the kernel's overcommit check."""
 
 
 class StateFile(Record):

@@ -133,7 +133,7 @@ class E1000eNic(NicDevice):
 def nic_of(nic: Nic, hardware: Hardware) -> NicDevice:
     """Return the device object for a NIC that *hardware* has, or is to get."""
     kind = E1000eNic if nic.model == "e1000e" else VirtioNic
-    return kind(nic, min(hardware.nic_queues, hardware.cpus))
+    return kind(nic, min(hardware.nic_queues, hardware.boot_cpus))
 
 
 def nics_of(hardware: Hardware) -> list[NicDevice]:

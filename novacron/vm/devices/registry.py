@@ -24,6 +24,7 @@ from novacron.vm.devices.display import VncDisplay
 from novacron.vm.devices.drive import Drive
 from novacron.vm.devices.emulated_disks import SataDisk, ScsiDisk
 from novacron.vm.devices.firmware import VARIABLES_NAME, Uefi
+from novacron.vm.devices.growth import PluggedResources
 from novacron.vm.devices.identity import GenerationId, GuestUuid
 from novacron.vm.devices.kernel import DirectKernel
 from novacron.vm.devices.nic import nics_of
@@ -76,6 +77,8 @@ def devices_of(hardware: Hardware) -> Iterator[Device]:
         yield GenerationId()
     if hardware.uuid:
         yield GuestUuid(hardware.uuid)
+    if hardware.plugged_cpus or hardware.dimms:
+        yield PluggedResources(hardware)
 
 
 def optional_devices(settings: HardwareSettings) -> list[OptionalDevice]:

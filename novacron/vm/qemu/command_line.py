@@ -31,6 +31,8 @@ depend on any feature that it has seen, so a newer model is the operator's choic
 
 SANDBOX = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 TCG_PADDING_BYTES = 8 * KIB
+MEMORY_SLOTS = 32
+"""Each growth of memory takes one. vhost-net maps at most 64 regions. The guest sees the number."""
 
 
 Option = tuple[str, str | None]
@@ -61,12 +63,12 @@ class Invocation(Record):
 
 
 def memory_bytes(vm: Vm, accelerator: str, version: tuple[int, int], padded: bool = False) -> int:
-    """Return the RAM size to give QEMU, padded where needed for a migration bug.
+    """Return the size of the RAM without DIMMs, padded where needed for a migration bug.
 
     Under TCG, QEMU before 9.0 loses writes in a migration if the size is a multiple of 256 KiB.
     *padded*: the guest's memory comes from such a QEMU.
     """
-    whole = vm.memory_bytes // MIB * MIB
+    whole = vm.boot_memory_bytes // MIB * MIB
     padded = padded or (accelerator == "tcg" and version < (9, 0))
     return whole + TCG_PADDING_BYTES if padded else whole
 
@@ -84,8 +86,8 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
         ("machine", ",".join(machine)),
         ("accel", qemu.accelerator + (",thread=multi" if qemu.accelerator == "tcg" else "")),
         ("cpu", (vm.cpu_model or CPU_MODEL) + address_space.cpu_properties(vm)),
-        ("smp", f"cpus={vm.cpus}"),
-        ("m", f"size={size // KIB}K"),
+        ("smp", _vcpu_layout(vm)),
+        ("m", _memory_layout(vm, size)),
         ("object", _memory_backend(size, qemu)),
         ("nodefaults", None),
         ("no-user-config", None),
@@ -105,6 +107,20 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
     for name, value in options:
         line += [f"-{name}"] if value is None else [f"-{name}", value]
     return line
+
+
+def _vcpu_layout(vm: Vm) -> str:
+    if vm.max_cpus <= vm.boot_cpus:
+        return f"cpus={vm.boot_cpus}"
+    # Windows uses only as many sockets as its edition allows.
+    return f"cpus={vm.boot_cpus},maxcpus={vm.max_cpus},sockets=1,cores={vm.max_cpus},threads=1"
+
+
+def _memory_layout(vm: Vm, size: int) -> str:
+    if not vm.has_memory_slots:
+        return f"size={size // KIB}K"
+    room_mib = -((vm.boot_memory_bytes - vm.max_memory_bytes) // MIB)
+    return f"size={size // KIB}K,slots={MEMORY_SLOTS},maxmem={(size + room_mib * MIB) // KIB}K"
 
 
 def _memory_backend(size: int, qemu: Invocation) -> str:

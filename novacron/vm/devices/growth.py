@@ -1,0 +1,77 @@
+"""The vCPUs and DIMMs that were hot-plugged since the guest booted. Pure.
+
+They are only ever added, in order, so their numbers alone give them the same addresses on every host.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from novacron.vm.devices.device import Device, LaunchContext
+from novacron.vm.errors import VmInvalidError
+from novacron.vm.qemu import command_line
+from novacron.vm.qemu.command_line import MEMORY_SLOTS, Option, encode_compact_json
+from novacron.vm.spec import Hardware, Vm
+
+
+def vcpu_id(index: int) -> str:
+    return f"vcpu{index}"
+
+
+def dimm_id(slot: int) -> str:
+    return f"dimm{slot}"
+
+
+def dimm_ram_id(slot: int) -> str:
+    """Return the id of a DIMM's memory backend, which names its RAM block in a migration stream."""
+    return f"dimm{slot}.ram"
+
+
+def vcpu_arguments(hardware: Hardware, index: int) -> dict[str, Any]:
+    """Return the ``device_add`` arguments of a vCPU. It takes the flags of ``-cpu`` by itself."""
+    model = (hardware.cpu_model or command_line.CPU_MODEL).partition(",")[0]
+    place = {"socket-id": 0, "core-id": index, "thread-id": 0}
+    return {"driver": f"{model}-x86_64-cpu", "id": vcpu_id(index), **place}
+
+
+def dimm_ram_arguments(slot: int, size_bytes: int, *, noreserve: bool) -> dict[str, Any]:
+    """Return the ``object-add`` arguments of a DIMM's memory, which is always private to QEMU."""
+    backend = {"qom-type": "memory-backend-ram", "id": dimm_ram_id(slot), "size": size_bytes}
+    return backend | {"dump": False, "merge": False} | ({"reserve": False} if noreserve else {})
+
+
+def dimm_arguments(slot: int) -> dict[str, Any]:
+    return {"driver": "pc-dimm", "id": dimm_id(slot), "memdev": dimm_ram_id(slot), "slot": slot}
+
+
+class PluggedResources(Device):
+    """Rebuilds a grown guest's hardware for its saved or migrated memory. A boot needs none."""
+
+    def __init__(self, hardware: Hardware) -> None:
+        self._hardware = hardware
+
+    def validate_spec(self) -> None:
+        hardware = self._hardware
+        has_valid_vcpus = not hardware.plugged_cpus or (
+            0 < hardware.plugged_cpus < hardware.cpus <= hardware.max_cpus
+        )
+        has_valid_dimms = not hardware.dimms or (
+            len(hardware.dimms) <= MEMORY_SLOTS
+            and min(hardware.dimms) > 0
+            and sum(hardware.dimms) < hardware.memory_bytes <= hardware.max_memory_bytes
+        )
+        if not (has_valid_vcpus and has_valid_dimms):
+            raise VmInvalidError(
+                "the VM's hot-plugged vCPUs or memory do not fit its size and maxima",
+                remedy="use an undamaged copy of the VM",
+            )
+
+    def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
+        devices = [("device", vcpu_arguments(vm, index)) for index in range(vm.boot_cpus, vm.cpus)]
+        for slot, size_bytes in enumerate(vm.dimms):
+            devices += [
+                ("object", dimm_ram_arguments(slot, size_bytes, noreserve=context.noreserve)),
+                ("device", dimm_arguments(slot)),
+            ]
+        return [(name, encode_compact_json(arguments)) for name, arguments in devices]
