@@ -9,10 +9,21 @@
 #ifndef NC_LANDING_H
 #define NC_LANDING_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
 #include "nc_err.h"
+
+#define NC_BLOCK_NAME_BYTES 32
+
+/* One of QEMU's RAM blocks: the main one, or a DIMM. */
+struct nc_ram_block {
+    char name[NC_BLOCK_NAME_BYTES]; /* as in the migration stream */
+    uint64_t offset;                /* in the numbering of all pages, times 4096 */
+    uint64_t address;               /* in QEMU's process */
+    uint64_t size;
+};
 
 struct nc_guest_ram {
     uint8_t *memory;  /* mapped shared RAM; if NULL, the next four describe private RAM */
@@ -20,11 +31,21 @@ struct nc_guest_ram {
     int page_map;     /* descriptor of /proc/PID/pagemap */
     int pid;          /* 0: use only the descriptor */
     uint64_t address; /* in that process */
-    uint64_t size;
+    uint64_t size;    /* up to the end of the last block */
+    /* Private RAM with DIMMs: all blocks, with gaps between them. None: only the main block. */
+    const struct nc_ram_block *blocks;
+    size_t block_count;
 };
 
 #ifndef NC_HIDE_FROM_PYTHON
+#define NC_MAIN_BLOCK "pc.ram"
+
 struct nc_landing;
+
+/* Return the entry of `blocks` that has `page`, or NULL. */
+const struct nc_ram_block *nc_guest_ram_block(const struct nc_guest_ram *ram, uint64_t page);
+/* Find a page in QEMU's process; false if it is in a gap or beyond the end. */
+bool nc_guest_ram_locate(const struct nc_guest_ram *ram, uint64_t page, uint64_t *ret_address);
 
 /* Zero whatever QEMU has written, allocating nothing. Call once, before any landing is opened. */
 int nc_guest_ram_clear(const struct nc_guest_ram *ram, struct nc_err *err);

@@ -11,6 +11,10 @@
  * more, the state lane, has instructions 0, 5 and 8, and all begin with 1 and 6. Older nodes know
  * neither lanes nor instruction 8: for them all batches share one socket.
  *
+ * The pages of the main RAM block and of all DIMMs share one numbering, which both ends get from
+ * their callers (struct nc_guest_ram). It should follow the order of QEMU's stream: a page that
+ * does not ascend begins a round. Other blocks, such as video memory, are forwarded.
+ *
  * A batch, big-endian: codec (4, enum nc_codec_id), size of the instructions (4), size of the
  * encoded payload (4), payload. Instructions:
  *
@@ -79,6 +83,7 @@ struct nc_pages_terms {
     uint64_t round_trip_ns;
     /* The source guest's RAM, of which samples are read through the descriptor; size 0: none. */
     struct nc_guest_ram ram;
+    int recheck; /* whether QEMU may miss writes to DIMMs (nc_pages_recheck.h) */
     /* Other threads may change the following. */
     uint64_t backlog_ns; /* how long the data in flight may take after the first pass */
     int cancelled;

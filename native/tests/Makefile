@@ -23,7 +23,7 @@ endif
 
 # Those that take longest first: as many run at once as there are cores.
 TESTS := $(BUILD)/test_amst_pace $(BUILD)/test_amst_faults $(MODULES:%=$(BUILD)/test_%) \
-  $(BUILD)/test_amst_coding $(BUILD)/test_amst_lanes $(BUILD)/test_amst_disk $(BUILD)/test_amst_abort $(BUILD)/test_pages_images $(BUILD)/test_pages_lanes $(BUILD)/test_first_calls $(BUILD)/test_codec_missing \
+  $(BUILD)/test_amst_coding $(BUILD)/test_amst_lanes $(BUILD)/test_amst_disk $(BUILD)/test_amst_abort $(BUILD)/test_pages_images $(BUILD)/test_pages_lanes $(BUILD)/test_pages_dimms $(BUILD)/test_first_calls $(BUILD)/test_codec_missing \
   $(BUILD)/test_rdma_flow $(BUILD)/test_rdma_failure $(BUILD)/test_amst_rdma $(BUILD)/test_verbs_abi \
   $(BUILD)/test_launcher $(BUILD)/test_amst_choice
 ifeq ($(VARIANT),thread)

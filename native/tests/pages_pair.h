@@ -112,6 +112,7 @@ struct side {
     int qemu;
     struct nc_pages_wires wires;
     uint8_t *memory;
+    const struct nc_guest_ram *ram; /* instead of `memory` */
     struct nc_pages_terms terms;
     struct nc_pages_images images;
     struct nc_pages_counts counts;
@@ -163,7 +164,8 @@ static inline void *send_side(void *argument)
 static inline void *receive_side(void *argument)
 {
     struct side *side = argument;
-    const struct nc_guest_ram ram = {.memory = side->memory, .size = MEMORY};
+    const struct nc_guest_ram ram =
+        side->ram ? *side->ram : (struct nc_guest_ram){.memory = side->memory, .size = MEMORY};
 
     side->code =
         nc_pages_receive(&side->wires, side->qemu, &ram, &side->images, &side->counts, &side->err);

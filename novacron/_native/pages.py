@@ -29,6 +29,8 @@ class SendTerms(Record):
     """Threads that encode for a single stream; lanes have one each."""
     ram: GuestRam | None = None
     """The guest's RAM, whose samples tell what is worth preparing and caching."""
+    recheck: bool = False
+    """Whether to compare the DIMMs with what was sent, once the guest has stopped."""
 
 
 class PageCounts(Record):
@@ -58,10 +60,16 @@ class PageCounts(Record):
 
 
 @contextlib.contextmanager
-def _guest_ram_struct(ram: GuestRam) -> Iterator[Any]:
-    """Yield the ``struct nc_guest_ram *`` of *ram*, which is mapped if it is shared."""
+def _guest_ram_struct(ram: GuestRam, *, map_shared: bool) -> Iterator[Any]:
+    """Yield the ``struct nc_guest_ram *`` of *ram*."""
     ffi = native().ffi
+    blocks = [
+        (block.name.encode() + b"\0", block.offset_bytes, block.address, block.size_bytes)
+        for block in ram.blocks
+    ]
     fields = {
+        "blocks": ffi.new("struct nc_ram_block[]", blocks),
+        "block_count": len(blocks),
         "descriptor": ram.descriptor,
         "page_map": ram.page_map,
         "pid": ram.pid,
@@ -69,7 +77,7 @@ def _guest_ram_struct(ram: GuestRam) -> Iterator[Any]:
         "size": ram.size_bytes,
     }
     with contextlib.ExitStack() as stack:
-        if not ram.address:
+        if map_shared and not ram.address:
             mapped = stack.enter_context(mmap.mmap(ram.descriptor, ram.size_bytes))
             fields["memory"] = stack.enter_context(ffi.from_buffer("uint8_t[]", mapped))
         yield ffi.new("struct nc_guest_ram *", fields)
@@ -131,22 +139,19 @@ class PageStream:
         """
         self._terms.budget, self._terms.limit = terms.cache_bytes, terms.limit_bps
         self._terms.round_trip_ns = round(terms.round_trip_seconds * 1e9)
-        if (ram := terms.ram) is not None:
-            self._terms.ram = {
-                "descriptor": ram.descriptor,
-                "address": ram.address,
-                "size": ram.size_bytes,
-            }
+        self._terms.recheck = terms.recheck
         self._wires.lanes = self._wires.lanes or terms.coders
-        self._native.call(
-            "cannot send the VM's memory",
-            self._native.lib.nc_pages_send,
-            source,
-            self._wires,
-            self._terms,
-            self._images,
-            self._counts,
-        )
+        with _guest_ram_struct(terms.ram or GuestRam(-1, 0), map_shared=False) as ram:
+            self._terms.ram = ram[0]
+            self._native.call(
+                "cannot send the VM's memory",
+                self._native.lib.nc_pages_send,
+                source,
+                self._wires,
+                self._terms,
+                self._images,
+                self._counts,
+            )
 
     def receive(self, target: int, ram: GuestRam) -> None:
         """Decode the stream into the guest's *ram* and QEMU's socket *target*.
@@ -155,7 +160,7 @@ class PageStream:
           NativeClosedError: the source disconnected.
           NativeProtocolError, NativeIntegrityError: the stream is invalid or corrupt.
         """
-        with _guest_ram_struct(ram) as place:
+        with _guest_ram_struct(ram, map_shared=True) as place:
             self._native.call(
                 "cannot receive the VM's memory",
                 self._native.lib.nc_pages_receive,

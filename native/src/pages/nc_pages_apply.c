@@ -44,16 +44,18 @@ static int land_all(struct lander *l)
 /* Send QEMU the migration record of a page that is already in its RAM. */
 static int replay_page_record(struct lander *l, uint32_t page)
 {
-    uint8_t record[9 + sizeof BLOCK_NAME - 1 + NC_PAGES_PAGE];
+    const struct nc_ram_block *block = nc_guest_ram_block(l->all->ram, page);
+    const char *name = block != NULL ? block->name : NC_MAIN_BLOCK;
+    const size_t length = strlen(name), size = 9 + length + NC_PAGES_PAGE;
+    uint8_t record[9 + NC_BLOCK_NAME_BYTES + NC_PAGES_PAGE];
     int code = land_all(l);
 
-    store64(record, (uint64_t)page * NC_PAGES_PAGE | QEMU_PAGE);
-    record[8] = sizeof BLOCK_NAME - 1;
-    memcpy(record + 9, BLOCK_NAME, sizeof BLOCK_NAME - 1);
+    store64(record, ((uint64_t)page * NC_PAGES_PAGE - (block ? block->offset : 0)) | QEMU_PAGE);
+    record[8] = (uint8_t)length;
+    memcpy(record + 9, name, length);
     if (code == NC_ERR_OK)
-        code =
-            nc_landing_get(l->landing, &page, 1, record + sizeof record - NC_PAGES_PAGE, &l->err);
-    return code == NC_ERR_OK ? nc_pages_write(l->all->to, record, sizeof record, &l->err) : code;
+        code = nc_landing_get(l->landing, &page, 1, record + 9 + length, &l->err);
+    return code == NC_ERR_OK ? nc_pages_write(l->all->to, record, size, &l->err) : code;
 }
 
 static int apply_page_op(struct lander *l, uint8_t kind, const uint8_t *data, size_t left,
@@ -174,10 +176,10 @@ static int apply_instruction(struct lander *l, uint8_t kind, const uint8_t *data
     case FOR_QEMU:
         return apply_forward(l, data, left, ret_used);
     case SIZE:
-        if (left < 8 || load64(data) != l->all->size)
+        if (left < 8 || load64(data) != l->all->ram->size)
             return protocol_error(l, "the destination VM has a different RAM size");
         *ret_used = 8;
-        l->pages = l->all->size / NC_PAGES_PAGE;
+        l->pages = l->all->ram->size / NC_PAGES_PAGE;
         return NC_ERR_OK;
     case ZERO:
     case WHOLE:

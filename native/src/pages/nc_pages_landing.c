@@ -29,7 +29,7 @@
 
 /* Consecutive pages of the guest, and the end of their buffers in `local`. */
 struct run {
-    uint64_t offset;
+    uint64_t address;
     size_t size;
     size_t local_end;
 };
@@ -102,17 +102,16 @@ static int transfer_error(ssize_t done, struct nc_err *err)
     return nc_err_set(err, NC_ERR_MEMORY, done < 0 ? errno : EFAULT, "cannot access guest RAM");
 }
 
-static void queue_page(struct nc_landing *l, uint32_t page, const uint8_t *data)
+static void queue_page(struct nc_landing *l, uint64_t address, const uint8_t *data)
 {
-    uint64_t offset = (uint64_t)page * PAGE_BYTES;
     struct run *run = l->runs_count > 0 ? &l->runs[l->runs_count - 1] : NULL;
     struct iovec *last = NULL;
 
-    if (run != NULL && run->offset + run->size == offset) {
+    if (run != NULL && run->address + run->size == address) {
         last = &l->local[l->local_count - 1];
     } else {
         run = &l->runs[l->runs_count++];
-        *run = (struct run){.offset = offset};
+        *run = (struct run){.address = address};
     }
     if (last != NULL && (uintptr_t)last->iov_base + last->iov_len == (uintptr_t)data)
         last->iov_len += PAGE_BYTES;
@@ -130,8 +129,7 @@ static bool transfer_by_pid(const struct nc_landing *l, bool write)
     uint8_t byte;
 
     for (size_t i = 0; i < l->runs_count; i++)
-        remote[i] = (struct iovec){(void *)(uintptr_t)(l->ram.address + l->runs[i].offset),
-                                   l->runs[i].size};
+        remote[i] = (struct iovec){(void *)(uintptr_t)l->runs[i].address, l->runs[i].size};
     /* The pid is QEMU's as long as the descriptor can be read. */
     if (pread(l->ram.descriptor, &byte, 1, (off_t)l->ram.address) != 1)
         return false;
@@ -146,9 +144,9 @@ static int transfer_by_descriptor(const struct nc_landing *l, bool write, struct
 
     for (size_t i = 0; i < l->runs_count; i++) {
         const struct run *run = &l->runs[i];
-        ssize_t done = (write ? pwritev : preadv)(l->ram.descriptor, &l->local[first],
-                                                  (int)(run->local_end - first),
-                                                  (off_t)(l->ram.address + run->offset));
+        ssize_t done =
+            (write ? pwritev : preadv)(l->ram.descriptor, &l->local[first],
+                                       (int)(run->local_end - first), (off_t)run->address);
 
         if (done != (ssize_t)run->size)
             return transfer_error(done, err);
@@ -187,13 +185,14 @@ static int clear_range(const struct nc_guest_ram *ram, uint64_t from, uint64_t t
     return NC_ERR_OK;
 }
 
-static int clear_private(const struct nc_guest_ram *ram, struct nc_err *err)
+static int clear_private(const struct nc_guest_ram *ram, uint64_t address, uint64_t size,
+                         struct nc_err *err)
 {
-    const uint64_t step = (uint64_t)sysconf(_SC_PAGESIZE), end = ram->address + ram->size;
+    const uint64_t step = (uint64_t)sysconf(_SC_PAGESIZE), end = address + size;
     uint64_t entries[PAGE_MAP_ENTRIES];
     int code = NC_ERR_OK;
 
-    for (uint64_t at = ram->address; code == NC_ERR_OK && at < end;) {
+    for (uint64_t at = address; code == NC_ERR_OK && at < end;) {
         ssize_t done =
             pread(ram->page_map, entries, sizeof entries, (off_t)(at / step * sizeof *entries));
 
@@ -209,10 +208,32 @@ static int clear_private(const struct nc_guest_ram *ram, struct nc_err *err)
 
 /* --- Both ------------------------------------------------------------------------------------- */
 
+const struct nc_ram_block *nc_guest_ram_block(const struct nc_guest_ram *ram, uint64_t page)
+{
+    for (size_t i = 0; i < ram->block_count; i++)
+        if (page * PAGE_BYTES - ram->blocks[i].offset < ram->blocks[i].size)
+            return &ram->blocks[i];
+    return NULL;
+}
+
+bool nc_guest_ram_locate(const struct nc_guest_ram *ram, uint64_t page, uint64_t *ret_address)
+{
+    const struct nc_ram_block *block = nc_guest_ram_block(ram, page);
+
+    *ret_address = page * PAGE_BYTES + (block ? block->address - block->offset : ram->address);
+    return block != NULL || (ram->block_count == 0 && page < ram->size / PAGE_BYTES);
+}
+
 int nc_guest_ram_clear(const struct nc_guest_ram *ram, struct nc_err *err)
 {
+    int code = NC_ERR_OK;
+
+    for (size_t i = 0; code == NC_ERR_OK && i < ram->block_count; i++)
+        code = clear_private(ram, ram->blocks[i].address, ram->blocks[i].size, err);
+    if (ram->block_count > 0)
+        return code;
     if (ram->memory == NULL)
-        return clear_private(ram, err);
+        return clear_private(ram, ram->address, ram->size, err);
     if (madvise(ram->memory, ram->size, MADV_REMOVE) != 0)
         memset(ram->memory, 0, ram->size);
     return NC_ERR_OK;
@@ -239,16 +260,18 @@ void nc_landing_close(struct nc_landing *l)
     free(l);
 }
 
-static int check_page(const struct nc_landing *l, uint32_t page, struct nc_err *err)
+static int locate(const struct nc_landing *l, uint32_t page, uint64_t *ret_address,
+                  struct nc_err *err)
 {
-    if (page >= l->ram.size / PAGE_BYTES)
+    if (!nc_guest_ram_locate(&l->ram, page, ret_address))
         return nc_err_set(err, NC_ERR_PROTOCOL, 0, "page is beyond the end of guest RAM");
     return NC_ERR_OK;
 }
 
 int nc_landing_put(struct nc_landing *l, uint32_t page, const uint8_t *data, struct nc_err *err)
 {
-    int code = check_page(l, page, err);
+    uint64_t address;
+    int code = locate(l, page, &address, err);
 
     if (code != NC_ERR_OK)
         return code;
@@ -257,7 +280,7 @@ int nc_landing_put(struct nc_landing *l, uint32_t page, const uint8_t *data, str
         collapse_if_used(l, page);
         return NC_ERR_OK;
     }
-    queue_page(l, page, data);
+    queue_page(l, address, data);
     return l->queued_pages == MAX_QUEUED_PAGES ? nc_landing_flush(l, err) : NC_ERR_OK;
 }
 
@@ -274,9 +297,10 @@ int nc_landing_get(struct nc_landing *l, const uint32_t *pages, size_t count, ui
                    struct nc_err *err)
 {
     int code = nc_landing_flush(l, err);
+    uint64_t address;
 
     for (size_t i = 0; code == NC_ERR_OK && i < count; i++)
-        code = check_page(l, pages[i], err);
+        code = locate(l, pages[i], &address, err);
     for (size_t i = 0; code == NC_ERR_OK && i < count; i++) {
         uint8_t *place = ret_data + i * PAGE_BYTES;
 
@@ -284,7 +308,8 @@ int nc_landing_get(struct nc_landing *l, const uint32_t *pages, size_t count, ui
             memcpy(place, l->ram.memory + (uint64_t)pages[i] * PAGE_BYTES, PAGE_BYTES);
             continue;
         }
-        queue_page(l, pages[i], place);
+        (void)nc_guest_ram_locate(&l->ram, pages[i], &address);
+        queue_page(l, address, place);
         if (l->queued_pages == MAX_QUEUED_PAGES || i + 1 == count)
             code = transfer_queue(l, false, err);
     }

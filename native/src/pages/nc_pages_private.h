@@ -10,7 +10,6 @@
 
 #include "nc_pages.h"
 
-#define BLOCK_NAME "pc.ram"
 #define BATCH_HEADER_BYTES 12
 /* Instruction bytes per batch: large enough to compress well. */
 #define BATCH_BYTES ((size_t)1 << 20)

@@ -194,7 +194,7 @@ int nc_pages_receive(const struct nc_pages_wires *wires, int to, const struct nc
     struct receiver all = {
         .from = wires->socket,
         .to = to,
-        .size = ram->size,
+        .ram = ram,
         .counts = counts,
         .reading = PTHREAD_MUTEX_INITIALIZER,
         .images = images,

@@ -35,7 +35,7 @@ struct lander {
 struct receiver {
     int from;
     int to;
-    uint64_t size;
+    const struct nc_guest_ram *ram;
     struct nc_pages_counts *counts;
     /* The lanes share each image's connection and its cache of clusters. */
     pthread_mutex_t reading;

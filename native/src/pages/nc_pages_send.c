@@ -2,6 +2,7 @@
 #define _GNU_SOURCE
 
 #include "nc_pages_lanes.h"
+#include "nc_pages_recheck.h"
 
 #define MAGIC 0x5145564du /* "QEVM" */
 #define VERSION 3u
@@ -25,11 +26,14 @@ struct sender {
     bool ended;
     bool passing; /* the rest of the stream is forwarded unparsed */
     struct lanes *lanes;
-    uint64_t pages;    /* of the guest's RAM; 0: not known yet */
-    int64_t memory_id; /* id of the RAM section; -1: not seen yet */
-    char block[256];   /* name of the current RAM block */
-    bool in_ram;       /* whether that block is the guest's RAM */
-    bool withheld;     /* its last page was not forwarded, so QEMU has not seen the block name */
+    const struct nc_guest_ram *ram;
+    struct nc_ram_block main;          /* the only block of a guest without DIMMs */
+    struct recheck *recheck;           /* NULL: not needed, or done */
+    const struct nc_ram_block *in_ram; /* the current block, if it is guest RAM */
+    bool sized;                        /* the lanes know the size of RAM */
+    int64_t memory_id;                 /* id of the RAM section; -1: not seen yet */
+    char block[256];                   /* name of the current RAM block */
+    bool withheld; /* its last page was not forwarded, so QEMU has not seen the block name */
     uint32_t last;
     int code;
 };
@@ -102,6 +106,8 @@ static const uint8_t *forward_input(struct sender *s, size_t size)
 /* Forward the rest of the stream without parsing it. */
 static int forward_rest(struct sender *s)
 {
+    if (s->recheck != NULL && !s->ended)
+        return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "unknown record before the end of RAM");
     /* Normally the state of the devices: the guest is stopped. */
     s->passing = true;
     for (;;) {
@@ -124,6 +130,29 @@ static int forward_rest(struct sender *s)
 
 /* --- Memory ---------------------------------------------------------------------------------- */
 
+/* Return the block of guest RAM with this name, or NULL. */
+static const struct nc_ram_block *find_block(const struct sender *s, const char *name)
+{
+    for (size_t i = 0; i < s->ram->block_count; i++)
+        if (strcmp(name, s->ram->blocks[i].name) == 0)
+            return &s->ram->blocks[i];
+    return strcmp(name, NC_MAIN_BLOCK) == 0 ? &s->main : NULL;
+}
+
+static int note_block_size(struct sender *s, const char *name, uint64_t size)
+{
+    const struct nc_ram_block *block = find_block(s, name);
+
+    if (block == &s->main)
+        s->main.size = size;
+    if (block != NULL && block->size != size)
+        return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "RAM block %s has changed its size", name);
+    if (strcmp(name, NC_MAIN_BLOCK) != 0)
+        return NC_ERR_OK;
+    s->sized = true;
+    return nc_pages_set_ram_size(s->lanes, block == &s->main ? size : s->ram->size, s->err);
+}
+
 /* Read the names and sizes of the RAM blocks until they add up to `total`. */
 static int read_ram_block_sizes(struct sender *s, uint64_t total)
 {
@@ -132,6 +161,7 @@ static int read_ram_block_sizes(struct sender *s, uint64_t total)
         char name[256] = "";
         uint64_t size;
         size_t length;
+        int code;
 
         if (data == NULL)
             return NC_ERR_CLOSED;
@@ -145,13 +175,9 @@ static int read_ram_block_sizes(struct sender *s, uint64_t total)
             return nc_err_set(s->err, NC_ERR_PROTOCOL, 0,
                               "RAM block sizes exceed the total RAM size");
         total -= size;
-        if (strcmp(name, BLOCK_NAME) == 0) {
-            int code = nc_pages_set_ram_size(s->lanes, size, s->err);
-
-            s->pages = size / NC_PAGES_PAGE;
-            if (code != NC_ERR_OK)
-                return code;
-        }
+        code = note_block_size(s, name, size);
+        if (code != NC_ERR_OK)
+            return code;
     }
     return NC_ERR_OK;
 }
@@ -189,17 +215,19 @@ static int read_page(struct sender *s, uint64_t word)
             return NC_ERR_CLOSED;
         memcpy(s->block, data, length);
         s->block[length] = '\0';
-        s->in_ram = s->pages > 0 && strcmp(s->block, BLOCK_NAME) == 0;
+        s->in_ram = s->sized ? find_block(s, s->block) : NULL;
     }
     data = consume_input(s, zero ? 1 : NC_PAGES_PAGE);
     if (data == NULL)
         return NC_ERR_CLOSED;
-    s->withheld = s->in_ram;
-    if (!s->in_ram)
+    s->withheld = s->in_ram != NULL;
+    if (s->in_ram == NULL)
         return forward_page(s, word, data, zero ? 1 : NC_PAGES_PAGE);
-    if (page >= s->pages)
+    if (page >= s->in_ram->size / NC_PAGES_PAGE)
         return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "page is beyond the end of guest RAM");
-    s->last = (uint32_t)page;
+    s->last = (uint32_t)(s->in_ram->offset / NC_PAGES_PAGE + page);
+    if (s->recheck != NULL && strcmp(s->block, NC_MAIN_BLOCK) != 0)
+        nc_pages_recheck_note(s->recheck, s->last, zero ? NULL : data, *data);
     return nc_pages_put_page(s->lanes, (struct page_record){zero ? NULL : data, s->last, *data});
 }
 
@@ -212,8 +240,30 @@ static int forward_unknown(struct sender *s)
     return forward_rest(s);
 }
 
+static int forward_stale_page(void *sender, const struct nc_ram_block *block, uint64_t offset,
+                              const uint8_t *content)
+{
+    struct sender *s = sender;
+
+    memcpy(s->block, block->name, sizeof block->name);
+    return forward_page(s, offset | QEMU_PAGE, content, NC_PAGES_PAGE);
+}
+
+/* Add the pages that QEMU has missed to its last RAM section. */
+static int forward_stale_pages(struct sender *s)
+{
+    /* The last pages travel meanwhile. */
+    int code = nc_pages_flush(s->lanes);
+
+    if (code == NC_ERR_OK)
+        code = nc_pages_recheck_run(s->recheck, forward_stale_page, s, s->err);
+    nc_pages_recheck_close(s->recheck);
+    s->recheck = NULL;
+    return code;
+}
+
 /* Parse the records of a RAM section; *ret_rest: the whole remaining stream was forwarded. */
-static int read_ram_section(struct sender *s, bool *ret_rest)
+static int read_ram_section(struct sender *s, bool is_last, bool *ret_rest)
 {
     for (;;) {
         const uint8_t *data = consume_input(s, 8);
@@ -232,7 +282,8 @@ static int read_ram_section(struct sender *s, bool *ret_rest)
             if (code == NC_ERR_OK)
                 code = read_ram_block_sizes(s, word - QEMU_SIZES);
         } else if (word == QEMU_END) {
-            return nc_pages_forward(s->lanes, data, 8);
+            code = is_last && s->recheck != NULL ? forward_stale_pages(s) : NC_ERR_OK;
+            return code == NC_ERR_OK ? nc_pages_forward(s->lanes, data, 8) : code;
         } else {
             s->at -= 8;
             *ret_rest = true;
@@ -300,7 +351,7 @@ static int read_section(struct sender *s, uint8_t kind, bool *ret_rest)
     if (code != NC_ERR_OK)
         return code;
     if (memory)
-        return read_ram_section(s, ret_rest);
+        return read_ram_section(s, kind == END, ret_rest);
     *ret_rest = true;
     return forward_rest(s);
 }
@@ -346,18 +397,22 @@ int nc_pages_send(int from, const struct nc_pages_wires *wires, const struct nc_
         .from = from,
         .counts = counts,
         .err = err != NULL ? err : &own,
+        .ram = &terms->ram,
         .memory_id = -1,
     };
     int code = nc_pages_lanes_open(wires, terms, images, counts, &s.lanes, s.err);
     pthread_t parser;
     int written;
 
+    if (code == NC_ERR_OK && terms->recheck)
+        code = nc_pages_recheck_open(s.ram, &s.recheck, s.err);
     if (code == NC_ERR_OK && pthread_create(&parser, NULL, run_parser, &s) != 0) {
         code = nc_err_set(s.err, NC_ERR_MEMORY, 0, "cannot start a thread for parsing pages");
     } else if (code == NC_ERR_OK) {
         (void)pthread_join(parser, NULL);
         code = s.code;
     }
+    nc_pages_recheck_close(s.recheck);
     written = nc_pages_lanes_close(s.lanes, s.err);
     code = written != NC_ERR_OK ? written : code;
     if (code == NC_ERR_CLOSED && s.err->code != NC_ERR_CLOSED)

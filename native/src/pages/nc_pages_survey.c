@@ -11,9 +11,10 @@
 
 static bool read_page(const struct nc_guest_ram *ram, uint64_t page, uint8_t *ret_content)
 {
-    return page < ram->size / NC_PAGES_PAGE &&
-           pread(ram->descriptor, ret_content, NC_PAGES_PAGE,
-                 (off_t)(ram->address + page * NC_PAGES_PAGE)) == NC_PAGES_PAGE;
+    uint64_t address;
+
+    return nc_guest_ram_locate(ram, page, &address) &&
+           pread(ram->descriptor, ret_content, NC_PAGES_PAGE, (off_t)address) == NC_PAGES_PAGE;
 }
 
 bool nc_pages_survey_is_used(const struct survey *survey, uint64_t page)
@@ -30,10 +31,13 @@ static unsigned int count_changes(struct survey *survey)
     unsigned int changed = 0;
 
     for (uint64_t i = 0; i < SURVEY_SAMPLES; i++) {
+        const uint64_t page = i * pages / SURVEY_SAMPLES;
         uint8_t content[NC_PAGES_PAGE];
         uint32_t sum;
 
-        if (!read_page(survey->ram, i * pages / SURVEY_SAMPLES, content))
+        if (survey->ram->block_count > 0 && nc_guest_ram_block(survey->ram, page) == NULL)
+            continue; /* a gap */
+        if (!read_page(survey->ram, page, content))
             return SURVEY_SAMPLES;
         sum = nc_crc32(0, content, sizeof content);
         if (survey->began_ns == 0)

@@ -51,7 +51,7 @@ from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring, overlays
-from novacron.vm.qemu import ram_padding
+from novacron.vm.qemu import ram_blocks, ram_padding
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
@@ -348,6 +348,7 @@ class MigrationDestination:
             arrival.prepare_response = PrepareResponse(
                 changes_only=tuple(same),
                 shared=tuple(sorted(adaptation.shared_pools)),
+                takes_dimms=offer.running and await ram_blocks.is_private(guest),
                 images=tuple(arrival.images),
                 lanes=arrival.lanes,
                 can_await_release=True,

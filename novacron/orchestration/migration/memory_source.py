@@ -23,12 +23,14 @@ from novacron.orchestration.migration.messages import (
     SINGLE_STREAM,
     STATE_LANE,
     FoundRequest,
+    PrepareResponse,
 )
 from novacron.orchestration.peers import Node, Peers, memory_window_bytes
 from novacron.tasks.progress import PrecopyEstimator
 from novacron.tasks.queue import TaskContext
 from novacron.vm.live import migration
 from novacron.vm.live.migration import MigrationLimits, RamProgress
+from novacron.vm.qemu import ram_blocks
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move
 
@@ -62,6 +64,7 @@ class MemorySource:
         lanes: int,
         flow: MigrationFlow,
         switch_over: Callable[[], Awaitable[None]],
+        prepared: PrepareResponse,
     ) -> AsyncIterator[responses.MigrationFigures]:
         """Send the guest's memory until QEMU pauses it, await *switch_over*, and yield.
 
@@ -89,7 +92,7 @@ class MemorySource:
             return (await FOUND.call(self._peers, node.id, request)).read
 
         free = (await trio.to_thread.run_sync(ask_memory, HostFiles()))["available_bytes"]
-        size = self._inventory.find_vm(guest.id).memory_bytes
+        size = guest.memory_bytes
         # The caches of other migrations fill slowly, so their memory may still seem free.
         budget = min(size, int(max(0, (free or 0) - self._admission.migration_bytes) * CACHE_SHARE))
         sending = guest_memory.SendTerms(
@@ -103,12 +106,15 @@ class MemorySource:
         with self._admission.reserving_migration_memory(budget):
             async with contextlib.AsyncExitStack() as stack:
                 ram = await stack.enter_async_context(self._hypervisor.sample_memory(guest))
-                sending = sending._replace(ram=ram)
+                plan = await ram_blocks.plan_sending(guest, ram, takes_dimms=prepared.takes_dimms)
+                sending = sending._replace(ram=plan.ram, recheck=plan.recheck)
                 stream, *page_lanes = await self._open_streams(stack, node, move, lanes)
                 memory_stream = await stack.enter_async_context(
                     guest_memory.send_memory(stream, page_lanes, sending, indexes, wait_for_reads)
                 )
                 try:
+                    if plan.pause:
+                        await guest.execute("stop", within=migration.STALL_SECONDS)
                     await migration.send(guest, memory_stream, terms, report_progress)
                     await switch_over()
                 finally:

@@ -58,6 +58,8 @@ class PrepareResponse(PeerMessage):
     """The lanes to open; 0 for a single stream."""
     can_await_release: bool = False
     """Whether the destination knows :attr:`TakeRequest.awaits_release`."""
+    takes_dimms: bool = False
+    """Whether the destination can write pages into DIMMs as it does into the main RAM block."""
 
 
 class TakeRequest(MigrationRef):

@@ -433,7 +433,7 @@ class MigrationSource:
                 lanes = min(lanes, prepared.lanes)
                 switch_over = partial(handover.switch_over, guest, mirrors)
                 memory = self._memory(peers).sending(
-                    task, guest, node, move, terms, indexes, lanes, flow, switch_over
+                    task, guest, node, move, terms, indexes, lanes, flow, switch_over, prepared
                 )
                 figures = await sending.enter_async_context(memory)
                 result = {**result, **figures}

@@ -15,6 +15,7 @@ from novacron.vm.live import memory_file
 from novacron.vm.live.memory_rounds import MemoryRounds
 from novacron.vm.live.migration import STALL_SECONDS, announce_self
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS, mark_paused, recover_guest
+from novacron.vm.qemu import ram_blocks
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.qemu_img import Progress
@@ -50,7 +51,7 @@ class _Limits:
     async def enforce(self, round: int, written_bytes: int, remaining_bytes: int) -> None:
         """Pause the guest if that is due. Raises VmCapacityError once the pool has no room."""
         if self.running and self._rounds.should_pause(round, written_bytes, remaining_bytes):
-            await self._pause()
+            await self.pause()
         if written_bytes < self._check_at_bytes and trio.current_time() < self._check_at:
             return
         try:
@@ -60,11 +61,11 @@ class _Limits:
         except VmCapacityError:
             if not self.running:
                 raise
-            await self._pause()
+            await self.pause()
         self._check_at = trio.current_time() + SPACE_CHECK_INTERVAL_SECONDS
         self._check_at_bytes = written_bytes + self._rounds.step_bytes
 
-    async def _pause(self) -> None:
+    async def pause(self) -> None:
         await self._guest.execute("stop", within=IO_TIMEOUT_SECONDS)
         self.running = False
 
@@ -96,6 +97,8 @@ async def save(
         async with memory_file.copying(guest, FD_NAME, memory_file.to_file, file) as copy:
             try:
                 await _configure_qemu_memory_save(guest, stop_between=True)
+                if was_running and await ram_blocks.misses_writes(guest):
+                    await limits.pause()
                 await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
                 await _wait_for_memory_save_status(guest, "pre-switchover", limits, progress)
                 await while_paused()

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import trio
 
-from novacron.system.guest_ram import GuestRam
+from novacron.system.guest_ram import GuestRam, RamBlock
 from novacron.units import KIB
 from novacron.vm.errors import VmError, VmNotFoundError
-from novacron.vm.qemu.command_line import RAM_ID
+from novacron.vm.qemu import ram_blocks
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.qemu.processes import Process, is_running
@@ -81,22 +81,33 @@ async def _locate_private_ram(
     guest: Guest, memory: int, page_map: int, smaps: int
 ) -> tuple[GuestRam, int]:
     """Ask QEMU where its RAM is, and check that against the kernel's list of its mappings."""
-    size_bytes = await guest.execute("qom-get", {"path": f"/objects/{RAM_ID}", "property": "size"})
-    # The pc machine maps the start of its RAM at address 0.
-    answer = await guest.execute("human-monitor-command", {"command-line": "gpa2hva 0"})
-    found = re.search(rf"\({re.escape(RAM_ID)}\) is 0x([0-9a-f]+)", str(answer))
-    if found is None or not isinstance(size_bytes, int):
-        raise VmError(f"cannot find the RAM of {guest.name}", why=f"QEMU answered {answer!r:.200}")
-    address = int(found[1], 16)
-    used_bytes = allocated_bytes(await trio.to_thread.run_sync(_read, smaps), address, size_bytes)
-    if used_bytes is None:
-        raise VmError(
-            f"cannot find the RAM of {guest.name}",
-            why=f"QEMU has no private mapping of {size_bytes} bytes at {address:#x}",
-        )
+    guest_addresses = await ram_blocks.query(guest)
+    blocks = [
+        block._replace(address=await _host_address(guest, block.name, guest_address))
+        for block, guest_address in guest_addresses.items()
+    ]
+    mappings = await trio.to_thread.run_sync(_read, smaps)
+    used_bytes = 0
+    for block in blocks:
+        if (size := allocated_bytes(mappings, block.address, block.size_bytes)) is None:
+            raise VmError(
+                f"cannot find the RAM of {guest.name}",
+                why=f"QEMU has no private mapping of {block.size_bytes} bytes at {block.address:#x}",
+            )
+        used_bytes += size
     # In another pid namespace the number means a different process.
     pid = guest.process.pid if is_running(guest.process.pid, guest.process.started) else 0
-    return GuestRam(memory, size_bytes, address, pid, page_map), used_bytes
+    table = tuple(blocks) if len(blocks) > 1 else ()
+    end = ram_blocks.end_bytes(blocks)
+    return GuestRam(memory, end, blocks[0].address, pid, page_map, table), used_bytes
+
+
+async def _host_address(guest: Guest, name: str, guest_address: int) -> int:
+    command = {"command-line": f"gpa2hva {guest_address:#x}"}
+    answer = await guest.execute("human-monitor-command", command)
+    if (found := re.search(rf"\({re.escape(name)}\) is 0x([0-9a-f]+)", str(answer))) is None:
+        raise VmError(f"cannot find the RAM of {guest.name}", why=f"QEMU answered {answer!r:.200}")
+    return int(found[1], 16)
 
 
 def _read(descriptor: int) -> str:
@@ -127,15 +138,20 @@ def resident_bytes(pid: int) -> int:
 
 def read_samples(ram: GuestRam, sample_bytes: int, step_bytes: int) -> Iterator[bytes]:
     """Yield evenly spaced pieces of RAM, except unallocated ones. Blocks; raises OSError."""
-    for offset in range(0, ram.size_bytes, step_bytes):
-        address = ram.address + offset
-        if ram.address:
+    for block in ram.blocks or [RamBlock("", 0, ram.size_bytes, ram.address)]:
+        for offset in range(-block.offset_bytes % step_bytes, block.size_bytes, step_bytes):
+            address = block.address + offset
             # A read would map the zero page there, and the guest might then get no huge page.
-            position = address // _page_bytes() * PAGE_MAP_ENTRY_BYTES
-            entry = os.pread(ram.page_map, PAGE_MAP_ENTRY_BYTES, position)
-            if not int.from_bytes(entry, sys.byteorder) & PAGE_MAP_USED:
-                continue
-        yield os.pread(ram.descriptor, min(sample_bytes, ram.size_bytes - offset), address)
+            if not ram.address or _is_allocated(ram, address):
+                yield os.pread(
+                    ram.descriptor, min(sample_bytes, block.size_bytes - offset), address
+                )
+
+
+def _is_allocated(ram: GuestRam, address: int) -> bool:
+    position = address // _page_bytes() * PAGE_MAP_ENTRY_BYTES
+    entry = os.pread(ram.page_map, PAGE_MAP_ENTRY_BYTES, position)
+    return bool(int.from_bytes(entry, sys.byteorder) & PAGE_MAP_USED)
 
 
 def _page_bytes() -> int:

@@ -1,0 +1,111 @@
+"""A VM that has grown while it ran migrates, and the pages of its DIMMs travel like all others."""
+
+import os
+
+import pytest
+
+from guest.build import APPEND
+from novacron.orchestration import spec_versions
+from novacron.orchestration.migration.forecast import compressed_size
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.live import migration
+from novacron.vm.qemu import ram_blocks
+from novacron.vm.qemu.launcher import Launcher
+from tests.orchestration.grown import MAXIMA, Size, grow, guest_of, read_dimm, real_size, write_dimm
+from tests.orchestration.migration.test_migrations import move, runs
+from tests.orchestration.qemu_host import MIB, boot, create, shell
+
+pytestmark = pytest.mark.slow
+
+DATA = os.urandom(4 * MIB)
+AWAIT_MEMORY = "until [ $(awk '/MemTotal/ {print $2}' /proc/meminfo) -gt %d ]; do sleep 0.1; done"
+
+
+async def test_a_writing_guest_grows_migrates_grows_again_and_loses_nothing(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        # Programs get movable memory first, so the data lies in the DIMMs.
+        append = f"{APPEND} memhp_default_state=online_movable"
+        await boot(a, memory_bytes=128 * MIB, append=append, **MAXIMA)
+        await grow(a, 1, 384)
+        await shell(a, AWAIT_MEMORY % (256 * 1024))
+        await shell(a, "memory fill 16 random; memory dirty 2000 8")
+        pages = (await move(a, "b"))["pages"]
+        assert pages["changed_pages"] > 0
+        assert pages["passed_bytes"] < 4 * MIB
+        assert (await shell(b, "memory check")).startswith("good")
+
+        await grow(b, 2, 512)
+        await shell(b, AWAIT_MEMORY % (384 * 1024))
+        hosts[0].peers.lanes = False
+        await move(b, "a")
+        assert (await shell(a, "memory check")).startswith("good")
+        assert await real_size(a) == Size(2, 128, (256, 128))
+
+
+async def test_dimms_are_estimated_stay_sparse_and_are_built_in_after_a_restart(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        vm = await create(a, "web", **MAXIMA)
+        await grow(a, 2, 64 + 128)
+        await grow(a, 3, 64 + 128 + 256)
+        await write_dimm(a, 0, DATA)
+        await write_dimm(a, 1, DATA[::-1])
+        used, packed = await a.hypervisor.estimate_memory(guest_of(a), compressed_size)
+        assert len(DATA) < packed <= used < 48 * MIB
+
+        pages = (await move(a, "b"))["pages"]
+        assert pages["whole_pages"] * 4096 >= 2 * len(DATA) > 4 * pages["passed_bytes"]
+        assert await real_size(b) == Size(3, 64, (128, 256))
+        assert [await read_dimm(b, slot, len(DATA)) for slot in (0, 1)] == [DATA, DATA[::-1]]
+        assert (await b.hypervisor.estimate_memory(guest_of(b), compressed_size))[0] < 48 * MIB
+
+        await b.power.stop(vm, force=True, timeout_seconds=0)
+        await b.power.start(b.inventory.find_vm("web"))
+        assert await real_size(b) == Size(3, 448)
+
+
+async def test_a_write_that_qemu_misses_arrives_nevertheless(hosts, monkeypatch):
+    send = migration.send
+
+    async def send_and_write_unseen(*arguments):
+        await send(*arguments)
+        await write_dimm(a, 0, DATA[:5000])
+
+    async def misses_writes(guest):
+        return True
+
+    monkeypatch.setattr(migration, "send", send_and_write_unseen)
+    monkeypatch.setattr(ram_blocks, "misses_writes", misses_writes)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", **MAXIMA)
+        await grow(a, 1, 64 + 128)
+        await move(a, "b")
+        assert await read_dimm(b, 0, 5000) == DATA[:5000]
+
+
+async def test_dimms_migrate_to_and_from_a_host_that_forbids_access_to_qemu(hosts, monkeypatch):
+    async def refuse(*_):
+        raise VmUnavailableError("the VM launcher refused", why="Permission denied")
+
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", **MAXIMA)
+        await grow(a, 1, 64 + 128)
+        await write_dimm(a, 0, DATA)
+        with monkeypatch.context() as patched:
+            patched.setattr(Launcher, "open_proc_file", refuse)
+            assert (await move(a, "b"))["pages"]["passed_bytes"] > len(DATA)
+        assert await runs(b)
+        assert (await move(b, "a"))["pages"]["passed_bytes"] < len(DATA)
+        assert await runs(a)
+        assert await read_dimm(a, 0, len(DATA)) == DATA
+
+
+async def test_a_node_of_an_earlier_release_is_refused(hosts, monkeypatch):
+    monkeypatch.setattr(spec_versions, "SPEC_VERSION", 8)
+    async with hosts[0].running() as a, hosts[1].running():
+        await create(a, "web", **MAXIMA)
+        await grow(a, 2, 64 + 128)
+        with pytest.raises(spec_versions.SpecUnsupportedError) as refusal:
+            await move(a, "b")
+        assert "for --max-cpus, --max-memory" in refusal.value.why
+        assert refusal.value.remedy.startswith("upgrade b")
+        assert await runs(a)
