@@ -215,7 +215,7 @@ class VmRestores:
     async def _start_restored_vm(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         if target.memory is not None:
             context.progress("loading saved memory")
-            guest = await self._power.start(vm, incoming=True)
+            guest = await self._power.start(_as_saved(vm, target), incoming=True)
             failure = partial(self._hypervisor.last_error, vm.id)
             await saved_memory.load(guest, driver_for(self._pools, vm.pool), target.memory, failure)
         elif vm.wanted == "running":
@@ -356,7 +356,7 @@ def check_room_in_trash(what: str, vm: Vm) -> None:
 
 def vm_at_snapshot(vm: Vm, snapshot: Snapshot) -> Vm:
     """Return *vm* with the hardware and read-only disks of *snapshot*, and its NIC and disk limits."""
-    hardware = snapshot.hardware or vm.hardware()
+    hardware = (snapshot.hardware or vm.hardware()).without_plugged()
     then = remembering_removed(vm, vm.with_hardware(hardware))
     current = {nic.id: nic for nic in vm.nics}
     writable = {disk.id for disk in writable_disks(hardware)}
@@ -377,6 +377,14 @@ def vm_at_snapshot(vm: Vm, snapshot: Snapshot) -> Vm:
     nics = [_with_current_settings(nic, current.get(nic.id), then) for nic in hardware.nics]
     changes = {"disks": tuple(disks), "nics": tuple(nics), "current": snapshot.id}
     return then.model_copy(update=changes)
+
+
+def _as_saved(vm: Vm, snapshot: Snapshot) -> Vm:
+    """Return *vm* with the hot-plugged vCPUs and DIMMs that the memory of *snapshot* expects."""
+    saved = snapshot.hardware
+    if saved is None or not (saved.plugged_cpus or saved.dimms):
+        return vm
+    return vm.model_copy(update={"plugged_cpus": saved.plugged_cpus, "dimms": saved.dimms})
 
 
 def _with_current_settings(nic: Nic, current: Nic | None, vm: Vm) -> Nic:

@@ -155,7 +155,7 @@ class ProjectMapping(StorageMapping):
         super().__init__(offer, usable, pools)
 
     def next_hardware(self, vm: Vm) -> Hardware:
-        return vm.hardware()
+        return vm.hardware().without_plugged()
 
 
 def check_images_arrived(vm: Vm, images: Mapping[str, Image]) -> None:
