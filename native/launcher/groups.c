@@ -147,16 +147,14 @@ bool group_create(const struct launch *launch)
            write_cgroup_file(name, "cpu.max", launch->cpu_max != NULL ? launch->cpu_max : "max");
 }
 
-/* It never lowers the limit: that write would reclaim memory, and wait for the VM's disks. */
-bool group_raise_memory(const char *id, unsigned long long bytes, const char *swap)
+/* Write `limit` to a control file that begins with a lower number. A missing file limits nothing. */
+static bool raise_limit(const char *group, const char *control, const char *limit)
 {
-    char name[NAME_SIZE], path[NAME_SIZE + 32], text[32] = "";
+    char path[NAME_SIZE + 32], text[64] = "";
     ssize_t size;
     int file;
 
-    if (root < 0)
-        return true;
-    (void)snprintf(path, sizeof path, "%s/memory.max", format_cgroup_name(id, name));
+    (void)snprintf(path, sizeof path, "%.*s/%.30s", NAME_SIZE, group, control);
     file = openat(root, path, O_RDONLY | O_CLOEXEC);
     if (file < 0)
         return errno == ENOENT;
@@ -164,13 +162,29 @@ bool group_raise_memory(const char *id, unsigned long long bytes, const char *sw
     (void)close(file);
     if (size <= 0)
         return false;
-    if (strcmp(text, "max\n") != 0 && strtoull(text, NULL, 10) < bytes) {
-        (void)snprintf(text, sizeof text, "%llu", bytes);
-        if (!write_cgroup_file(name, "memory.max", text))
-            return false;
-    }
+    return strncmp(text, "max", 3) == 0 || strtoull(text, NULL, 10) >= strtoull(limit, NULL, 10) ||
+           write_cgroup_file(group, control, limit);
+}
+
+/* It never lowers the limit: that write would reclaim memory, and wait for the VM's disks. */
+bool group_raise_memory(const char *id, unsigned long long bytes, const char *swap)
+{
+    char name[NAME_SIZE], limit[32];
+
+    if (root < 0)
+        return true;
+    (void)snprintf(limit, sizeof limit, "%llu", bytes);
+    if (!raise_limit(format_cgroup_name(id, name), "memory.max", limit))
+        return false;
     /* A kernel without swap accounting lacks the file. */
     return write_cgroup_file(name, "memory.swap.max", swap) || errno == ENOENT;
+}
+
+bool group_raise_cpu(const char *id, const char *limit)
+{
+    char name[NAME_SIZE];
+
+    return root < 0 || raise_limit(format_cgroup_name(id, name), "cpu.max", limit);
 }
 
 void group_enter(const char *id)

@@ -16,7 +16,7 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 9
+#define LAUNCHER_VERSION 10
 
 enum {
     MAX_CHILDREN = 4096,
@@ -129,6 +129,8 @@ void groups_enter_leaf(void);
 bool group_create(const struct launch *launch);
 /* Raise memory.max to `bytes` and set memory.swap.max, where they exist. Fails with errno. */
 bool group_raise_memory(const char *id, unsigned long long bytes, const char *swap);
+/* Raise cpu.max to `limit`, a quota and the period of the start, where it exists. Likewise. */
+bool group_raise_cpu(const char *id, const char *limit);
 void group_enter(const char *id);
 void group_remove(const char *id);
 

@@ -241,6 +241,17 @@ static void serve_limit(const struct request *request)
         request_respond(request->client, "ok", 2, -1);
 }
 
+/* Raise a CPU limit, also an orphan's. Fields: name, and the text for cpu.max. */
+static void serve_cpu_limit(const struct request *request)
+{
+    if (request->count != 3 || !id_is_valid(request->fields[1]))
+        send_error(request->client, "invalid", "cpu_limit requires a name and a limit");
+    else if (!group_raise_cpu(request->fields[1], request->fields[2]))
+        send_error(request->client, "failed", "cannot write to its cgroup: %s", strerror(errno));
+    else
+        request_respond(request->client, "ok", 2, -1);
+}
+
 /* Receive one message, and append its descriptors to the request's, which must have room. */
 static ssize_t receive(int from, struct request *request, char *bytes, size_t size, int *ret_flags)
 {
@@ -436,6 +447,8 @@ static void dispatch_request(struct request *request)
         serve_watch(request);
     else if (strcmp(name, "limit") == 0)
         serve_limit(request);
+    else if (strcmp(name, "cpu_limit") == 0)
+        serve_cpu_limit(request);
     else if (strcmp(name, "forget") == 0)
         serve_forget(request);
     else if (strcmp(name, "upgrade") == 0)

@@ -145,7 +145,9 @@ if TYPE_CHECKING:
     class _NewSettings(Request, HardwareSettings, PolicySettings): ...
 
     class _ChangedSettings(OfVm):
+        cpus: int | None = None
         cpu_model: str | None = None
+        memory_bytes: int | None = None
 
 else:
     _NewSettings = create_model(

@@ -10,7 +10,7 @@ from novacron.responses.cluster_shutdown import NodeLeftOut
 from novacron.responses.placement import RebalancePlan
 from novacron.responses.sources import ImportCancellation, SourceImportResult
 from novacron.responses.trash import TrashKind, TrashReason
-from novacron.responses.vms import NicView, PlannedHandover, VmSummary
+from novacron.responses.vms import GrowthResult, NicView, PlannedHandover, VmSummary
 
 
 class TrashSummary(TypedDict):
@@ -524,6 +524,7 @@ class TypedResult(TypedDict, total=False):
     vm_fetch: NewVmResult
     vm_firmware_change: FirmwareResult
     vm_forget: VmResult
+    vm_grow: GrowthResult
     vm_import: NewVmResult
     vm_import_foreign: NewVmResult
     vm_merge: MergeResult

@@ -13,6 +13,8 @@ class ListedSettings(TypedDict):
     cpus: int
     memory_bytes: int
     pci_devices: NotRequired[list[str]]
+    max_cpus: NotRequired[int]
+    max_memory_bytes: NotRequired[int]
     restart: Literal["always", "on-failure", "no"]
     autostart: Literal["last", "always", "never"]
     after: list[str]

@@ -74,6 +74,10 @@ class VmSummary(ListedSettings):
     accelerator: Annotated[str | None, "VM accelerator: kvm or tcg; null unless running."]
     wanted: Annotated[Literal["running", "stopped"], "The VM's desired state."]
     restart_needed: NotRequired[Annotated[bool, "Whether changed settings need a VM restart."]]
+    running_cpus: NotRequired[int]
+    """The vCPUs that the guest has; only while `cpus` waits for the next start."""
+    running_memory_bytes: NotRequired[int]
+    """The memory that the guest has; only while `memory_bytes` waits for the next start."""
     exposed: NotRequired[str]
     """Why the VM could not fail over now although on_node_loss is restart; otherwise empty."""
     replicate_seconds: NotRequired[int | None]
@@ -195,6 +199,32 @@ class UsedImage(TypedDict):
     sha256: str
 
 
+class GrowthView(TypedDict):
+    """The size of a running guest, and how far it can grow without a restart."""
+
+    cpus: Annotated[int, "The vCPUs that the guest has."]
+    memory_bytes: Annotated[int, "The memory that the guest has."]
+    max_cpus: Annotated[int, "The maximum that it was started with, or else its vCPUs."]
+    max_memory_bytes: Annotated[int, "The maximum that it was started with, or else its memory."]
+    memory_step_bytes: Annotated[int, "Memory is added in multiples of this size."]
+    free_memory_slots: Annotated[int, "How many more times its memory can grow."]
+    pending: Annotated[list[str], "Each change of size that waits for the next start, and why."]
+
+
+class GrowthResult(TypedDict):
+    """What was hot-plugged into a running VM, and what its guest has made of it."""
+
+    id: str
+    name: str
+    added_cpus: int
+    added_memory_bytes: int
+    online_cpus: Annotated[int | None, "All vCPUs that are online; null unless the agent told."]
+    online_memory_bytes: Annotated[int | None, "The same for the memory."]
+    guest_advice: str
+    """What is offline or unknown in the guest, and what to do there; otherwise empty."""
+    warning: Annotated[str, "What QEMU has refused; otherwise empty."]
+
+
 class Vm(OtherSettings, VmSummary):
     """Full details of a VM."""
 
@@ -229,7 +259,11 @@ class Vm(OtherSettings, VmSummary):
     """Why the running QEMU is less confined than a new one, and what to do; or empty."""
     images: NotRequired[Annotated[list[UsedImage], "The images of the disks, kernel and initrd."]]
     notes: NotRequired[list[str]]
-    """Only in the response to a move to another project: what does not follow the VM."""
+    """Only in the response to an edit: what does not follow the VM to another project, or why it has not grown."""
+    growth: NotRequired[GrowthView | None]
+    """Null unless the VM is running, and has a maximum or was started with one."""
+    grown: NotRequired[GrowthResult]
+    """Only in the response to an edit of the size of a running VM that was started with a maximum."""
     taken_why: NotRequired[str]
     """Only after a fail-over from a node that was up: the storage or link that its host had lost."""
 

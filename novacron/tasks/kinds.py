@@ -37,7 +37,7 @@ KINDS: Final[Mapping[str, TaskKind]] = {
             *("vm.start", "vm.stop", "vm.restart", "vm.delete", "vm.recover", "vm.forget"),
             *("vm.migrate", "vm.settle", "vm.arrive", "vm.merge", "vm.clean_up"),
             *("vm.disk.resize", "vm.disk.remove", "vm.disk.limit", "vm.disk.move"),
-            *("vm.nic.remove", "vm.cdrom.change", "vm.firmware.change"),
+            *("vm.nic.remove", "vm.cdrom.change", "vm.firmware.change", "vm.grow"),
             *("vm.restore", "vm.snapshot.delete"),
             *("vm.export", "vm.export.prepare", "vm.export.cleanup"),
             *("backup.prepare", "backup.cleanup", "backup.release"),

@@ -19,7 +19,7 @@ import trio
 
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.durable import make_directory, write_atomically
+from novacron.durable import write_atomically
 from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
@@ -46,9 +46,7 @@ from novacron.vm.qemu import (
     allowances,
     command_line,
     error_log,
-    freeze,
     loopback_guard,
-    passed_files,
     processes,
     ram,
     run_records,
@@ -65,8 +63,8 @@ from novacron.vm.qemu.memory_limit import MemoryLimit
 from novacron.vm.qemu.passed_devices import InheritedDevices
 from novacron.vm.qemu.processes import Process
 from novacron.vm.qemu.ram_padding import incoming_is_padded
+from novacron.vm.qemu.run_directory import HARDWARE_FILE, START_MARKER, prepare_run_directory
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
-from novacron.vm.storage.backup_chains import is_served_socket
 from novacron.vm.storage.driver import BackingFile
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -77,11 +75,6 @@ log = logging.getLogger("novacron.vm")
 # how long a new QEMU may make no progress before it responds
 START_TIMEOUT_SECONDS = hang_timeout(30.0)
 OLDER_LAUNCHER_MAX_DESCRIPTORS = 15  # what one below version 4 passes to QEMU
-START_MARKER = "starting"
-"""In the run directory while a new QEMU is paused, until its disks are set up."""
-HARDWARE_FILE = "hardware.json"
-MIGRATED_HISTORY_FILE = "carried.json"
-"""The history received with a migration; removed when the VM's next QEMU starts."""
 
 
 class Capabilities(Record):
@@ -204,6 +197,8 @@ class Hypervisor:
                 vm = vm.without_plugged()
                 size = command_line.memory_bytes(vm, accelerator, qemu.version)
                 vm = vm.model_copy(update={"address_bits": address_space.bits_at_boot(vm, size)})
+            if accelerator == "kvm" and vm.has_memory_slots and not disks_only:
+                address_space.check_host(vm, await trio.Path("/proc/cpuinfo").read_text())
             context = LaunchContext(
                 qemu.version,
                 accelerator,
@@ -259,7 +254,7 @@ class Hypervisor:
                 await driver_for(self._pools, disk.pool).prepare_writing(disk.file)
         for device in () if incoming or paused else registry.devices_of(vm):
             await device.prepare_boot(vm, self._pools)
-        await trio.to_thread.run_sync(_prepare_run_directory, directory)
+        await trio.to_thread.run_sync(prepare_run_directory, directory)
         if held:
             await trio.Path(directory / START_MARKER).touch()
         await self._save_hardware(vm.id, vm.hardware())
@@ -411,6 +406,11 @@ class Hypervisor:
         await self._save_hardware(vm.id, changed)
         return changed
 
+    async def record_size(self, guest: Guest, hardware: Hardware) -> None:
+        """Record *hardware*, which differs from the running VM's only by what was hot-plugged."""
+        await self._save_hardware(guest.id, hardware)
+        guest.set_size(hardware)
+
     async def blockdev(self, vm: Vm, disk: Disk, io: DiskIo) -> dict[str, Any]:
         """Prepare a writable *disk* of *vm*, and return its ``blockdev-add`` arguments."""
         await driver_for(self._pools, disk.pool).prepare_writing(disk.file)
@@ -540,9 +540,9 @@ class Hypervisor:
         """Return the last error that the VM's QEMU logged. Blocks on a small file."""
         return error_log.last_error(self.directory(id))
 
-    def adopt(self, vm: Vm, process: Process) -> Guest:
+    def adopt(self, vm: Vm, process: Process, running: Hardware | None = None) -> Guest:
         """Return the handle through which the node controls a QEMU, whenever that was started."""
-        return Guest(
+        guest = Guest(
             vm.id,
             vm.name,
             process,
@@ -551,9 +551,10 @@ class Hypervisor:
             partial(self._launcher.kill, process=process),
             bridged=any(nic.kind != "user" for nic in vm.nics),
             user_netdev=user_netdev_id(vm),
-            memory_bytes=vm.memory_bytes,
             memory_limit=self._memory_limit(vm),
         )
+        guest.set_size(running or vm)
+        return guest
 
     def _memory_limit(self, vm: Vm) -> MemoryLimit | None:
         if not self._launcher.is_service:
@@ -568,25 +569,3 @@ class Hypervisor:
             allowances.memory_limit_bytes(running.memory_bytes, running.cpus) + disks_bytes
         )
         await self._launcher.raise_memory_limit(vm.id, limit_bytes, swap=self._lets_vms_swap)
-
-
-def _prepare_run_directory(directory: Path) -> None:
-    """Create a VM's run directory and clear stale sockets. Console and QEMU logs are retained."""
-    make_directory(directory, 0o770)
-    run_records.prepare(directory)
-    run_records.path_of(directory, passed_files.LIST_FILE).unlink(missing_ok=True)
-    for name in (
-        freeze.MARKER,
-        loopback_guard.MARKER,
-        MIGRATED_HISTORY_FILE,
-        START_MARKER,
-        HARDWARE_FILE,  # Earlier releases kept these two here.
-        passed_files.LIST_FILE,
-    ):
-        (directory / name).unlink(missing_ok=True)
-    for entry in directory.iterdir():
-        # The QEMU of an earlier release could create links, which the node would follow.
-        if entry.is_symlink() or (entry.is_socket() and not is_served_socket(entry.name)):
-            entry.unlink()
-    with contextlib.suppress(OSError):  # a full disk does not keep a VM from starting
-        error_log.mark_run(directory)

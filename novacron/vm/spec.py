@@ -24,6 +24,8 @@ from novacron.vm.versions import (
 
 MAX_ANCESTORS = 16
 MAX_FORMER_NAMES = 8
+MEMORY_SLOTS = 32
+"""Each growth of memory takes one. vhost-net maps at most 64 regions. The guest sees the number."""
 
 _Imposed = Annotated[
     int | None, Since(FIRST_SPEC_VERSION), Field(exclude_if=lambda value: value is None)
@@ -283,11 +285,25 @@ class Hardware(Stored, HardwareSettings):
         """Whether the guest has slots for DIMMs. That stays so when it has reached its maximum."""
         return self.max_memory_bytes > self.boot_memory_bytes
 
+    @property
+    def has_plugged(self) -> bool:
+        return bool(self.plugged_cpus or self.dimms)
+
+    def with_plugged(self, cpus: int = 0, memory_bytes: int = 0) -> Self:
+        """Return the hardware with that many more hot-plugged vCPUs, and a DIMM of that size."""
+        changes = {
+            "cpus": self.cpus + cpus,
+            "plugged_cpus": self.plugged_cpus + cpus,
+            "memory_bytes": self.memory_bytes + memory_bytes,
+            "dimms": (*self.dimms, memory_bytes) if memory_bytes else self.dimms,
+        }
+        return self.model_copy(update=changes)
+
     def without_plugged(self) -> Self:
         """Return hardware of the same size for a boot, which has all vCPUs and memory built in."""
-        if not (self.plugged_cpus or self.dimms):
-            return self
-        return self.model_copy(update={"plugged_cpus": 0, "dimms": ()})
+        return (
+            self.model_copy(update={"plugged_cpus": 0, "dimms": ()}) if self.has_plugged else self
+        )
 
     def published_ports(self) -> list[Publish]:
         """Return the ports that QEMU forwards from this host, which are those of user NICs."""

@@ -52,7 +52,8 @@ _SETTING_FIELDS = """
     after:related-vm near:related-name away_from:related-name cpus cpu_model memory_bytes append
     pci_devices display hyperv clock boot_order vmgenid uuid restart autostart ready where network_bps
     on_node_loss replicate_seconds on_host_shutdown protect tags description host_loopback
-    publish.protocol publish.host_address publish.host_port publish.guest_port nic_queues"""
+    publish.protocol publish.host_address publish.host_port publish.guest_port nic_queues
+    max_cpus max_memory_bytes"""
 NEW_VM_FIELDS = f"""
     name:new pool:pool image:image kernel:image initrd:image iso:image extra_isos:image
     nics.network:network nics.ips nics.mac nics.model nics.anti_spoofing nics.limit_bits_per_second
@@ -109,21 +110,25 @@ class VmOperations(Group):
     @operation("vm.edit", "PATCH /vms/{vm}")
     @members(_CHANGED_VM_FIELDS)
     async def edit(self, caller: Caller, request: EditVm) -> responses.Vm:
-        """Update the given settings of a VM. `restart_needed` shows whether a restart is required."""
+        """Update the given settings of a VM. `restart_needed` shows whether a restart is required.
+        A running VM gets more vCPUs and memory at once, within the maxima that it was started with."""
         scheduler = (await self._use(Scheduling)).scheduler
         if request.name is None:
-            return await scheduler.edit(request)
+            return await scheduler.edit(request, str(caller))
         # Imported lazily to keep boot fast.
         from novacron.orchestration.backups.schedule_notes import notes_on_move
 
         before = self._host.inventory.find_vm(request.vm)
-        vm, cluster = await scheduler.edit(request), self._orchestration.context.cluster
+        vm, cluster = (
+            await scheduler.edit(request, str(caller)),
+            self._orchestration.context.cluster,
+        )
         notes = notes_on_move(cluster, before.id, before.name, vm["name"], vm.get("tags", ()))
         if (file := before.managed_by.get(before.id)) and not vm.get("managed_by"):
             notes.append(
                 f"{vm['name']} no longer belongs to the apply file {file}; remove it there, or the file creates a new {before.name}"
             )
-        return {**vm, "notes": notes} if notes else vm
+        return {**vm, "notes": [*vm.get("notes", ()), *notes]} if notes else vm
 
     @operation("vm.delete", "DELETE /vms/{vm}")
     @members("vm:vm force trash")

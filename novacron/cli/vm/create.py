@@ -26,6 +26,7 @@ from novacron.cli.vm.arguments import (
     read_user_data,
 )
 from novacron.cli.vm.device_options import BUSES, MODELS, change_option, choice_option
+from novacron.cli.vm.growth import growth_lines
 from novacron.cli.vm.network_summary import format_ports
 from novacron.cli.vm.nic_options import (
     NIC_OPTIONS,
@@ -193,7 +194,8 @@ def _changed_settings(args: argparse.Namespace) -> dict[str, Any]:
 def _format_edited(args: argparse.Namespace, vm: responses.Vm) -> str:
     shown = cell(vm["name"])
     later = f"; run `novacron vm restart {shown}` to apply the change"
-    return f"updated {shown}{later if vm['restart_needed'] else ''}"
+    line = f"updated {shown}{later if vm['restart_needed'] else ''}"
+    return "\n".join([line, *growth_lines(vm)])
 
 
 def _format_renamed(args: argparse.Namespace, vm: responses.Vm) -> str:
@@ -310,9 +312,10 @@ COMMANDS = [
     ),
     Command(
         "edit - Change a VM's settings",
-        "Change a VM's settings. Changes that cannot be applied to a running VM take effect at its next\nrestart; the command reports this.",
+        "Change a VM's settings. Changes that cannot be applied to a running VM take effect at its next\nrestart; the command reports this. A running VM gets more vCPUs and memory at once, up to the\n--max-cpus and --max-memory that it was started with.",
         {
             "novacron vm edit web --memory 4G --cpus 4": "add memory and vCPUs",
+            "novacron vm edit db --max-cpus 16 --max-memory 64G": "let it grow after its next start",
             "novacron vm edit web --publish 8080:80,8443:443": "replace the published ports",
             "novacron vm edit web --cpu-model x86-64-v3": "a CPU with AVX2",
             "novacron vm edit box --eject": "after an installation",

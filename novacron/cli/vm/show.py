@@ -18,6 +18,7 @@ from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import TaskRunner
 from novacron.cli.times import format_last_seen, format_time
 from novacron.cli.vm.arguments import VM, fetch_vm, parse_tags
+from novacron.cli.vm.growth import growth_fields
 from novacron.cli.vm.network_summary import format_port, network_fields
 from novacron.errors import ApiError
 from novacron.parsing.project_names import DEFAULT_PROJECT
@@ -168,7 +169,8 @@ def _format_yaml(args: argparse.Namespace, vm: responses.Vm) -> str:
 
 
 def _format_vm(client: NodeClient, vm: responses.Vm) -> str:
-    return pairs(display_fields(_with_image_names(client, vm) | network_fields(client, vm)))
+    fields = _with_image_names(client, vm) | network_fields(client, vm) | growth_fields(vm)
+    return pairs(display_fields(fields))
 
 
 def _with_image_names(client: NodeClient, vm: responses.Vm) -> dict[str, object]:
@@ -205,6 +207,8 @@ def display_fields(vm: Mapping[str, object]) -> dict[str, Any]:
 
 _LABELS = {
     "memory_bytes": "memory",
+    "max_memory_bytes": "max_memory",
+    "running_memory_bytes": "running_memory",
     "uptime_seconds": "uptime",
     "size_bytes": "size",
     "used_bytes": "used",

@@ -249,7 +249,7 @@ class VmAdmission:
 
     @contextlib.contextmanager
     def reserving(self, vm: Vm) -> Iterator[None]:
-        """Reserve capacity for a launching VM; enter after :meth:`admit` with no await between."""
+        """Reserve capacity for a VM that starts or grows; enter with no await after the check."""
         self._starting[vm.id] = vm
         try:
             yield
@@ -468,15 +468,20 @@ class VmAdmission:
         # Each by itself, so that a VM from a larger host can be reduced in two steps.
         if request.runs or request.changes(lambda vm: vm.memory_bytes):
             self._check_memory_size(request.vm, request.purpose)
-        is_resized = request.changes(lambda vm: (vm.memory_bytes, vm.cpu_model))
+        is_resized = request.changes(
+            lambda vm: (vm.memory_bytes, vm.max_memory_bytes, vm.cpu_model)
+        )
         if (request.runs or is_resized) and not request.saved_memory:
             check_bootable(request.vm)
         if request.runs or request.changes(lambda vm: vm.cpus):
             self._check_vcpu_count(request.vm, request.purpose)
         if request.runs:
-            holders = self._starting | {vm.id: vm for vm in self._hooks.running_vms()}
             with_caches = request.purpose not in _RESUMING
-            self.check_free_capacity(request.vm, holders.values(), with_caches=with_caches)
+            self.check_free_capacity(request.vm, self.holders(), with_caches=with_caches)
+
+    def holders(self) -> Iterable[Vm]:
+        """Return the VMs that have capacity, or have reserved it to start or to grow."""
+        return ({vm.id: vm for vm in self._hooks.running_vms()} | self._starting).values()
 
     def check_size(self, vm: Vm) -> None:
         """Raise VmCapacityError if *vm* alone exceeds this host's memory or vCPU limit."""

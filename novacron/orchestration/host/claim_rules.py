@@ -81,8 +81,11 @@ _TASK_USES: Final = {
     **dict.fromkeys(("site.prepare", "site.cleanup"), Use.ROUND_TASK),
     **dict.fromkeys(("backup.prepare", "backup.cleanup"), Use.BACKUP_TASK),
     **dict.fromkeys(("vm.start", "vm.stop", "vm.restart"), Use.LAUNCH),
+    "vm.grow": Use.LAUNCH,  # It too changes only the process, so fail-over stays in force.
 }
-BESIDE_VIEW: Final = frozenset({"vm.nic.add", "vm.nic.remove", "vm.cdrom.change", "vm.disk.limit"})
+BESIDE_VIEW: Final = frozenset(
+    {"vm.nic.add", "vm.nic.remove", "vm.cdrom.change", "vm.disk.limit", "vm.grow"}
+)
 """These changes touch no disk's volumes or block nodes, so a view outlasts them."""
 _PREFIXES: Final = {Use.ROUND: "site-", Use.BACKUP: "backup-", Use.EXPORT: "export-"}
 

@@ -13,10 +13,13 @@ from novacron.vm.spec import Vm
 
 
 def for_cold_start(vm: Vm, qemu: Qemu) -> Vm:
-    """Return *vm* with a machine type that *qemu* has and a repaired CPU model; itself if equal."""
+    """Return *vm* with a machine type of *qemu*, a repaired CPU model and nothing hot-plugged.
+
+    If that changes nothing, it returns *vm* itself.
+    """
     machine_type = bootable_machine_type(qemu, vm.machine_type, vm.chipset)
     model = next_cpu_model(vm)
-    if (machine_type, model) == (vm.machine_type, vm.cpu_model):
+    if (machine_type, model) == (vm.machine_type, vm.cpu_model) and not vm.has_plugged:
         return vm
     # A snapshot without hardware of its own would follow the VM's.
     snapshots = tuple(
@@ -24,7 +27,7 @@ def for_cold_start(vm: Vm, qemu: Qemu) -> Vm:
         for one in vm.snapshots
     )
     change = {"machine_type": machine_type, "cpu_model": model, "snapshots": snapshots}
-    return vm.model_copy(update=change)
+    return vm.without_plugged().model_copy(update=change)
 
 
 def next_cpu_model(vm: Vm) -> str:

@@ -18,6 +18,7 @@ from novacron.orchestration.host.claims import DiskClaims
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Ports
+from novacron.orchestration.host.in_progress import mark_in_progress
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.locks import acquire_locks, locked_volume
 from novacron.orchestration.host.ports import check_forwarding
@@ -106,9 +107,20 @@ class VmPower:
                 by_vm.pop(before.id, None)
 
     def running(self) -> list[Vm]:
-        """Return the VMs that use memory and ports on this host."""
+        """Return the VMs that use memory and ports on this host, each at its guest's size."""
         vms = self._inventory.vms
-        return [vms[id] for id in self.guests if id in vms and id not in self._only_disks]
+        return [
+            self.at_running_size(vms[id])
+            for id in self.guests
+            if id in vms and id not in self._only_disks
+        ]
+
+    def at_running_size(self, vm: Vm) -> Vm:
+        """Return *vm* with its guest's vCPUs and memory, which an edit may not have reached yet."""
+        guest = self.running_guest(vm.id)
+        if guest is None or (guest.cpus, guest.memory_bytes) == (vm.cpus, vm.memory_bytes):
+            return vm
+        return vm.model_copy(update={"cpus": guest.cpus, "memory_bytes": guest.memory_bytes})
 
     def running_guest(self, id: str) -> Guest | None:
         """Return the VM's guest, or None if it is stopped or QEMU has only opened its disks."""
@@ -160,7 +172,8 @@ class VmPower:
         moves = vm and vm.move and vm.move.state != "arrived"
         alien = vm and not ours and (moves or await self._hypervisor.has_other_files(vm, process))
         if vm is not None and (ours or (vm.on_node_loss == "wait" and not alien)):
-            self._start_supervising_guest(guest := self._hypervisor.adopt(vm, process))
+            guest = self._hypervisor.adopt(vm, process, await self._hypervisor.hardware(vm))
+            self._start_supervising_guest(guest)
             assert self._nursery is not None
             self._nursery.start_soon(disk_setup.resume_start, self._hypervisor, guest, vm)
         elif vm is not None:
@@ -256,7 +269,7 @@ class VmPower:
             raise VmConflictError(f"{vm.name} is already being started")
         check_not_handed_over(vm)
         self.hold.check_start(vm.name)
-        with _mark_in_progress(self._launching, vm.id):
+        with mark_in_progress(self._launching, vm.id):
             yield
 
     async def _start_qemu(
@@ -317,7 +330,7 @@ class VmPower:
         # A QEMU frozen by fencing shows as paused, but does not respond.
         if migrating or guest.freeze_reason or guest.state not in ("running", "paused"):
             return False
-        with _mark_in_progress(self._locking, vm.id):
+        with mark_in_progress(self._locking, vm.id):
             if not await acquire_locks(self._pools, vm, guest):
                 return False
             await self._inventory.update(vm.id, taken=vm.taken.model_copy(update={"locks": True}))
@@ -446,7 +459,7 @@ class VmPower:
                     if not (self._report_if_blocked(vm) or vm.has_late_writes):
                         # The pool may have become unavailable since it was polled.
                         with (
-                            _mark_in_progress(self._automatic_starts, id),
+                            mark_in_progress(self._automatic_starts, id),
                             contextlib.suppress(PoolUnavailableError),
                         ):
                             await self._pools.require_present(pools_of(vm, self._inventory.images))
@@ -576,17 +589,6 @@ async def _shut_down(
         why=guest.why or f"timed out after {timeout_seconds:g} s",
         remedy=f"wait and check again, or force it off: novacron vm stop --force {guest.name}",
     )
-
-
-@contextlib.contextmanager
-def _mark_in_progress(in_progress: dict[str, trio.Event], id: str) -> Iterator[None]:
-    """List the VM in *in_progress* during the block, and wake its waiters afterwards."""
-    over = in_progress[id] = trio.Event()
-    try:
-        yield
-    finally:
-        del in_progress[id]
-        over.set()
 
 
 def check_not_handed_over(vm: Vm) -> None:

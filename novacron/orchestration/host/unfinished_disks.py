@@ -13,7 +13,7 @@ HARMLESS_TASKS: Final = frozenset(
         *("vm.start", "vm.stop", "vm.restart", "vm.delete", "vm.recover", "vm.forget"),
         *("vm.nic.add", "vm.nic.remove", "vm.cdrom.change", "vm.disk.add", "vm.disk.limit"),
         *("vm.merge", "vm.clean_up", "backup.restore", "backup.plug", "backup.detach"),
-        *("backup.release", "source.take"),
+        *("backup.release", "source.take", "vm.grow"),
     }
 )
 """These need no whole disk. A kind of task that is not listed, such as a new one, is refused."""

@@ -29,9 +29,9 @@ from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers, PeerStartingError, UnknownRequestError
 from novacron.orchestration.vms.replica_status import ReplicaState, ReplicationStatus
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
-from novacron.vm.hypervisor import MIGRATED_HISTORY_FILE
 from novacron.vm.qemu import console_log
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.run_directory import MIGRATED_HISTORY_FILE
 from novacron.vm.spec import Move, Vm
 
 log = logging.getLogger("novacron.vm")

@@ -475,14 +475,14 @@ class Scheduler:
         check_done(done)
         return done
 
-    async def edit(self, request: EditVm) -> responses.Vm:
+    async def edit(self, request: EditVm, caller: str = "") -> responses.Vm:
         """Edit a local VM, resolving its CPU model against all nodes."""
         if request.cpu_model is not None:
             model = await self._resolve_cpu_model(
                 request.cpu_model, await self._neighbours.query_changes(only=())
             )
             request = request.model_copy(update={"cpu_model": model})
-        return await self._vms.edit(request)
+        return await self._vms.edit(request, caller)
 
     async def plan(self, request: OfVm) -> responses.Placement:
         """Rank all nodes, including this one, as hosts for a local VM."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import TYPE_CHECKING, Any
 
 from novacron.files.stored import new_id
@@ -14,7 +14,7 @@ from novacron.orchestration.vms.device_models import (
     with_checked_boot_order,
     with_device_models,
 )
-from novacron.parsing.text import format_size
+from novacron.parsing.text import format_count, format_size
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
 from novacron.vm.devices.cdrom import cdrom_disk
@@ -78,6 +78,7 @@ def build_vm(request: CreateVm, inventory: Inventory, machine_type: str, id: str
         ssh_keys=tuple(key for text in request.ssh_keys for key in read_ssh_key(text)),
         user_data=check_user_data(request.user_data) if request.user_data else "",
     )
+    _check_maxima(vm, settings)
     return inventory.with_current_names(vm.with_new_generation_id())
 
 
@@ -123,9 +124,10 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     # A name given in this request refers to the VM that currently has it.
     named = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
     changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in named}
-    edited = with_device_models(
-        vm.with_name(request.name or vm.name).model_copy(update=changes), request
-    )
+    # A restored memory snapshot leaves its hot-plugged parts in the record.
+    renamed = vm.without_plugged().with_name(request.name or vm.name)
+    edited = with_device_models(renamed.model_copy(update=changes), request)
+    _check_maxima(edited, [key for key in changes if changes[key] != getattr(vm, key)])
     # An ID outlasts the setting, because a running guest has the device until it restarts.
     if not edited.generation_id:
         edited = edited.with_new_generation_id()
@@ -180,6 +182,8 @@ def _requested_settings(
     settings = request.model_dump(include=set(SETTINGS), exclude_none=True)
     if "memory_bytes" in settings:
         settings["memory_bytes"] -= settings["memory_bytes"] % MIB
+    if settings.get("max_memory_bytes", 0) > MIB:  # Less must be refused, and not become none.
+        settings["max_memory_bytes"] -= settings["max_memory_bytes"] % MIB
     if "uuid" in settings:
         settings["uuid"] = _checked_uuid(name, settings["uuid"].lower())
     if "tags" in settings:
@@ -191,6 +195,22 @@ def _requested_settings(
     related = (one for key in ("after", "near", "away_from") for one in settings.get(key, ()))
     check_same_project(name, related)
     return settings
+
+
+def _check_maxima(vm: Vm, changed: Container[str]) -> None:
+    """Refuse a new maximum below the size. A size may pass an old one, from the next start on."""
+    if "max_cpus" in changed and 0 < vm.max_cpus < vm.cpus:
+        raise VmInvalidError(
+            f"{vm.name} cannot have a maximum of {format_count(vm.max_cpus, 'vCPU')}",
+            why=f"the VM has {vm.cpus}",
+            remedy="raise --max-cpus or set it to none, or lower --cpus",
+        )
+    if "max_memory_bytes" in changed and 0 < vm.max_memory_bytes < vm.memory_bytes:
+        raise VmInvalidError(
+            f"{vm.name} cannot have a maximum of {format_size(vm.max_memory_bytes)} of memory",
+            why=f"the VM has {format_size(vm.memory_bytes)}",
+            remedy="raise --max-memory or set it to none, or lower --memory",
+        )
 
 
 def _checked_uuid(name: str, uuid: str) -> str:

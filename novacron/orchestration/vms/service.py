@@ -23,6 +23,7 @@ from novacron.orchestration.vms.device_models import (
     check_same_models,
     with_checked_boot_order,
 )
+from novacron.orchestration.vms.growth import VmGrowth
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_no_import_writes, check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
@@ -68,6 +69,7 @@ class VmService:
         self._reservations = Reservations(context.hooks)
         self._node_name = context.own.name
         self._fence = Fence(context.hooks)
+        self.growth = VmGrowth(host, self._fence)
         self._inventory = host.inventory
         self._pools = host.pools
         self._hypervisor = host.hypervisor
@@ -152,6 +154,7 @@ class VmService:
             "live_restore": live_restore_view(vm, self._live_restores.loaded),
             "live_import": imports.view(vm) if imports else live_import_view(vm, is_down),
             "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
+            "growth": await self.growth.view(vm),
             "images": images_view(vm, self._inventory.images),
         }
 
@@ -251,12 +254,16 @@ class VmService:
             vm, caller=caller, force=request.force, trash=request.trash
         )
 
-    async def edit(self, request: EditVm) -> responses.Vm:
-        """Change a VM's spec and return its details. Raises VmError, with nothing changed."""
+    async def edit(self, request: EditVm, caller: str = "") -> responses.Vm:
+        """Change a VM's spec, grow its guest if it can, and return the VM's details.
+
+        Raises VmError, with nothing changed.
+        """
         from novacron.tasks import conditions  # Here, to keep boot fast.
 
         vm = self._inventory.find_vm(request.vm)
         id = vm.id
+        resizes = bool(request.cpus or request.memory_bytes)
         if request.name is not None:
             request = request.model_copy(update={"name": name_beside(vm.name, request.name)})
         if request.cpu_model is not None:
@@ -271,6 +278,8 @@ class VmService:
             await self._admission.admit(after, Purpose.EDIT, before=before)
             if id in self._power.guests:
                 check_same_models(before, after)
+                if resizes:
+                    await self.growth.check_capacity(after)
             if request.eject and (guest := self._power.guests.get(id)) is not None:
                 if conditions.is_conditional("VM"):
                     raise VmInvalidError(
@@ -296,7 +305,13 @@ class VmService:
         if saved.name != before.name:
             self._power.rename_guest(id, saved.name)
         await self._fence.share(saved)
-        return await self.view(id)
+        grown, note = await self.growth.apply(before, saved, caller) if resizes else (None, "")
+        shown = await self.view(id)
+        if grown is not None:
+            shown["grown"] = grown
+        if note:
+            shown["notes"] = [note]
+        return shown
 
     def _apply_if_unchanged(self, before: Vm, after: Vm, current: Vm) -> Vm:
         """Return the edited VM, provided that the record has not changed since admission."""

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
     class _OtherSettings(responses.OtherSettings, total=False):
         cpu_warning: Never
+        growth: Never
+        grown: Never
         images: Never
         live_restore: Never
         live_import: Never
@@ -58,7 +60,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
     guest = power.guests.get(vm.id)
     started = guest.started_at if guest else None
     taken = vm.last_takeover()
-    return {
+    shown: responses.VmSummary = {
         "id": vm.id,
         "name": vm.name,
         "project": project_of(vm.name),
@@ -87,6 +89,12 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
         "restarts": power.restarts.get(vm.id, 0),
         "last_exit": power.last_exit.get(vm.id),
     }
+    running = power.at_running_size(vm) if guest else vm
+    if running.cpus != vm.cpus:
+        shown["running_cpus"] = running.cpus
+    if running.memory_bytes != vm.memory_bytes:
+        shown["running_memory_bytes"] = running.memory_bytes
+    return shown
 
 
 def details(

@@ -114,6 +114,7 @@ class VmServices(FeatureServices):
             self.agent.space_controller,
             self.agent.log_controller,
             self.overlays.controller,
+            self.vms.growth.controller,
             Loop("probe QEMU", self._probe_qemu),
         )
 

@@ -11,8 +11,8 @@ from typing import Any
 from novacron.vm.devices.device import Device, LaunchContext
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu import command_line
-from novacron.vm.qemu.command_line import MEMORY_SLOTS, Option, encode_compact_json
-from novacron.vm.spec import Hardware, Vm
+from novacron.vm.qemu.command_line import Option, encode_compact_json
+from novacron.vm.spec import MEMORY_SLOTS, Hardware, Vm
 
 
 def vcpu_id(index: int) -> str:

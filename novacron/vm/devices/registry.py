@@ -77,7 +77,7 @@ def devices_of(hardware: Hardware) -> Iterator[Device]:
         yield GenerationId()
     if hardware.uuid:
         yield GuestUuid(hardware.uuid)
-    if hardware.plugged_cpus or hardware.dimms:
+    if hardware.has_plugged:
         yield PluggedResources(hardware)
 
 

@@ -11,12 +11,13 @@ import trio
 from novacron.vm import device_volumes
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmError
-from novacron.vm.hypervisor import START_MARKER, START_TIMEOUT_SECONDS, Hypervisor
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
 from novacron.vm.pool_access import written_pools
 from novacron.vm.qemu import passed_devices
 from novacron.vm.qemu.allowances import OpenDisk
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.run_directory import START_MARKER
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import block_nodes
 from novacron.vm.storage.driver import BackingFile

@@ -1,4 +1,4 @@
-"""The physical address width of a guest with about a terabyte of RAM or more. Pure.
+"""The physical address width of a guest that has, or can grow to, about a terabyte of RAM. Pure.
 
 The width is chosen when the guest boots, and is then part of the hardware that migrations and
 memory snapshots carry.
@@ -11,8 +11,8 @@ from typing import Final
 
 from novacron.parsing.text import format_size
 from novacron.units import GIB
-from novacron.vm.errors import VmInvalidError
-from novacron.vm.spec import Hardware, Vm
+from novacron.vm.errors import VmInvalidError, VmUnavailableError
+from novacron.vm.spec import MEMORY_SLOTS, Hardware, Vm
 
 MAX_MEMORY_BYTES: Final = 8192 * GIB
 """The RAM above 4 GiB is one memory slot of KVM, which takes less than 2**31 pages."""
@@ -28,7 +28,7 @@ _RELEASED_BOUND_BYTES: Final = 1009 * GIB
 
 def bits_at_boot(hardware: Hardware, ram_bytes: int) -> int:
     """Return ``address_bits`` for a guest that boots with *ram_bytes*, which include any padding."""
-    if ram_bytes <= _largest_with_40_bits(hardware):
+    if max(ram_bytes, _addressed_bytes(hardware)) <= _largest_with_40_bits(hardware):
         return 0
     chosen = re.findall(r",phys[-_]bits=([1-9]\d)\b", hardware.cpu_model)
     bits = max([_needed_bits(hardware), *map(int, chosen)])
@@ -46,20 +46,47 @@ def cpu_properties(hardware: Hardware) -> str:
 
 def check_bootable(vm: Vm) -> None:
     """Raise VmInvalidError if the guest could not address its RAM on any host."""
-    what = f"{vm.name} cannot have {format_size(vm.memory_bytes)} of memory"
-    if vm.memory_bytes > MAX_MEMORY_BYTES:
+    vm = vm.without_plugged()
+    size_bytes = max(vm.memory_bytes, vm.max_memory_bytes)
+    option = "--max-memory" if vm.has_memory_slots else "--memory"
+    what = f"{vm.name} cannot have {format_size(size_bytes)} of memory"
+    if size_bytes > MAX_MEMORY_BYTES:
         raise VmInvalidError(
             what,
             why=f"KVM maps at most {format_size(MAX_MEMORY_BYTES)} for a VM without a NUMA layout",
-            remedy="choose less with --memory",
+            remedy=f"choose less with {option}",
         )
-    needs_large_pages = vm.firmware == "uefi" and vm.memory_bytes > _largest_with_40_bits(vm)
+    needs_large_pages = vm.firmware == "uefi" and _addressed_bytes(vm) > _largest_with_40_bits(vm)
     if needs_large_pages and re.search(r",(-pdpe1gb|pdpe1gb=off)\b", vm.cpu_model):
         raise VmInvalidError(
             what,
             why="UEFI needs 1 GiB pages to address it, and the CPU model turns pdpe1gb off",
-            remedy="set --cpu-model without that flag, or choose less with --memory",
+            remedy=f"set --cpu-model without that flag, or choose less with {option}",
         )
+
+
+def check_host(vm: Vm, cpuinfo: str) -> None:
+    """Raise VmUnavailableError if a KVM host with this /proc/cpuinfo cannot address the maximum.
+
+    QEMU would only warn, and the guest would not reach the devices that lie above its memory slots.
+    """
+    found = re.search(r"^address sizes\s*: (\d+) bits physical", cpuinfo, re.MULTILINE)
+    # The gap below 4 GiB, and the PCI window with its alignment.
+    needed_bits = (_addressed_bytes(vm) + 66 * GIB).bit_length()
+    if found and int(found[1]) < needed_bits:
+        raise VmUnavailableError(
+            f"{vm.name} cannot run on this host with a maximum of {format_size(vm.max_memory_bytes)}",
+            why=f"that needs {needed_bits} physical address bits, and the host's CPU has {found[1]}",
+            remedy=f"lower the maximum: novacron vm edit {vm.name} --max-memory SIZE",
+        )
+
+
+def _addressed_bytes(hardware: Hardware) -> int:
+    """Return the addresses that RAM takes, which for DIMMs are set aside at boot."""
+    if not hardware.has_memory_slots:
+        return hardware.memory_bytes
+    # QEMU adds 1 GiB for each slot, and aligns both ends of their range to 1 GiB.
+    return hardware.max_memory_bytes + (MEMORY_SLOTS + 2) * GIB
 
 
 def _largest_with_40_bits(hardware: Hardware) -> int:
@@ -68,9 +95,10 @@ def _largest_with_40_bits(hardware: Hardware) -> int:
 
 
 def _released_bits(hardware: Hardware) -> int:
-    return _needed_bits(hardware) if hardware.memory_bytes > _RELEASED_BOUND_BYTES else 0
+    is_wide = hardware.memory_bytes > _RELEASED_BOUND_BYTES and not hardware.has_memory_slots
+    return _needed_bits(hardware) if is_wide else 0
 
 
 def _needed_bits(hardware: Hardware) -> int:
     # On an AMD vCPU the memory begins at 1 TiB. PCI devices are mapped above it.
-    return (1024 * GIB + hardware.memory_bytes + 64 * GIB).bit_length()
+    return (1024 * GIB + _addressed_bytes(hardware) + 64 * GIB).bit_length()

@@ -42,4 +42,21 @@ class ExecStatus(_Response):
     stderr_truncated: bool = Field(default=False, alias="err-truncated")
 
 
+class _Vcpu(_Response):
+    id: _Number = Field(alias="logical-id")
+    online: bool
+
+
+class _MemoryBlock(_Response):
+    index: _Counter = Field(alias="phys-index")
+    online: bool
+
+
+class _BlockInfo(_Response):
+    size: int = Field(ge=2**20, le=2**40)
+
+
 NICS = TypeAdapter(list[_Nic], config=ConfigDict(defer_build=True))
+VCPUS = TypeAdapter(list[_Vcpu], config=ConfigDict(defer_build=True))
+MEMORY_BLOCKS = TypeAdapter(list[_MemoryBlock], config=ConfigDict(defer_build=True))
+BLOCK_INFO = TypeAdapter(_BlockInfo)

@@ -13,7 +13,7 @@ from typing import Any
 from novacron.record import Record
 from novacron.units import KIB, MIB
 from novacron.vm.qemu import address_space
-from novacron.vm.spec import Vm
+from novacron.vm.spec import MEMORY_SLOTS, Vm
 
 CONSOLE, AGENT, MONITOR, OPERATORS_MONITOR, SCREEN = "console", "agent", "qmp", "monitor", "screen"
 """Socket names in a running VM's run directory, which is QEMU's working directory."""
@@ -31,8 +31,6 @@ depend on any feature that it has seen, so a newer model is the operator's choic
 
 SANDBOX = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 TCG_PADDING_BYTES = 8 * KIB
-MEMORY_SLOTS = 32
-"""Each growth of memory takes one. vhost-net maps at most 64 regions. The guest sees the number."""
 
 
 Option = tuple[str, str | None]

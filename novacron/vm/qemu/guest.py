@@ -34,7 +34,7 @@ from novacron.vm.storage import block_nodes
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.vm.spec import Vm
+    from novacron.vm.spec import Hardware, Vm
 
 log = logging.getLogger("novacron.vm")
 
@@ -89,7 +89,6 @@ class Guest:
         *,
         bridged: bool = False,
         user_netdev: str | None = None,
-        memory_bytes: int = 0,
         memory_limit: MemoryLimit | None = None,
     ) -> None:
         self.id = id
@@ -144,7 +143,11 @@ class Guest:
         """Disk names by block node name, to attribute I/O errors."""
         self._on_change = on_change
         self._kill = kill
-        self.memory_bytes = memory_bytes
+        self.cpus = self.memory_bytes = 0
+        """The size that the guest has, whatever its spec says by now."""
+        self.has_plugged = False
+        self.awaits_onlining = False
+        """Whether hot-plugged vCPUs or memory may be offline in the guest."""
         self.memory_limit = memory_limit
         """None where the launcher sets no limits."""
         self._monitor: QmpMonitor | None = None
@@ -345,6 +348,8 @@ class Guest:
             case "SHUTDOWN":
                 self.shut_down = bool(data.get("guest")) and data.get("reason") != "guest-panic"
                 self._set_state_and_notify("stopping", "")
+            case "RESET":
+                self.awaits_onlining = self.has_plugged
             case "GUEST_PANICKED":
                 self.panicked = True
             case "MIGRATION":
@@ -353,6 +358,10 @@ class Guest:
                 self.awaited_jobs.discard(str(data.get("device")))
         self.next_event.set()
         self.next_event = trio.Event()
+
+    def set_size(self, hardware: Hardware) -> None:
+        self.cpus, self.memory_bytes = hardware.cpus, hardware.memory_bytes
+        self.has_plugged = self.awaits_onlining = hardware.has_plugged
 
     def set_frozen(self, why: str) -> None:
         """Record why the watchdog has frozen the VM's process; empty means it was resumed."""

@@ -46,6 +46,9 @@ FIRST_CONFINING_VERSION = 7
 """From this version on, the launcher filters system calls and takes a directory as a descriptor."""
 FIRST_RAISING_VERSION = 8
 """From this version on, it raises memory limits, and takes descriptors in a bundle."""
+FIRST_GROWING_VERSION = 10
+"""From this version on, it raises CPU limits."""
+CPU_PERIOD_MICROSECONDS = 100_000
 REQUEST_TIMEOUT_SECONDS = hang_timeout(30.0)
 KILL_TIMEOUT_SECONDS = 1.0
 """How long a cancelled caller waits for the launcher to kill its program."""
@@ -220,7 +223,7 @@ class Launcher:
         if launch.memory_max is not None:
             fields.append(f"memory_max={launch.memory_max}")
         if launch.cpu_max is not None:
-            fields.append(f"cpu_max={round(launch.cpu_max * 100_000)} 100000")
+            fields.append(f"cpu_max={_format_cpu_max(launch.cpu_max)}")
         if launch.bound:
             fields.append("bound=1")
         if launch.deadline is not None:
@@ -290,15 +293,23 @@ class Launcher:
         This also reaches a process that an earlier launcher started. Raises VmUnavailableError if the
         launcher is from an earlier release and cannot be replaced.
         """
+        await self._require_version(FIRST_RAISING_VERSION)
+        await self._request("limit", id, str(limit_bytes), "max" if swap else "0")
+
+    async def raise_cpu_limit(self, id: str, cpus: float) -> None:
+        """Raise a process's CPU limit, if it has a lower one. Otherwise as for the memory limit."""
+        await self._require_version(FIRST_GROWING_VERSION)
+        await self._request("cpu_limit", id, _format_cpu_max(cpus))
+
+    async def _require_version(self, version: int) -> None:
         async with self._upgrade_lock:
-            if (await self.hello())[0] < FIRST_RAISING_VERSION:
+            if (await self.hello())[0] < version:
                 await self.ensure()
-            if (await self.hello())[0] < FIRST_RAISING_VERSION:
+            if (await self.hello())[0] < version:
                 raise VmUnavailableError(
                     "the VM launcher is from an earlier release",
                     remedy=f"install this release's units, and run: systemctl reload {UNIT}",
                 )
-        await self._request("limit", id, str(limit_bytes), "max" if swap else "0")
 
     async def set_watchdog(self, ids: Sequence[str], deadline: float | None) -> set[str]:
         """Arm the watchdog to freeze these processes at *deadline* (CLOCK_BOOTTIME seconds).
@@ -463,6 +474,10 @@ def _parse_child_processes(fields: Sequence[str]) -> list[Child]:
         Child(id, int(pid), int(started), ended == "1", status, limited == "1")
         for _, id, pid, started, ended, status, limited in zip(*[iter(fields)] * 7, strict=True)
     ]
+
+
+def _format_cpu_max(cpus: float) -> str:
+    return f"{round(cpus * CPU_PERIOD_MICROSECONDS)} {CPU_PERIOD_MICROSECONDS}"
 
 
 def _deadline_ms(deadline: float | None) -> int:

@@ -74,6 +74,12 @@ class MemoryLimit:
             self._disk_sizes[device_id] = disk.size_bytes
             await self._update(execute, allowances.disks_bytes([disk]))
 
+    async def make_room_for_guest(self, execute: Execute, added_bytes: int) -> None:
+        """Raise the limit for vCPUs or memory that the guest is about to get. Raises VmError."""
+        async with self._lock:
+            await self._update(execute)
+            await self._raise_to(self._limit_bytes + added_bytes)
+
     async def make_room(self, execute: Execute, command: str, arguments: Mapping[str, Any]) -> None:
         """Raise the limit by what a QMP command can add. A failure does not hold the command up."""
         if command == "block_resize":

@@ -95,6 +95,14 @@ async def test_a_memory_limit_only_rises(launcher: Launcher, delegated: Path) ->
     await launcher.raise_memory_limit("none", MIB, swap=True)
 
 
+async def test_a_cpu_limit_only_rises(launcher: Launcher, delegated: Path) -> None:
+    await start(launcher, "exec sleep 1000", cpu_max=1.5)
+    for wanted_cpus in (4.25, 2):
+        await launcher.raise_cpu_limit("one", wanted_cpus)
+        assert (delegated / "machine-one/cpu.max").read_text() == "425000 100000\n"
+    await launcher.raise_cpu_limit("none", 1)
+
+
 @pytest.fixture
 def swap_space() -> Iterator[None]:
     subprocess.run(["modprobe", "zram"], check=True)

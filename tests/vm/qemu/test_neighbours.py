@@ -19,11 +19,11 @@ from novacron.data_directory import DataDirectory
 from novacron.orchestration.doctor import confinement
 from novacron.orchestration.doctor.confinement import ConfinementTrial, check_running_vms
 from novacron.vm.devices.pci import free_disk_slot
-from novacron.vm.hypervisor import HARDWARE_FILE
 from novacron.vm.live import hot_plug
 from novacron.vm.qemu import installation
 from novacron.vm.qemu.launcher import FIRST_CONFINING_VERSION, PROGRAM, Launcher
 from novacron.vm.qemu.passed_files import LIST_FILE
+from novacron.vm.qemu.run_directory import HARDWARE_FILE
 from tests.orchestration.qemu_host import MIB, Host, bring, create
 from tests.vm.qemu import neighbours
 from tests.vm.qemu.neighbours import Neighbour, not_ending_in

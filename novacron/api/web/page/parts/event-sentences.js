@@ -75,6 +75,7 @@ const TASKS = {
   "vm.forget": "Forgetting %",
   "vm.import": "Importing %",
   "vm.import.foreign": "Importing %",
+  "vm.grow": "Growing %",
   "vm.merge": "Committing overlays of %",
   "vm.migrate": "Migrating %",
   "vm.nic.add": "Adding a NIC to %",

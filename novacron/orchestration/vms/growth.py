@@ -1,0 +1,219 @@
+"""Gives a running VM the vCPUs and memory of its edited spec, within the maxima of its start.
+
+The spec is saved first, as an edit that needs a restart, so a failure at any step leaves that.
+The task then hot-plugs what it can, while it keeps migrations and snapshots away.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Final, cast
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.controller import Controller
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.vms.blueprint import needs_restart
+from novacron.pacing.timeouts import hang_timeout
+from novacron.tasks.queue import TaskContext
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.qmp import QmpError
+from novacron.vm.spec import Hardware, Vm
+
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.vm.qemu.onlining import Online
+
+ONLINE_SECONDS: Final = hang_timeout(12.0)
+"""How long a guest gets to bring new vCPUs and memory online."""
+RESPONSE_SECONDS: Final = hang_timeout(20.0)
+"""How long an edit waits for its task; less than another node waits for the edit."""
+AGENT_POLL_SECONDS: Final = 3.0
+
+
+class GrowTask(TaskArguments):
+    KIND = "vm.grow"
+    id: str
+    was_current: bool = False
+    """Whether only the edit's new size keeps the VM from running as its spec says."""
+
+
+class RecordPlugged(UndoStep):
+    """Nothing can be unplugged, so the rollback records what QEMU has of this size."""
+
+    KIND = "record_plugged"
+    id: str
+    cpus: int
+    dimms: tuple[int, ...]
+
+
+class VmGrowth:
+    """The part of ``vm edit`` that changes the size of a running guest."""
+
+    def __init__(self, host: Host, fence: Fence) -> None:
+        self._inventory = host.inventory
+        self._hypervisor = host.hypervisor
+        self._admission = host.admission
+        self._power = host.power
+        self._tasks = host.tasks
+        self._fence = fence
+        # It is brief, and must not wait for a slot behind the copies of other VMs.
+        host.tasks.register(GrowTask, self._run_task, idle=True)
+        host.tasks.register_undo(RecordPlugged, self._record_plugged)
+        self.controller = Controller(
+            "bring the hot-plugged vCPUs and memory of guests online",
+            self._bring_online_later,
+            keys=lambda: [id for id, guest in host.power.guests.items() if guest.awaits_onlining],
+            resync=AGENT_POLL_SECONDS,
+        )
+
+    async def _growable(self, vm: Vm) -> Hardware | None:
+        """Return the running hardware of *vm*, if it was started with a maximum."""
+        guest = self._power.running_guest(vm.id)
+        if guest is None or not self._power.is_in_use(guest):
+            return None
+        running = await self._hypervisor.hardware(vm)
+        return running if running.max_cpus or running.max_memory_bytes else None
+
+    async def check_capacity(self, edited: Vm) -> None:
+        """Raise VmCapacityError if this host lacks the room for what the guest would get at once."""
+        if (running := await self._growable(edited)) is not None:
+            from novacron.vm.live.growth_plan import plan_growth  # Here, to keep boot fast.
+
+            self._check_room(edited, running, plan_growth(running, edited).target)
+
+    def _check_room(self, vm: Vm, running: Hardware, target: Hardware) -> None:
+        # Each by itself, as a host may be full of the one and have room for the other.
+        cpus = target.cpus if target.cpus > running.cpus else 0
+        memory_bytes = target.memory_bytes if target.dimms != running.dimms else 0
+        if cpus or memory_bytes:
+            grown = vm.model_copy(update={"cpus": cpus, "memory_bytes": memory_bytes})
+            self._admission.check_free_capacity(grown, self._admission.holders())
+
+    async def apply(
+        self, before: Vm, saved: Vm, caller: str
+    ) -> tuple[responses.GrowthResult | None, str]:
+        """Grow the guest after an edit. Return the result, or else what there is to say about it."""
+        if await self._growable(saved) is None:
+            return None, ""
+        resized = before.model_copy(update={"cpus": saved.cpus, "memory_bytes": saved.memory_bytes})
+        was_current = not (before.restart_needed or needs_restart(resized, saved))
+        arguments = GrowTask(id=saved.id, was_current=was_current)
+        try:
+            task = await self._tasks.enqueue(
+                arguments, saved.name, caller=caller, holds=[saved.id], resumes=True
+            )
+        except NovaCronError as exc:
+            return None, f"the edit is saved, but the VM has not grown: {exc}"
+        with trio.move_on_after(RESPONSE_SECONDS):
+            task = await self._tasks.wait_ended(task.id)
+            if task.state == "done":
+                return cast("responses.GrowthResult", dict(task.result)), ""
+            why = ": ".join(filter(None, map((task.error or {}).get, ("what", "why"))))
+            return None, f"the edit is saved, but the growth failed: {why or 'it was cancelled'}"
+        return None, f"the VM is still growing; see `novacron task show {task.id[:8]}`"
+
+    async def _run_task(self, context: TaskContext, arguments: GrowTask) -> None:
+        from novacron.orchestration.vms.growth_report import growth_result
+
+        vm = self._inventory.find_vm(arguments.id)
+        if (guest := self._power.running_guest(vm.id)) is None:
+            raise VmConflictError(f"cannot grow {vm.name}", why="it has stopped meanwhile")
+        await guest.wait_connected(START_TIMEOUT_SECONDS)
+        before = await self._hypervisor.hardware(vm)
+        refusals = await self._plug(context, guest, vm, before)
+        running = await self._hypervisor.hardware(vm)
+        await self._update_restart_needed(vm, running, was_current=arguments.was_current)
+        online = await self._bring_online(guest, running)
+        await context.commit(result=growth_result(vm, before, running, online, refusals))
+
+    async def _plug(
+        self, context: TaskContext, guest: Guest, vm: Vm, running: Hardware
+    ) -> list[str]:
+        """Hot-plug what the spec of *vm* adds to *running*; return what QEMU has refused."""
+        from novacron.vm.live import growth
+        from novacron.vm.live.growth_plan import plan_growth
+
+        target = plan_growth(running, vm).target
+        if target == running:
+            return []
+        if guest.freeze_reason or guest.state not in ("running", "paused"):
+            raise VmConflictError(
+                f"cannot grow {vm.name} now", why=guest.why or f"the VM is {guest.state}"
+            )
+        step = RecordPlugged(id=vm.id, cpus=target.cpus, dimms=target.dimms)
+        plugs = {
+            "the vCPUs": (growth.plug_vcpus, target.cpus if target.cpus > running.cpus else 0),
+            "the memory": (growth.plug_dimm, target.memory_bytes - running.memory_bytes),
+        }
+        refusals = []
+        self._check_room(vm, running, target)
+        grown = vm.model_copy(update={"cpus": target.cpus, "memory_bytes": target.memory_bytes})
+        with self._admission.reserving(grown):
+            await context.record_undo(step)
+            for part, (plug, amount) in plugs.items():
+                if not amount:
+                    continue
+                try:
+                    await plug(self._hypervisor, guest, vm, amount)
+                except QmpError as exc:
+                    refusals.append(f"QEMU refused {part}: {exc.why}")
+                await self._record_plugged(step)
+        return refusals
+
+    async def _record_plugged(self, step: RecordPlugged) -> None:
+        from novacron.vm.live import growth
+
+        vm, guest = self._inventory.vms.get(step.id), self._power.running_guest(step.id)
+        if vm is None or guest is None:
+            return
+        await guest.wait_connected(START_TIMEOUT_SECONDS)
+        if not guest.ended.is_set():
+            await growth.record_plugged(self._hypervisor, guest, vm, step.cpus, step.dimms)
+            self._power.publish_state(guest)
+
+    async def _update_restart_needed(self, vm: Vm, running: Hardware, *, was_current: bool) -> None:
+        # The hardware does not show whether QEMU was started for fail-over.
+        is_current = was_current or not self._fence.exposed(vm)
+        if vm.restart_needed and is_current and not needs_restart(vm.with_hardware(running), vm):
+            await self._inventory.update(vm.id, restart_needed=False)
+
+    async def _bring_online(self, guest: Guest, running: Hardware) -> Online | None:
+        """Return what the guest has online, or None if nothing was ever hot-plugged."""
+        from novacron.vm.qemu.onlining import bring_online
+
+        guest.awaits_onlining = False  # First, so that a reboot meanwhile is not forgotten.
+        if not running.has_plugged:
+            return None
+        is_done = False
+        try:
+            online = await bring_online(guest, running, ONLINE_SECONDS)
+            is_done = online.has_answered
+        finally:
+            guest.awaits_onlining |= not is_done
+        return online
+
+    async def _bring_online_later(self, id: str) -> None:
+        """Catch up once the agent runs: after a pause, or a reboot that the guest has made itself."""
+        vm, guest = self._inventory.vms.get(id), self._power.running_guest(id)
+        if vm is None or guest is None or guest.state != "running" or self._tasks.busy(id):
+            return
+        with contextlib.suppress(VmError):
+            if self._power.is_in_use(guest) and await guest.has_agent():
+                await self._bring_online(guest, await self._hypervisor.hardware(vm))
+
+    async def view(self, vm: Vm) -> responses.GrowthView | None:
+        """Return how far the running guest can grow, or None unless it or the spec has a maximum."""
+        if self._power.running_guest(vm.id) is None:
+            return None
+        running = await self._hypervisor.hardware(vm)
+        if not any(one.max_cpus or one.max_memory_bytes for one in (vm, running)):
+            return None
+        from novacron.orchestration.vms.growth_report import growth_view
+
+        return growth_view(running, vm)

@@ -1,0 +1,121 @@
+"""Has the guest agent bring hot-plugged vCPUs and memory online, and asks it what is online.
+
+Linux leaves new vCPUs offline unless a udev rule says otherwise, and many kernels new memory too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, TypeVar
+
+import trio
+from pydantic import TypeAdapter
+
+from novacron.pacing import stalls
+from novacron.record import Record
+from novacron.vm.errors import VmError, VmUnresponsiveError
+from novacron.vm.qemu.agent_responses import BLOCK_INFO, MEMORY_BLOCKS, VCPUS
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Hardware
+
+POLL_SECONDS: Final = 0.2
+
+T = TypeVar("T")
+
+
+class Online(Record):
+    """What a guest uses of its vCPUs and memory. None: its agent did not tell."""
+
+    cpus: int | None = None
+    memory_bytes: int | None = None
+    why: str = ""
+    """What kept the agent from telling, or from bringing something online."""
+    has_answered: bool = False
+    is_paused: bool = False
+
+
+async def bring_online(guest: Guest, hardware: Hardware, timeout_seconds: float) -> Online:
+    """Bring online what was hot-plugged into *hardware*, and return the last state that was seen."""
+    if guest.state != "running":
+        return Online(why=f"the VM is {guest.state}", is_paused=guest.state == "paused")
+    seen: dict[str, int] = {}
+    errors: list[VmError] = []
+
+    async def follow(name: str, step: Callable[[], Awaitable[int]], total: int) -> None:
+        try:
+            # The guest needs a moment to notice a new device.
+            while seen.get(name, -1) < total:
+                await trio.sleep(POLL_SECONDS if name in seen else 0)
+                seen[name] = await step()
+        except VmError as exc:
+            errors.append(exc)
+
+    with stalls.move_on_after(timeout_seconds):
+        try:
+            if not await guest.has_agent():
+                return Online(why="no guest agent is running")
+        except VmError as exc:
+            return Online(why=exc.what)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(
+                follow, "cpus", lambda: _online_vcpus(guest, hardware), hardware.cpus
+            )
+            nursery.start_soon(
+                follow, "memory", lambda: _online_memory(guest, hardware), hardware.memory_bytes
+            )
+    why = f"{errors[0].what}: {errors[0].why}" if errors else ""
+    if not why and len(seen) < 2:
+        why = f"the guest agent did not respond within {timeout_seconds:g} s"
+    # Asking again is of use only if the agent was silent.
+    is_silent = any(isinstance(exc, VmUnresponsiveError) for exc in errors)
+    is_settled = not is_silent and len(seen) + len(errors) >= 2
+    return Online(seen.get("cpus"), seen.get("memory"), why, is_settled)
+
+
+async def _online_vcpus(guest: Guest, hardware: Hardware) -> int:
+    """Bring the hot-plugged vCPUs online that the guest has noticed; return how many are online."""
+    vcpus = await _ask(guest, "guest-get-vcpus", VCPUS)
+    plugged = range(hardware.boot_cpus, hardware.cpus)
+    if offline := [one.id for one in vcpus if not one.online and one.id in plugged]:
+        wanted = [{"logical-id": id, "online": True} for id in offline]
+        await _request(guest, "guest-set-vcpus", {"vcpus": wanted})
+        vcpus = await _ask(guest, "guest-get-vcpus", VCPUS)
+    return min(hardware.cpus, sum(one.online for one in vcpus))
+
+
+async def _online_memory(guest: Guest, hardware: Hardware) -> int:
+    """Bring the DIMMs' blocks online that the guest has noticed; return the online memory."""
+    block_bytes = (await _ask(guest, "guest-get-memory-block-info", BLOCK_INFO)).size
+    # DIMMs follow each other, above all boot memory.
+    devices = await guest.execute("query-memory-devices")
+    start = min((device["data"]["addr"] for device in devices), default=2**64)
+    plugged = range(start // block_bytes, (start + sum(hardware.dimms)) // block_bytes)
+    blocks = await _ask(guest, "guest-get-memory-blocks", MEMORY_BLOCKS)
+    if offline := [one.index for one in blocks if not one.online and one.index in plugged]:
+        wanted = [{"phys-index": index, "online": True} for index in offline]
+        await _request(guest, "guest-set-memory-blocks", {"mem-blks": wanted})
+        blocks = await _ask(guest, "guest-get-memory-blocks", MEMORY_BLOCKS)
+    # Not the sum of all blocks: the last one of the boot memory may be partly empty.
+    added = {one.index for one in blocks if one.online and one.index in plugged}
+    removed = {one.index for one in blocks if not one.online and one.index not in plugged}
+    return max(0, hardware.boot_memory_bytes + (len(added) - len(removed)) * block_bytes)
+
+
+async def _request(guest: Guest, command: str, arguments: dict[str, Any]) -> None:
+    """Send a change, and ignore a refusal: what the guest then has online says more."""
+    try:
+        await guest.agent.call(command, within=60.0, **arguments)
+    except VmUnresponsiveError:
+        raise
+    except VmError:
+        return
+
+
+async def _ask(guest: Guest, command: str, response: TypeAdapter[T]) -> T:
+    try:
+        return response.validate_python(await guest.agent.call(command))
+    except ValueError:
+        raise VmError(
+            f"the guest agent of {guest.name} sent an invalid response",
+            why=f"it does not fit {command}",
+        ) from None
