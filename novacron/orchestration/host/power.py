@@ -109,11 +109,8 @@ class VmPower:
     def running(self) -> list[Vm]:
         """Return the VMs that use memory and ports on this host, each at its guest's size."""
         vms = self._inventory.vms
-        return [
-            self.at_running_size(vms[id])
-            for id in self.guests
-            if id in vms and id not in self._only_disks
-        ]
+        ids = (id for id in self.guests if id in vms and id not in self._only_disks)
+        return [self.at_running_size(vms[id]) for id in ids]
 
     def at_running_size(self, vm: Vm) -> Vm:
         """Return *vm* with its guest's vCPUs and memory, which an edit may not have reached yet."""

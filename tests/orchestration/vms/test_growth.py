@@ -74,6 +74,7 @@ async def test_a_vm_grows_at_once_and_boots_with_its_new_size(host, hardware):
         await take(parts, "grown", memory=True)
         await edit(parts, memory_bytes=448 * MIB)
         await restore(parts, "grown")
+        await until(lambda: not parts.tasks.list("active"), "the clean-up")
         assert await size(parts) == (3, 320)
         await edit(parts, cpus=4, memory_bytes=576 * MIB)
         assert await size(parts) == (4, 576)

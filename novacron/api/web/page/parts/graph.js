@@ -108,7 +108,7 @@ function cpuGraph(usage, cpus, noun, most = Infinity) {
 
 /** What QEMU holds includes the guest's caches and its own overhead, so it can exceed the VM's size. */
 function vmMemoryGraph(usage, vm) {
-  const size = bytes(vm.memory_bytes);
+  const size = bytes(vm.running_memory_bytes ?? vm.memory_bytes);
   if (usage.samples.some((sample) => sample.guest_memory_bytes != null)) {
     return graph(usage, { guest_memory_bytes: "Guest", memory_bytes: "On the host" }, bytes, { whole: `of ${size}` });
   }
@@ -133,7 +133,7 @@ export function usageGraphs(title, usage, { host, vm, tools }) {
   return [
     head,
     grid(
-      card("CPU", vm ? cpuGraph(usage, vm.cpus, "vCPU") : cpuGraph(usage, host.cpus || 1, "CPU", host.cpus ? 100 : Infinity)),
+      card("CPU", vm ? cpuGraph(usage, vm.running_cpus ?? vm.cpus, "vCPU") : cpuGraph(usage, host.cpus || 1, "CPU", host.cpus ? 100 : Infinity)),
       card("Memory", vm ? vmMemoryGraph(usage, vm) : graph(usage, { memory_bytes: "In use" }, bytes, ofHost)),
       card("Disks", graph(usage, { read_bps: "Read", written_bps: "Written" }, rate)),
       card(

@@ -24,7 +24,7 @@ function withUsage(vm, usage) {
   const used = (vm.state === "running" || vm.state === "paused") && usage.get(vm.id);
   if (!used) return shownVm(vm);
   return Object.assign(shownVm(vm), {
-    cpu_share: used.cpu_percent && used.cpu_percent / vm.cpus,
+    cpu_share: used.cpu_percent && used.cpu_percent / (vm.running_cpus ?? vm.cpus),
     used_bytes: used.guest_memory_bytes ?? used.memory_bytes,
     is_host_memory: used.guest_memory_bytes == null,
     disk_bps: sum(used.read_bps, used.written_bps),
@@ -35,7 +35,7 @@ function withUsage(vm, usage) {
 const usageColumn = (title, name, cell) => ({ title, minor: true, figures: true, descending: true, value: (vm) => vm[name], cell });
 
 const memoryCell = (vm) =>
-  vm.used_bytes == null ? ["–", note(bytes(vm.memory_bytes))] : [bytes(vm.used_bytes), note(`${vm.is_host_memory ? "on the host,\nfor" : "of"} ${bytes(vm.memory_bytes)}`)];
+  vm.used_bytes == null ? ["–", note(bytes(vm.running_memory_bytes ?? vm.memory_bytes))] : [bytes(vm.used_bytes), note(`${vm.is_host_memory ? "on the host,\nfor" : "of"} ${bytes(vm.running_memory_bytes ?? vm.memory_bytes)}`)];
 
 // A node that does not respond last reported an uptime which may have ended since.
 const uptime = (vm) => (vm.state === "unknown" ? null : vm.uptime_seconds);
@@ -44,7 +44,7 @@ const COLUMNS = [
   { title: "Name", value: (vm) => vm.name, cell: (vm) => [link(vm.name, "machines", vm.id), note(vm.tags?.join(", "))] },
   { title: "State", wraps: true, value: (vm) => vm.state, cell: (vm) => [stateBadge(vm), note(vm.why)] },
   { title: "Node", value: (vm) => vm.node },
-  usageColumn("CPU", "cpu_share", (vm) => [percent(vm.cpu_share), note(`${vm.cpu_share == null ? "" : "of "}${count(vm.cpus, "vCPU")}`)]),
+  usageColumn("CPU", "cpu_share", (vm) => [percent(vm.cpu_share), note(`${vm.cpu_share == null ? "" : "of "}${count(vm.running_cpus ?? vm.cpus, "vCPU")}`)]),
   usageColumn("Memory", "used_bytes", memoryCell),
   usageColumn("Disks", "disk_bps", (vm) => rate(vm.disk_bps)),
   usageColumn("Network", "traffic_bps", (vm) => rate(vm.traffic_bps)),
