@@ -38,6 +38,7 @@ SUBJECTS = {
     "import": "imports of images and of a running VM, compared with qemu-img convert and a reboot",
     "network": "guest networks: throughput against a bare overlay, migrations, a dead gateway",
     "place": "VM placement: hosts needed, compared with first-fit, best-fit and an oracle",
+    "balance": "balancing by load on a real trace, versus none and versus reacting to each sample",
     "acp": "queueing, goodput and fairness at a bottleneck, congestion prevention on and off",
     "pba": "bandwidth prediction on recorded links, versus AR(10), RLS, EWMA and the last value",
 }
@@ -70,6 +71,7 @@ MODULES = {
     "import": "vm.image_import",
     "network": "network.subject",
     "place": "vm.place",
+    "balance": "vm.balance",
 }
 
 

@@ -8,17 +8,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
 
 import numpy
-from numpy.typing import NDArray
 
+from novacron.placement.host_loads import Column as Column
+from novacron.placement.host_loads import HostLoads
 from novacron.placement.hosts import CPUS, MEMORY, Demands, Host, Need
 from novacron.placement.lifetimes import HostEmptyForecast
 from novacron.placement.rules import find_shortage, why_unfit
 from novacron.record import Record
 
-Column = NDArray[Any]  # one value per host
 Term = Callable[["Fleet", Need], Column | None]
 """Returns each host's non-negative cost for a VM, or None if the term does not apply."""
 
@@ -29,6 +28,10 @@ FULLNESS_GROUPS = 5
 hosts than first-fit or best-fit alone; see ``python -m bench place``."""
 FULLNESS_STEPS = 100
 """Resolution for comparing overfull hosts, so that negligible differences decide nothing."""
+BUSY = 0.8
+"""The peak load up to which a host is filled: below the balancer's limit, so that VMs can stay."""
+LOAD_STEP = 0.2
+"""Loads count in steps this wide, so that nodes agree although their reports differ in age."""
 EPSILON = 1e-6
 EXCHANGE_BITS = 8e6
 """Assumed size of one exchange between related VMs: bandwidth may matter more than latency."""
@@ -42,6 +45,8 @@ class Candidate(Record):
     costs: dict[str, float]  # by term; lower is better
     share: float
     """Utilisation with the VM; see :meth:`Fleet.share`."""
+    load: float | None = None
+    """The predicted CPU load with the VM, as a share; None if the host reports none."""
 
 
 class PlacementDecision(Record):
@@ -97,6 +102,7 @@ class Fleet:
             CPUS: self._per_host_array(host.used_cpus for host in self.hosts),
             MEMORY: self._per_host_array(host.used_memory for host in self.hosts),
         }
+        self.loads = HostLoads(self.hosts)
         self._fit: dict[Demands, Column] = {}
         self._hosts_by_vm: dict[str, set[int]] = defaultdict(set)
         self._avoided_by: dict[str, set[tuple[int, str]]] = defaultdict(set)
@@ -109,9 +115,11 @@ class Fleet:
         """Build a numpy array with one value per host."""
         return numpy.fromiter(values, float, len(self.hosts))
 
-    def choose(self, need: Need) -> int | None:
-        """Return the index of the best host for a VM, or None if none fits."""
-        left = self._fitting_hosts(need)
+    def choose(self, need: Need, among: Column | None = None) -> int | None:
+        """Return the index of the best host for a VM, of the mask *among*; None if none fits."""
+        left = self.fitting_hosts(need)
+        if among is not None:
+            left = left & among
         if not len(left) or not left[left.argmax()]:
             return None
         if self._has_lifetime_prediction(need):
@@ -138,13 +146,15 @@ class Fleet:
 
     def decide(self, need: Need) -> PlacementDecision:
         """Rank the hosts for a VM, and give the reason for each excluded host."""
-        fitting, costs, shares = self._fitting_hosts(need), self._costs(need), self._shares(need)
+        fitting, costs, shares = self.fitting_hosts(need), self._costs(need), self._shares(need)
+        loads = self.loads.shares(need.expected_load.cpus)
         return PlacementDecision(
             [
                 Candidate(
                     self.hosts[index],
                     {name: float(column[index]) for name, column in costs.items()},
                     float(shares[index]) / FULLNESS_STEPS,
+                    float(loads[index]) if self.loads.measured[index] else None,
                 )
                 for index in _best_first(fitting, costs)
             ],
@@ -157,18 +167,28 @@ class Fleet:
 
     def rank(self, need: Need) -> list[int]:
         """Return the indexes of the hosts that fit a VM, best first, without :meth:`decide`'s reasons."""
-        return _best_first(self._fitting_hosts(need), self._costs(need))
+        return _best_first(self.fitting_hosts(need), self._costs(need))
 
     def _costs(self, need: Need) -> dict[str, Column]:
         judged = {name: term(self, need) for name, term in self._terms.items()}
         return {name: column for name, column in judged.items() if column is not None}
 
-    def _fitting_hosts(self, need: Need) -> Column:
+    def suitable_hosts(self, demands: Demands) -> Column:
+        """Return a mask of the hosts that meet *demands*, however full they are."""
+        suitable = self._fit.get(demands)
+        if suitable is None:
+            suitable = numpy.array([not why_unfit(host, demands) for host in self.hosts], bool)
+            self._fit[demands] = suitable
+        return suitable
+
+    def has_room(self, need: Need, index: int) -> bool:
+        """Return whether the host with this index has the VM's amounts free, whatever the rules."""
+        free = {name: column[index] for name, column in self.free.items()}
+        return not find_shortage(free, need.amounts)
+
+    def fitting_hosts(self, need: Need) -> Column:
         """Return a mask of the hosts that can run the VM."""
-        fitting = self._fit.get(need.demands)
-        if fitting is None:
-            fitting = numpy.array([not why_unfit(host, need.demands) for host in self.hosts], bool)
-            self._fit[need.demands] = fitting
+        fitting = self.suitable_hosts(need.demands)
         for name, amount in need.amounts.items():
             if name not in self.free:
                 return numpy.zeros(len(self.hosts), bool)
@@ -216,6 +236,31 @@ class Fleet:
                     found[index] += EXCHANGE_BITS / min(host.link_bps, there.link_bps)
         return found
 
+    def load(self, need: Need) -> Column | None:
+        """Return by how many steps each host would be too busy, compared with the calmest one.
+
+        While hosts are being filled, none is too busy below :data:`BUSY`.
+        """
+        if not self.loads.any_measured or not need.amounts[CPUS]:
+            return None
+        fitting = self.fitting_hosts(need)
+        # Overcommitted memory is worse than busy CPUs: such a host sets no standard.
+        memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._steps_per_unit[MEMORY]
+        roomy = fitting & (memory <= FULLNESS_STEPS + EPSILON)
+        roomy = roomy if roomy.any() else fitting
+        known = roomy & self.loads.measured
+        if not known.any():
+            return None
+        peaks = self.loads.peaks_with(need)
+        # A host that reports no load is neither sought nor avoided for it.
+        peaks[~self.loads.measured] = peaks[known].mean()
+        bearable = peaks[known].min() + LOAD_STEP
+        if (self._shares(need)[roomy] <= self.full * FULLNESS_STEPS + EPSILON).any():
+            bearable = max(bearable, BUSY)
+        costs: Column = numpy.ceil(numpy.maximum(peaks - bearable - EPSILON, 0) / LOAD_STEP)
+        costs[~roomy] = costs[roomy].max()
+        return costs if costs.any() else None
+
     def fullness(self, need: Need) -> Column:
         """Return each host's utilisation cost: fuller is better up to the limit, worse beyond it.
 
@@ -236,9 +281,16 @@ class Fleet:
 
     def _shares(self, need: Need) -> Column:
         """Return each host's utilisation with the VM, in steps."""
-        share: Column = (self.used[CPUS] + need.amounts[CPUS]) * self._steps_per_unit[CPUS]
-        memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._steps_per_unit[MEMORY]
+        return self._steps(need.amounts[CPUS], need.amounts[MEMORY])
+
+    def _steps(self, cpus: Column | float, memory_bytes: Column | float) -> Column:
+        share: Column = (self.used[CPUS] + cpus) * self._steps_per_unit[CPUS]
+        memory = (self.used[MEMORY] + memory_bytes) * self._steps_per_unit[MEMORY]
         return numpy.maximum(share, memory, out=share)
+
+    def shares(self, cpus: Column | float, memory_bytes: Column | float) -> Column:
+        """Return each host's :meth:`share` with more vCPUs and memory, which may be a row per VM."""
+        return self._steps(cpus, memory_bytes) / FULLNESS_STEPS
 
     def lifetime(self, need: Need) -> Column | None:
         """Return how likely the VM alone is to keep each host in use; see :meth:`HostEmptyForecast.costs`."""
@@ -270,6 +322,17 @@ class Fleet:
     def violates_anti_affinity(self, need: Need, index: int) -> bool:
         return index in self._anti_affinity_conflicts(need)
 
+    def rival_on(self, need: Need, index: int) -> str:
+        """Return the name of a VM on this host with which the VM must not share it, if any."""
+        avoided = (name for name in need.away if index in self._hosts_by_vm.get(name, ()))
+        avoiding = (name for host, name in self._avoided_by.get(need.name, ()) if host == index)
+        return min((*avoided, *avoiding), default="")
+
+    def count_rivals(self, need: Need) -> int:
+        """Return how many VMs must not share a host with the VM, or more."""
+        avoided = sum(len(self._hosts_by_vm.get(name, ())) for name in need.away)
+        return avoided + len(self._avoided_by.get(need.name, ()))
+
     def add_vm(self, need: Need, index: int) -> None:
         """Account for a VM on the host with this index."""
         self._adjust_host_usage(need, index, 1)
@@ -286,6 +349,7 @@ class Fleet:
 
     def _adjust_host_usage(self, need: Need, index: int, sign: int) -> None:
         """Add (*sign* 1) or remove (-1) a VM's resources in a host's placement totals."""
+        self.loads.adjust(need, index, sign)
         for name, amount in need.amounts.items():
             if name in self.free:
                 self.free[name][index] -= sign * amount
@@ -307,6 +371,7 @@ def _best_first(fitting: Column, costs: dict[str, Column]) -> list[int]:
 
 TERMS: dict[str, Term] = {
     "distance": Fleet.distance,
+    "load": Fleet.load,
     "fullness": Fleet.fullness,
     "lifetime": Fleet.lifetime,
     "fetching": Fleet.fetching,

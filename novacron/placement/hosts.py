@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Set
 from math import inf
 
-from novacron.placement.load import Load
+from novacron.placement.load import Load, assumed_load
 from novacron.record import Record
 
 CPUS = "cpus"
@@ -52,6 +52,10 @@ class Host(Record):
     packages: Set[str] = frozenset()  # installed for optional hardware, such as swtpm
     load: Load | None = None
     """The predicted load of its VMs and of all else on it; None if the node reports none."""
+    usable_cpus: float = 0.0
+    """The CPUs that carry this load, if not :attr:`cpus`, as under a cgroup's limit."""
+    pressure: float | None = None
+    """The share of time in which tasks waited for a CPU. It only explains: the load includes it."""
 
 
 class Demands(Record):
@@ -86,3 +90,9 @@ class Need(Record):
     """VM class (see :mod:`novacron.placement.lifetimes`) and age in seconds; None to ignore."""
     load: Load | None = None
     """Its predicted load; None without a history, as for a new VM."""
+
+    @property
+    def expected_load(self) -> Load:
+        """The load that it adds to a host: none if it is stopped, an assumed one if unknown."""
+        vcpus = self.amounts.get(CPUS, 0)
+        return self.load if self.load is not None and vcpus else assumed_load(vcpus)

@@ -26,7 +26,7 @@ class Policy(Record):
     """The share of its CPUs above which a host is overloaded."""
     pause_seconds: float = 3600.0
     """How long a VM stays on a host after a migration."""
-    history_seconds: float = 600.0
+    history_seconds: float = 900.0
     """How long a VM must have been measured before its load moves it: a boot is no trend."""
 
 
@@ -49,6 +49,8 @@ class Placed(Record):
     """The id of the only host that can take it over, if it is replicated."""
     disk_bytes: int = 0
     """What a migration copies beside its memory."""
+    id: str = ""
+    """The VM's id, by which a fail-over orders the VMs."""
 
 
 class Step(Record):
@@ -57,7 +59,7 @@ class Step(Record):
     placed: Placed
     to: int
     gain: float
-    """The drop of the higher of the two shares, plus 1 if it separates anti-affine VMs."""
+    """The drop of the higher peak load or allocation, plus 1 if it separates anti-affine VMs."""
     before: tuple[float, float]
     """The shares of the source and the destination: of load if that is the cause, else allocated."""
     after: tuple[float, float]
@@ -75,3 +77,5 @@ class HostLoad(Record):
     """Its predicted CPU load; None if it reports none. Above 1, VMs wait for CPUs."""
     peak: float | None
     """The load that it is predicted to reach in its busier minutes."""
+    overloaded: bool
+    """Whether that peak exceeds the policy's limit."""

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Literal, TypedDict
 
-Criterion = Literal["distance", "lifetime", "fullness", "fetching", "order", "room"]
+Criterion = Literal["distance", "load", "lifetime", "fullness", "fetching", "order", "room"]
 
 
 class PlaceCandidate(TypedDict):
@@ -13,7 +13,7 @@ class PlaceCandidate(TypedDict):
     share: float
     """Fraction of the node's CPUs or memory that would be used, whichever is higher."""
     costs: dict[str, float]
-    """Ranking criteria, most important first; lower is better. distance: latency in seconds to related VMs. fullness: utilisation, in steps. lifetime: chance, out of 300, that this VM alone will keep the node in use. fetching: bytes of images and disks to copy."""
+    """Ranking criteria, most important first; lower is better. distance: latency in seconds to related VMs. load: steps of 20 % by which the predicted CPU load is too high. fullness: utilisation, in steps. lifetime: chance, out of 300, that this VM alone will keep the node in use. fetching: bytes of images and disks to copy."""
 
 
 class Unfit(TypedDict):

@@ -89,6 +89,7 @@ def deciding_reason(placement: responses.Placement) -> str:
     shares = f"{best['share']:.0%} full with the VM, {other} {second['share']:.0%}"
     return {
         "distance": f"that node is closer to the related VMs than {other}",
+        "load": f"the CPUs of {other} are predicted to be busier",
         "lifetime": f"that node is expected to stay in use longer than {other}",
         "fullness": f"nodes are filled one at a time up to their limit ({shares})",
         "fetching": f"{other} would have to fetch more data",

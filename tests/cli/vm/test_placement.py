@@ -59,6 +59,7 @@ def test_a_dry_run_shows_all_nodes_and_what_decided(
     ("by", "says"),
     [
         ("fullness", "nodes are filled one at a time up to their limit"),
+        ("load", "the CPUs of node-b are predicted to be busier"),
         ("fetching", "node-b would have to fetch more"),
         ("order", "node-b is equally good, but sorts later by name"),
     ],
