@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell
-from novacron.parsing.text import format_count
+from novacron.parsing.text import format_count, format_size
 
 if TYPE_CHECKING:
     from novacron import responses
