@@ -206,7 +206,8 @@ def measure_cell(
             extra_from = time.monotonic()
     while behind := contenders():
         subjects[behind[0]]()
-    return {"data": data.name, "link": kind.name} | summarize_cell(data, moved, errors)
+    cell = {"data": data.name, "link": kind.name, "cpu_share": kind.cpu_share}
+    return cell | summarize_cell(data, moved, errors)
 
 
 def summarize_cell(
@@ -305,13 +306,13 @@ def as_text(result: dict[str, Any]) -> str:
     lines = [
         "median seconds to transfer and verify; wire: MiB sent with adaptive encoding",
         "",
-        f"{'data':<13}{'link':<12}{'MiB':>5} |"
+        f"{'data':<13}{'link':<22}{'MiB':>5} |"
         + "".join(f"{name:>11}" for name in names)
         + f" |{'rounds':>7}{'best':>7}{'/ best':>8}{'/ --adapt':>10}{'wire':>9}",
     ]
     for row in result["cells"]:
         lines.append(
-            f"{row['data']:<13}{row['link']:<12}{row['size_bytes'] / MIB:>5.0f} |"
+            f"{row['data']:<13}{row['link']:<22}{row['size_bytes'] / MIB:>5.0f} |"
             + "".join(f"{_format_number(row[f'{name}_s'], 3):>11}" for name in names)
             + f" |{row['rounds']:>7}{row['best_fixed'] or '-':>7}"
             f"{_format_number(row['ratio_to_best'], 3):>8}"

@@ -1,14 +1,20 @@
-"""Links for the encoding benchmark: two rate-limited network namespaces, or loopback."""
+"""Links for the encoding benchmark: two rate-limited network namespaces, or loopback.
+
+Some come twice: with all CPUs, and with half the CPU time for both ends.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from bench.amst.pair import default_threads
 from bench.harness import BenchError
 from bench.lab.netns import Lab, LabError, Namespace
 from bench.lab.relay import wan
+from bench.processes import find_program
 
 MIB = 1 << 20
 _DELAY_MS = 1.0
@@ -31,6 +37,11 @@ class LinkKind:
     """A node's initial stream count for this kind of link."""
     rounds: int = 3
     """Minimum rounds."""
+    cpu_share: float = 1.0
+    """The share of their usual CPU time that both ends get together."""
+
+    def with_half_cpu(self) -> LinkKind:
+        return replace(self, name=f"{self.name}, half CPU", cpu_share=0.5)
 
 
 KINDS = (
@@ -39,7 +50,14 @@ KINDS = (
     LinkKind("1 Gbit/s", 1e9, 256 * MIB, 1024 * MIB),
     LinkKind("loopback", None, 256 * MIB, 1024 * MIB, streams=1, rounds=5),
 )
-KINDS_BY_OPTION = {"10m": KINDS[0], "100m": KINDS[1], "1g": KINDS[2], "loopback": KINDS[3]}
+KINDS_BY_OPTION = {
+    "10m": KINDS[0],
+    "100m": KINDS[1],
+    "1g": KINDS[2],
+    "loopback": KINDS[3],
+    "100m-half": KINDS[1].with_half_cpu(),
+    "1g-half": KINDS[2].with_half_cpu(),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,9 +68,32 @@ class OpenLink:
     host: str = "127.0.0.1"
     a: Namespace | None = field(default=None)
     b: Namespace | None = field(default=None)
+    cpus: tuple[int, ...] = ()
+    """The only CPUs on which both ends may run; empty means all."""
 
     def prefix(self, end: Namespace | None) -> list[str]:
-        return [] if end is None else end.command([])
+        return ([] if end is None else end.command([])) + self.cpu_prefix()
+
+    def cpu_prefix(self) -> list[str]:
+        if not self.cpus:
+            return []
+        return [find_program("taskset", "util-linux"), "-c", ",".join(map(str, self.cpus))]
+
+
+def choose_cpus(share: float) -> tuple[int, ...]:
+    """Return *share* of the CPUs that both ends' threads can fill, or raise BenchError.
+
+    Fewer CPUs slow down every millisecond alike, and the kernel's work on the packets too. A
+    cgroup's quota would let a short transfer run at full speed. The ends keep all their threads,
+    like a node whose guests take the other CPUs.
+    """
+    if share >= 1:
+        return ()
+    usable = sorted(os.sched_getaffinity(0))[-2 * default_threads() :]
+    count = int(len(usable) * share)
+    if count == 0:
+        raise BenchError("halving the CPU time needs at least two CPUs")
+    return tuple(usable[-count:])
 
 
 @contextlib.contextmanager
@@ -65,8 +106,9 @@ def enter_namespace(end: Namespace | None) -> Iterator[None]:
 @contextlib.contextmanager
 def emulate_link(kind: LinkKind) -> Iterator[OpenLink]:
     """Set up a link of *kind* for the block; raise BenchError if privileges or tools are missing."""
+    cpus = choose_cpus(kind.cpu_share)
     if kind.rate_bps is None:
-        yield OpenLink(kind)
+        yield OpenLink(kind, cpus=cpus)
         return
     with contextlib.ExitStack() as stack:
         try:
@@ -75,7 +117,7 @@ def emulate_link(kind: LinkKind) -> Iterator[OpenLink]:
             )
         except LabError as exc:
             raise BenchError(str(exc)) from exc
-        yield place
+        yield replace(place, cpus=cpus)
 
 
 def _open_relayed_link(stack: contextlib.ExitStack, kind: LinkKind) -> OpenLink:

@@ -39,11 +39,11 @@ def transfer(
     Raises:
       BenchError: zstd is not installed, failed, timed out or corrupted the data.
     """
-    zstd = find_program("zstd", "zstd")
+    zstd = [*place.cpu_prefix(), find_program("zstd", "zstd")]
     with contextlib.ExitStack() as stack:
         near, far = (stack.enter_context(end) for end in _connect_sockets(place, congestion))
-        sent = [zstd, "-q", "-T1", "--adapt", "-c", str(data.source)]
-        received = [zstd, "-q", "-d", "-f", "-o", str(target)]
+        sent = [*zstd, "-q", "-T1", "--adapt", "-c", str(data.source)]
+        received = [*zstd, "-q", "-d", "-f", "-o", str(target)]
         receiver = stack.enter_context(_Child(received, stdin=far))
         began = time.monotonic()
         sender = stack.enter_context(_Child(sent, stdout=near))

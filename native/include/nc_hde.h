@@ -7,7 +7,8 @@
  *     encode_ns(c) + price / ratio(c)
  *
  * The price rises while the threads wait for the link, and falls while the link waits for them. It
- * settles where both are busy, which usually mixes two rungs. See docs/internals/encoding.md.
+ * settles where both are busy, which usually mixes two rungs. A backlog on a link of known
+ * capacity raises it at once. See docs/internals/encoding.md.
  *
  * Speed and ratio are tracked per content class, determined by how well a small sample of the chunk
  * compresses, so that a change of content immediately uses the estimates for that kind. */
@@ -67,13 +68,17 @@ struct nc_hde_chooser {
     double run;          /* chunks in a row that found it full, or if negative, empty */
     enum nc_hde_why why; /* what last moved the price */
     bool was_full;       /* the queue, at any time */
+    double backlog;      /* before the last chunk, as in nc_hde_queue */
+    double cores;        /* a moving average of nc_hde_queue's */
+    bool has_hint;       /* the link's rate was known beforehand */
     double link;         /* wire bytes per nanosecond, or a lower bound; 0: not measured */
     double slowness;     /* of this host, as in nc_hde_content */
-    double capacity;     /* `link` when a thread last waited for it; 0 if that is long ago */
+    double capacity;     /* `link` when it was last full; 0 if that is long ago */
     double load;         /* the last window's rate as a share of that; 0: unknown */
-    uint32_t windows_since_wait;
+    uint32_t windows_since_full;
     bool cpu_bound;     /* in the last window, whatever the queue shows */
     bool window_dry;    /* the queue was empty during this window */
+    int window_lead; /* its chunks that found a full queue afterwards, less the others */
     bool window_waited; /* a thread waited for the link during it */
     uint32_t windows;
     struct nc_hde_content contents[NC_HDE_CLASSES];
@@ -81,6 +86,8 @@ struct nc_hde_chooser {
 
 /* Initialise a chooser. link: expected bytes per second; 0 if unknown. */
 void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link);
+/* Improve the first guess, before the first chunk. limit: bytes per second; 0 for none. */
+void nc_hde_expect(struct nc_hde_chooser *chooser, double round_trip_ns, double limit);
 /* Return the rung mask for `codecs` (bit per nc_codec_id) within the given zstd levels. */
 uint32_t nc_hde_ladder(unsigned codecs, int level_min, int level_max);
 /* Classify content whose `size`-byte sample compressed to `coded` bytes (0: incompressible). */
@@ -89,8 +96,10 @@ int nc_hde_class(size_t size, size_t coded);
 /* What a thread sees before it encodes a chunk, and again afterwards. */
 struct nc_hde_queue {
     double fill;  /* data that waits for the link: 0 for none, 1 for plenty */
-    double idle;  /* share of the thread's time since its last chunk that it waited; 1 at first */
+    double idle;  /* share of the time since its last chunk that it had to spare; 1 at first */
     double burst; /* if idle with an empty queue: the delivery rate in bytes per nanosecond, or 0 */
+    double cores; /* that the link's threads could have used in that time */
+    double backlog; /* the bytes behind `fill`, and those coded but not yet given to the link */
     size_t size;  /* of the codec's input */
 };
 /* Before: a thread that waited for the link raises the price. */

@@ -39,6 +39,9 @@ struct setting {
     bool shared;      /* the receiver needs the same ones */
     double hint;      /* bytes per second */
     double source_ns; /* between two chunks; 0: all are there */
+    double slowdown;  /* further CPU time for the same work, as a share */
+    double round_trip_ns; /* that the first guess sees; 0: unknown */
+    double path_bytes;    /* of each stream, that wait in a shaper or a switch, not in its socket */
 };
 
 struct worker {
@@ -50,6 +53,7 @@ struct worker {
     double encode_ns;
     double turn_at;
     double idle_ns; /* since then */
+    double stalled_ns;
     struct nc_hde_queue queue;
 };
 
@@ -79,6 +83,8 @@ static struct world open_world(struct setting setting, int fixed)
     struct world world = {.setting = setting, .fixed = fixed, .tokens = MIB, .now = 1, .random = 1};
 
     nc_hde_open(&world.chooser, ALL_RUNGS, setting.hint);
+    if (setting.round_trip_ns > 0)
+        nc_hde_expect(&world.chooser, setting.round_trip_ns, 0);
     return world;
 }
 
@@ -89,13 +95,31 @@ static double scatter(struct world *world)
     return 0.75 + 0.5 * (world->random >> 16 & 1023) / 1023;
 }
 
-static double queue_fill(const struct world *world)
+static double sum_of_streams(const struct world *world, const double *bytes)
 {
     double total = 0;
 
     for (int i = 0; i < world->setting.streams; i++)
-        total += world->unsent[i];
-    return fmin(total / FULL_QUEUE_BYTES, 1);
+        total += bytes[i];
+    return total;
+}
+
+static double queue_fill(const struct world *world)
+{
+    return fmin(sum_of_streams(world, world->unsent) / FULL_QUEUE_BYTES, 1);
+}
+
+static double backlog(const struct world *world)
+{
+    double total = sum_of_streams(world, world->unsent) + sum_of_streams(world, world->pending);
+
+    for (int i = 0; i < world->setting.threads; i++) {
+        const struct worker *worker = &world->workers[i];
+
+        if (worker->work_ns > 0 && worker->work_ns <= WIRE_NS * worker->wire + READ_NS)
+            total += worker->wire;
+    }
+    return total;
 }
 
 static void begin_chunk(struct world *world, struct worker *worker, const struct content *content)
@@ -109,8 +133,10 @@ static void begin_chunk(struct world *world, struct worker *worker, const struct
     if (world->fixed == ADAPTIVE) {
         worker->queue = (struct nc_hde_queue){
             .fill = queue_fill(world),
-            .idle = worker->turn_at > 0 ? worker->idle_ns / (world->now - worker->turn_at) : 1,
+            .idle = worker->turn_at > 0 ? fmax(worker->idle_ns - worker->stalled_ns, 0) / (world->now - worker->turn_at) : 1,
             .burst = queue_fill(world) <= 0 ? world->setting.link : 0,
+            .cores = world->setting.threads * (1 - worker->stalled_ns / (world->now - worker->turn_at)),
+            .backlog = backlog(world),
             .size = (size_t)size};
         nc_hde_begin_chunk(&world->chooser, &worker->queue);
         if (!nc_hde_is_off(&world->chooser)) {
@@ -121,7 +147,7 @@ static void begin_chunk(struct world *world, struct worker *worker, const struct
     }
     world->chunks[worker->rung]++;
     worker->turn_at = world->now;
-    worker->idle_ns = 0;
+    worker->idle_ns = worker->stalled_ns = 0;
     worker->wire = size / pow(content->ratio[worker->rung], scatter(world));
     worker->encode_ns = size * content->encode_ns[worker->rung] * scatter(world);
     worker->work_ns += worker->encode_ns + WIRE_NS * worker->wire;
@@ -133,7 +159,7 @@ static void end_chunk(struct world *world, struct worker *worker)
 
     if (world->fixed == ADAPTIVE) {
         nc_hde_learn(&world->chooser, content->class, worker->rung, worker->queue.size,
-                     (size_t)worker->wire, worker->encode_ns);
+                     (size_t)worker->wire, worker->encode_ns * (1 + world->setting.slowdown));
         worker->queue.fill = queue_fill(world);
         nc_hde_end_chunk(&world->chooser, &worker->queue, (size_t)worker->wire);
     }
@@ -147,19 +173,20 @@ static void end_chunk(struct world *world, struct worker *worker)
 /* Fill the sockets of an unoccupied thread, and return one that wants a chunk, or -1. */
 static int serve_streams(struct world *world, int thread)
 {
+    double room = SOCKET_BYTES + world->setting.path_bytes;
     int wanting = -1;
 
     for (int i = thread; i < world->setting.streams; i += world->setting.threads) {
         bool had_frame = world->pending[i] > 0;
 
-        if (world->unsent[i] >= SOCKET_BYTES / 2 && world->workers[thread].idle_ns > 0)
+        if (world->unsent[i] >= room - SOCKET_BYTES / 2 && world->workers[thread].idle_ns > 0)
             continue;
         if (had_frame) {
-            double taken = fmin(world->pending[i], SOCKET_BYTES - world->unsent[i]);
+            double taken = fmin(world->pending[i], room - world->unsent[i]);
 
             world->pending[i] -= taken;
             world->unsent[i] += taken;
-        } else if (world->unsent[i] < SOCKET_BYTES &&
+        } else if (world->unsent[i] < room &&
                    (wanting < 0 || wanting == world->workers[thread].stream)) {
             wanting = i;
         }
@@ -172,10 +199,8 @@ static void drain_sockets(struct world *world, double ns)
     double burst = fmin(world->setting.link * BURST_NS, MIB / 2);
     double tokens = fmin(world->tokens, burst) + world->setting.link * ns;
     double room = fmin(tokens, RECEIVE_BYTES - world->unread);
-    double total = 0;
+    double total = sum_of_streams(world, world->unsent);
 
-    for (int i = 0; i < world->setting.streams; i++)
-        total += world->unsent[i];
     if (room < fmin(total, tokens))
         world->unread_ns += ns;
     for (int i = 0; i < world->setting.streams; i++)
@@ -217,7 +242,7 @@ static int advance(struct world *world, double ns)
     speed = fmin(setting->cores / fmax(busy + (setting->shared ? receivers : 0), 1), 1);
     drain_sockets(world, ns);
     if (receivers > 0)
-        run_receiver(world, ns * receivers * (setting->shared ? speed : 4));
+        run_receiver(world, ns * receivers * (setting->shared ? speed : 4) / (1 + setting->slowdown));
     world->now += ns;
     for (int i = 0; i < setting->threads; i++) {
         struct worker *worker = &world->workers[i];
@@ -227,7 +252,8 @@ static int advance(struct world *world, double ns)
             continue;
         }
         world->stalled_ns += ns * (1 - speed);
-        worker->work_ns -= ns * speed;
+        worker->stalled_ns += ns * (1 - speed);
+        worker->work_ns -= ns * speed / (1 + setting->slowdown);
         if (worker->work_ns <= 0)
             end_chunk(world, worker);
     }

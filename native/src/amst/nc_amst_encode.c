@@ -216,7 +216,7 @@ static const struct nc_hde_queue *within_budget(struct choice *choice)
     if (choice->budget < LOW_BUDGET)
         choice->queue.idle = 0;
     if (choice->budget < LOW_BUDGET / 2)
-        choice->queue.fill = 0;
+        choice->queue.fill = choice->queue.backlog = 0;
     return &choice->queue;
 }
 
@@ -254,8 +254,10 @@ static struct choice choose_rung(struct nc_stream *stream, struct nc_amst_object
         object->coded.budget_chunks++;
         why = NC_HDE_WHY_CPU;
     }
-    if (choice.rung == NC_HDE_RAW)
+    if (choice.rung == NC_HDE_RAW) {
+        nc_gauge_commit(stream, size);
         nc_hde_end_chunk(chooser, &choice.queue, size);
+    }
     /* A one-off probe does not count as a change. */
     if (choice.budget <= 0 || choice.rung == chooser->contents[choice.content_class].rung) {
         if (object->rung != choice.rung &&
@@ -312,6 +314,7 @@ static void try_compress(struct nc_stream *stream, struct nc_amst_object *object
         nc_hde_learn(&link->chooser, choice.content_class, choice.rung, input_size,
                      out > 0 ? out : input_size, (double)cpu);
         nc_gauge_after(link, object, &choice.queue);
+        nc_gauge_commit(stream, out > 0 ? out : input_size);
         nc_hde_end_chunk(&link->chooser, within_budget(&choice), out > 0 ? out : input_size);
     }
     (void)pthread_mutex_unlock(&link->lock);

@@ -14,6 +14,12 @@
 #define WINDOW_CHUNKS 4
 /* This much unsent data is a full queue: 1 Gbit/s sends it while zstd 1 encodes a chunk. */
 #define FULL_QUEUE_BYTES (512 * 1024)
+/* More raises no price, so the remaining streams need not be asked. */
+#define MAX_QUEUE_BYTES (4 * 1024 * 1024)
+/* A path without any queue holds at most so many of its shortest round trips, and a receiver may
+ * wait with its acknowledgement of so many bytes. */
+#define PATH_ROUND_TRIPS 2
+#define DELAYED_ACK_BYTES (64 * 1024)
 
 /* Return a bitmask of the threads that serve the link's streams. */
 static uint32_t link_thread_mask(const struct nc_amst_link *link)
@@ -46,25 +52,54 @@ static bool read_tcp_info(const struct nc_stream *stream, struct tcp_info *ret_i
 
 /* --- The queue --- */
 
-/* Return how full the sockets are. Unlike TCP_INFO, this takes no socket's lock. RDMA counts as
- * empty: it is faster than any codec. */
-static double socket_fill(const struct nc_amst_link *link)
+/* Return the bytes that wait for the link: unsent ones, and those in the queue of a shaper or a
+ * switch, which are sent but more than the path holds. Unlike TCP_INFO, this takes no socket's
+ * lock. RDMA counts as empty: it is faster than any codec. */
+static double queued_bytes(const struct nc_amst_link *link)
 {
-    int64_t total = 0;
+    double path_bytes = PATH_ROUND_TRIPS * link->chooser.link * link->window.round_trip_ns;
+    double all_unsent = 0;
+    double all_sent = 0;
 
-    for (const struct nc_stream *stream = link->streams; stream != NULL && total < FULL_QUEUE_BYTES;
-         stream = stream->next_in_link) {
+    for (const struct nc_stream *stream = link->streams;
+         stream != NULL && all_unsent < MAX_QUEUE_BYTES; stream = stream->next_in_link) {
+        int queued = 0;
         int unsent = 0;
 
-        if (stream->channel == NULL && stream->in_flight_bytes > 0 &&
-            ioctl(stream->fd, SIOCOUTQNSD, &unsent) == 0)
-            total += unsent;
+        if (stream->channel != NULL || stream->in_flight_bytes == 0 ||
+            ioctl(stream->fd, SIOCOUTQ, &queued) != 0 || queued == 0 ||
+            ioctl(stream->fd, SIOCOUTQNSD, &unsent) != 0)
+            continue;
+        all_unsent += unsent;
+        all_sent += fmax(queued - unsent - DELAYED_ACK_BYTES, 0);
     }
-    return fmin((double)total / FULL_QUEUE_BYTES, 1);
+    return all_unsent + fmax(all_sent - path_bytes, 0);
 }
 
-/* Return the fill of the sockets or of a rate limit, whichever is fuller. */
-static double queue_fill(struct nc_amst_link *link, struct nc_amst_object *object, uint64_t now_ns)
+/* Return the bytes that are coded, and that their threads have yet to write. */
+static double unwritten_bytes(const struct nc_amst_link *link)
+{
+    uint64_t total = 0;
+
+    for (const struct nc_stream *stream = link->streams; stream != NULL;
+         stream = stream->next_in_link) {
+        uint64_t written = atomic_load_explicit(&stream->wire_sent_bytes, memory_order_relaxed);
+
+        if (stream->channel == NULL && stream->coded_until > written)
+            total += stream->coded_until - written;
+    }
+    return (double)total;
+}
+
+void nc_gauge_commit(struct nc_stream *stream, size_t wire)
+{
+    stream->coded_until =
+        atomic_load_explicit(&stream->wire_sent_bytes, memory_order_relaxed) + wire;
+}
+
+/* Return the fill of the link's queue or of a rate limit, whichever is fuller. */
+static double queue_fill(struct nc_amst_link *link, struct nc_amst_object *object, double queued,
+                         uint64_t now_ns)
 {
     double fill =
         fmax(nc_bucket_strain(&link->bucket, now_ns), nc_bucket_strain(&object->bucket, now_ns));
@@ -73,12 +108,12 @@ static double queue_fill(struct nc_amst_link *link, struct nc_amst_object *objec
     fill = fmax(fill, nc_bucket_strain(&link->engine->bucket, now_ns));
     (void)pthread_mutex_unlock(&link->engine->lock);
     fill = fmax(fill, nc_bucket_strain(&link->pace, now_ns));
-    return fill >= 1 ? 1 : fmax(fill, socket_fill(link));
+    return fmin(fmax(fill, queued / FULL_QUEUE_BYTES), 1);
 }
 
-/* Return the share of its time that the stream's thread waited since its last chunk of this link,
- * and add the time in which it neither waited nor ran to the window. */
-static double end_turn(struct nc_stream *stream, uint64_t now_ns)
+/* Set the queue's `idle` and `cores` from the time since the thread's last chunk of this link, and
+ * add the time in which it neither waited nor ran to the window. */
+static void end_turn(struct nc_stream *stream, uint64_t now_ns, struct nc_hde_queue *queue)
 {
     struct nc_link_window *window = &stream->link->window;
     struct nc_turn *last = &window->turns[stream->thread - stream->link->engine->threads];
@@ -89,36 +124,18 @@ static double end_turn(struct nc_stream *stream, uint64_t now_ns)
     };
     double ns = (double)(turn.at_ns - last->at_ns);
     double idle_ns = (double)(turn.idle_ns - last->idle_ns);
-    double stalled_ns = ns - idle_ns - (double)(turn.cpu_ns - last->cpu_ns);
+    double stalled_ns = fmax(ns - idle_ns - (double)(turn.cpu_ns - last->cpu_ns), 0);
     bool is_first = last->at_ns == 0;
 
     *last = turn;
+    queue->idle = 1;
     if (is_first || ns <= 0)
-        return 1;
+        return;
     window->turn_ns += ns;
-    window->stalled_ns += fmax(stalled_ns, 0);
-    return idle_ns / ns;
-}
-
-struct nc_hde_queue nc_gauge_before(struct nc_stream *stream, struct nc_amst_object *object,
-                                    size_t size, uint64_t now_ns)
-{
-    struct nc_hde_queue queue = {.fill = queue_fill(stream->link, object, now_ns),
-                                 .idle = end_turn(stream, now_ns),
-                                 .size = size};
-    struct tcp_info info;
-
-    /* The kernel measures only while data is in flight, so this holds after the queue drained. */
-    if (queue.fill <= 0 && queue.idle >= NC_HDE_MIN_IDLE &&
-        !nc_hde_is_off(&stream->link->chooser) && read_tcp_info(stream, &info))
-        queue.burst = (double)info.tcpi_delivery_rate * 1e-9;
-    return queue;
-}
-
-void nc_gauge_after(struct nc_amst_link *link, struct nc_amst_object *object,
-                    struct nc_hde_queue *queue)
-{
-    queue->fill = queue_fill(link, object, nc_now_ns());
+    window->stalled_ns += stalled_ns;
+    /* A thread that is woken may wait for a CPU about as long as it did while it had work. */
+    queue->idle = fmax(idle_ns - stalled_ns, 0) / ns;
+    queue->cores = encoder_cores(stream->link) * (1 - stalled_ns / ns);
 }
 
 /* --- Windows --- */
@@ -129,6 +146,7 @@ static void read_tcp_window(struct nc_amst_link *link, struct nc_hde_window *see
 {
     struct nc_tcp_totals before = link->window.tcp;
     struct nc_tcp_totals now = {0};
+    uint32_t round_trip_us = UINT32_MAX; /* as TCP has it without a sample */
 
     link->window.tcp = now;
     for (const struct nc_stream *stream = link->streams; stream != NULL;
@@ -141,7 +159,11 @@ static void read_tcp_window(struct nc_amst_link *link, struct nc_hde_window *see
         now.busy_us += info.tcpi_busy_time;
         now.unread_us += info.tcpi_rwnd_limited;
         now.streams++;
+        if (info.tcpi_min_rtt < round_trip_us)
+            round_trip_us = info.tcpi_min_rtt;
     }
+    if (round_trip_us != UINT32_MAX)
+        link->window.round_trip_ns = round_trip_us * 1e3;
     link->window.tcp = now;
     if (now.streams != before.streams || now.bytes <= before.bytes ||
         now.busy_us < before.busy_us || now.unread_us < before.unread_us)
@@ -180,4 +202,59 @@ void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *fli
         (now_ns - window->from_ns >= nc_hde_window_ns(&link->chooser) &&
          window->chunks >= WINDOW_CHUNKS))
         report_window(link, now_ns);
+}
+
+/* --- Chunks --- */
+
+/* Return the lowest rate limit on the object in bytes per second, or 0 if there is none. */
+static double rate_limit(struct nc_amst_link *link, const struct nc_amst_object *object)
+{
+    uint64_t rates[] = {object->bucket.rate, link->bucket.rate, link->pace_bps, 0};
+    uint64_t lowest = 0;
+
+    (void)pthread_mutex_lock(&link->engine->lock);
+    rates[3] = link->engine->bucket.rate;
+    (void)pthread_mutex_unlock(&link->engine->lock);
+    for (size_t i = 0; i < sizeof rates / sizeof *rates; i++) {
+        if (rates[i] != 0 && (lowest == 0 || rates[i] < lowest))
+            lowest = rates[i];
+    }
+    return (double)lowest;
+}
+
+/* Start a window with the link's first chunk, and tell the chooser what is known beforehand. */
+static void begin_choosing(struct nc_amst_link *link, const struct nc_amst_object *object,
+                           uint64_t now_ns)
+{
+    link->window.has_chosen = true;
+    link->window.from_ns = 0;
+    report_window(link, now_ns);
+    if (link->window.round_trip_ns > 0)
+        nc_hde_expect(&link->chooser, link->window.round_trip_ns, rate_limit(link, object));
+}
+
+struct nc_hde_queue nc_gauge_before(struct nc_stream *stream, struct nc_amst_object *object,
+                                    size_t size, uint64_t now_ns)
+{
+    struct nc_amst_link *link = stream->link;
+    double queued = queued_bytes(link);
+    struct nc_hde_queue queue = {.fill = queue_fill(link, object, queued, now_ns),
+                                 .backlog = queued + unwritten_bytes(link),
+                                 .size = size};
+    struct tcp_info info;
+
+    end_turn(stream, now_ns, &queue);
+    if (!link->window.has_chosen)
+        begin_choosing(link, object, now_ns);
+    /* The kernel measures only while data is in flight, so this holds after the queue drained. */
+    if (queue.fill <= 0 && queue.idle >= NC_HDE_MIN_IDLE &&
+        !nc_hde_is_off(&link->chooser) && read_tcp_info(stream, &info))
+        queue.burst = (double)info.tcpi_delivery_rate * 1e-9;
+    return queue;
+}
+
+void nc_gauge_after(struct nc_amst_link *link, struct nc_amst_object *object,
+                    struct nc_hde_queue *queue)
+{
+    queue->fill = queue_fill(link, object, queued_bytes(link), nc_now_ns());
 }

@@ -166,6 +166,7 @@ struct nc_stream {
     int idle_why;         /* enum nc_idle */
     uint64_t share_bps;   /* kernel pacing rate in bytes/s; 0: unpaced */
     uint64_t paced_bytes; /* part of wire_sent_bytes already charged to the pacing bucket */
+    uint64_t coded_until; /* wire_sent_bytes once the last adaptively coded chunk is written */
 
     _Atomic uint32_t lowat; /* request more work when fewer bytes are unsent */
 
@@ -199,6 +200,8 @@ struct nc_link_window {
     uint64_t wire;
     unsigned chunks;
     struct nc_tcp_totals tcp; /* at from_ns */
+    double round_trip_ns;     /* the shortest that TCP has seen; 0: unknown */
+    bool has_chosen;          /* a codec, at any time */
     double turn_ns;           /* of the threads' turns that ended since */
     double stalled_ns;        /* of that, with work but without a CPU */
     struct nc_turn turns[16];
@@ -462,6 +465,8 @@ struct nc_hde_queue nc_gauge_before(struct nc_stream *stream, struct nc_amst_obj
                                     size_t size, uint64_t now_ns);
 void nc_gauge_after(struct nc_amst_link *link, struct nc_amst_object *object,
                     struct nc_hde_queue *queue);
+/* Count a chunk of `wire` bytes as backlog until the stream has written it. Link lock held. */
+void nc_gauge_commit(struct nc_stream *stream, size_t wire);
 /* Add an acknowledged flight to the measurement window. Link lock held. */
 void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *flight,
                           uint64_t now_ns);

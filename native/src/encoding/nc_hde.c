@@ -33,9 +33,13 @@ static const struct {
     {{10, 26, 9}, {1.12, 1.15, 1.12}},
 };
 
-/* An unknown link starts at zstd 3: a fast one corrects that within milliseconds, while a slow one
- * would spend seconds on the first, lightly coded chunks. */
+/* A long or unknown path starts at zstd 3: a fast one corrects that within milliseconds, while a
+ * slow one would spend seconds on the first, lightly coded chunks. A short one starts between lz4
+ * and zstd 1, since slow CPUs would keep it idle for the first chunks. */
 #define FIRST_PRICE 240
+#define SHORT_PATH_PRICE 10
+/* TCP's first window. It sets the pace for the first round trips, however fast the link is. */
+#define FIRST_FLIGHT_BYTES 14600
 /* Below OFF_PRICE no codec pays. The gap to MIN_PRICE keeps a stray wait from starting one. */
 #define OFF_PRICE 1
 #define MIN_PRICE 0.25
@@ -46,7 +50,11 @@ static const struct {
 #define MAX_TIME_FACTOR 4
 /* While the queue runs empty at times, the CPUs are about as scarce as the link. */
 #define TIGHT_TIME_FACTOR 1.5
-/* A capacity holds for so many windows in which no thread waited: the link may have got faster. */
+/* With this backlog, they spend at least as much time as they save. A lower one would take the
+ * chunk that a thread has just written for a queue. */
+#define EVEN_BACKLOG_BYTES 1.6e6
+#define CORES_RATE 0.4
+/* A capacity holds for so many windows in which the link was not full: it may have got faster. */
 #define CAPACITY_WINDOWS 10
 /* A shaper or a router's queue can leave the sockets of a full link empty. From this share of
  * its capacity, only a long run of empty queues counts. */
@@ -69,7 +77,7 @@ static const struct {
 #define FULL_FILL 0.6
 #define FULL_WIRE_BYTES 1.5e6
 /* The difference between an empty and a full queue moves it at once, before either side waits. */
-#define FILL_SWING 1.0
+#define FILL_SWING 1.5
 /* A single socket wakes its thread at about this fill. Less is no sign of a full link. */
 #define WAKE_FILL 0.15
 /* Smaller inputs, such as deltas, move the price and the estimates less. */
@@ -155,6 +163,7 @@ void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link)
     chooser->min_price = MIN_PRICE;
     chooser->max_price = FIRST_PRICE;
     chooser->fill = 0.5;
+    chooser->has_hint = link > 0;
     chooser->why = NC_HDE_WHY_START;
     for (int class = 0; class < NC_HDE_CLASSES; class++) {
         chooser->contents[class].gain = log(CLASS_RATIO[class]);
@@ -163,7 +172,23 @@ void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link)
     }
 }
 
+void nc_hde_expect(struct nc_hde_chooser *chooser, double round_trip_ns, double limit)
+{
+    double rate = FIRST_FLIGHT_BYTES / round_trip_ns;
+
+    if (chooser->has_hint || chooser->capacity > 0)
+        return; /* a measurement tells more */
+    if (limit > 0)
+        rate = fmin(rate, limit * 1e-9);
+    chooser->price = fmin(chooser->price, fmax(2 / rate, SHORT_PATH_PRICE));
+}
+
 /* --- The price --- */
+
+static double lightest_ns(const struct nc_hde_chooser *chooser)
+{
+    return GUESS[NC_HDE_LZ4].ns[1] * exp(chooser->slowness);
+}
 
 static double weight_of(size_t size)
 {
@@ -172,8 +197,10 @@ static double weight_of(size_t size)
 
 void nc_hde_begin_chunk(struct nc_hde_chooser *chooser, const struct nc_hde_queue *queue)
 {
-    if (queue->fill <= 0)
-        chooser->window_dry = true;
+    chooser->backlog = queue->backlog;
+    if (queue->idle < 1)
+        chooser->cores += (chooser->cores > 0 ? CORES_RATE : 1) * (queue->cores - chooser->cores);
+    chooser->window_dry |= queue->fill <= 0;
     /* A thread's first chunk follows no wait for the link. */
     if (queue->fill <= 0 || queue->idle < NC_HDE_MIN_IDLE || queue->idle >= 1)
         return;
@@ -218,6 +245,15 @@ static void lower_price(struct nc_hde_chooser *chooser, double weight, double lo
     chooser->why = NC_HDE_WHY_ENCODER;
 }
 
+/* Return how far an empty queue may lower the price. A chunk that shrank to little leaves any link
+ * empty, so it is no reason to try without a codec. */
+static double lowest_price(const struct nc_hde_chooser *chooser, size_t size, size_t wire)
+{
+    if (2 * wire > size || chooser->cpu_bound)
+        return chooser->min_price;
+    return fmax(chooser->min_price, lightest_ns(chooser));
+}
+
 void nc_hde_end_chunk(struct nc_hde_chooser *chooser, const struct nc_hde_queue *queue, size_t wire)
 {
     double weight = weight_of(queue->size);
@@ -226,8 +262,8 @@ void nc_hde_end_chunk(struct nc_hde_chooser *chooser, const struct nc_hde_queue 
 
     if (queue->idle >= 1)
         return; /* the queue may not have had any data yet */
-    if (queue->fill <= 0)
-        chooser->window_dry = true;
+    chooser->window_dry |= queue->fill <= 0;
+    chooser->window_lead += queue->fill >= FULL_FILL ? 1 : -1;
     /* Counting the chunk itself makes a light rung and a strong one alternate, not come in runs. */
     chooser->fill += weight * (fmin(fill / 2 + (double)wire / FULL_WIRE_BYTES, 1) - chooser->fill);
     if (fill >= FULL_FILL)
@@ -235,19 +271,30 @@ void nc_hde_end_chunk(struct nc_hde_chooser *chooser, const struct nc_hde_queue 
     else if (fill > 0)
         chooser->run *= 1 - weight / 2;
     else if (queue->idle < NC_HDE_MIN_IDLE || chooser->cpu_bound)
-        lower_price(chooser, weight, chooser->min_price);
+        lower_price(chooser, weight, lowest_price(chooser, queue->size, wire));
     else /* Both wait, as for a slow source: encode for no longer than that saves on the wire. */
         lower_price(chooser, weight, fmax(1 / link, chooser->min_price));
 }
 
+/* Return the price that the backlog alone justifies: while the link works on it, the threads have
+ * time to compress. This needs no history, so a price that fell too far costs few chunks. */
+static double backlog_price(const struct nc_hde_chooser *chooser)
+{
+    if (chooser->capacity <= 0 || chooser->cpu_bound)
+        return 0;
+    return chooser->backlog / EVEN_BACKLOG_BYTES * chooser->cores / chooser->capacity;
+}
+
 static double present_price(const struct nc_hde_chooser *chooser)
 {
-    return fmin(chooser->price * exp(FILL_SWING * (chooser->fill - 0.5)), chooser->max_price);
+    double price = chooser->price * exp(FILL_SWING * (chooser->fill - 0.5));
+
+    return fmin(fmax(price, backlog_price(chooser)), chooser->max_price);
 }
 
 bool nc_hde_is_off(const struct nc_hde_chooser *chooser)
 {
-    return chooser->price < OFF_PRICE;
+    return fmax(chooser->price, backlog_price(chooser)) < OFF_PRICE;
 }
 
 uint64_t nc_hde_window_ns(const struct nc_hde_chooser *chooser)
@@ -259,24 +306,26 @@ uint64_t nc_hde_window_ns(const struct nc_hde_chooser *chooser)
 
 static void measure_link(struct nc_hde_chooser *chooser, double rate)
 {
+    bool is_full = chooser->window_waited || chooser->window_lead > 0;
+
     if (chooser->window_waited)
         chooser->link *= chooser->window_dry ? LINK_MEMORY : 0;
     chooser->link = fmax(chooser->link, rate);
-    if (chooser->window_waited) {
+    if (is_full) {
         chooser->capacity = chooser->link;
-        chooser->windows_since_wait = 0;
-    } else if (++chooser->windows_since_wait > CAPACITY_WINDOWS ||
+        chooser->windows_since_full = 0;
+    } else if (++chooser->windows_since_full > CAPACITY_WINDOWS ||
                rate > MAX_LOAD * chooser->capacity) {
         chooser->capacity = 0;
     }
     chooser->load = chooser->capacity > 0 ? rate / chooser->capacity : 0;
     chooser->window_dry = chooser->window_waited = false;
+    chooser->window_lead = 0;
 }
 
 void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *window)
 {
     double rate = window->wire / window->ns;
-    double lightest_ns = GUESS[NC_HDE_LZ4].ns[1] * exp(chooser->slowness);
     double cores = window->threads * (1 - window->stalled);
     double affordable =
         chooser->window_dry ? TIGHT_TIME_FACTOR * cores : MAX_TIME_FACTOR * window->threads;
@@ -285,7 +334,7 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
 
     chooser->windows++;
     measure_link(chooser, rate);
-    chooser->cpu_bound = crowded || cores / lightest_ns < MIN_HEADROOM * chooser->link;
+    chooser->cpu_bound = crowded || cores / lightest_ns(chooser) < MIN_HEADROOM * chooser->link;
     if (chooser->link > 0)
         chooser->max_price = clamp(affordable / chooser->link, MIN_PRICE, MAX_PRICE);
     chooser->min_price = MIN_PRICE;
