@@ -7,6 +7,8 @@
 #define MAX_DELTA_BYTES ((size_t)NC_PAGES_PAGE * 2 / 3)
 /* Unless the link is slow, look up only every so many pages after as many misses. */
 #define PROBE_PAGES 16
+#define CACHE_LINE_BYTES 64
+#define PREFETCH_BYTES 2048
 
 /* Append a page's instruction with `size` further bytes, and return their place. */
 static uint8_t *add_instruction(struct coder *c, enum instruction kind, uint32_t page, size_t size)
@@ -57,9 +59,20 @@ static bool try_image_ref(struct coder *c, uint32_t page, const uint8_t *content
     return false;
 }
 
+/* Other cores used both buffers last, and a CPU's own prefetcher stops at each page boundary. The
+ * addresses are integers because they may lie beyond the buffers, which a prefetch tolerates. */
+static void copy_page(uint8_t *to, const uint8_t *from)
+{
+    for (size_t at = 0; at < NC_PAGES_PAGE; at += CACHE_LINE_BYTES) {
+        __builtin_prefetch((const void *)((uintptr_t)from + at + PREFETCH_BYTES), 0, 2);
+        __builtin_prefetch((const void *)((uintptr_t)to + at + PREFETCH_BYTES), 1, 2);
+        memcpy(to + at, from + at, CACHE_LINE_BYTES);
+    }
+}
+
 static void encode_whole(struct coder *c, uint32_t page, const uint8_t *content)
 {
-    memcpy(add_instruction(c, WHOLE, page, NC_PAGES_PAGE), content, NC_PAGES_PAGE);
+    copy_page(add_instruction(c, WHOLE, page, NC_PAGES_PAGE), content);
     c->counts.whole_pages++;
 }
 
