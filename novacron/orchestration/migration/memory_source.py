@@ -70,7 +70,6 @@ class MemorySource:
 
         The streams close after the block, so that closing them adds no downtime.
         """
-        await migration.prepare(guest, terms)
         pace = PrecopyEstimator()
 
         def report_progress(rounds: RamProgress) -> None:
@@ -105,10 +104,14 @@ class MemorySource:
         wait_for_reads = poll_pages_read_from_images if indexes and not lanes else None
         with self._admission.reserving_migration_memory(budget):
             async with contextlib.AsyncExitStack() as stack:
-                ram = await stack.enter_async_context(self._hypervisor.sample_memory(guest))
-                plan = await ram_blocks.plan_sending(guest, ram, takes_dimms=prepared.takes_dimms)
+                async with self._opening_streams(stack, node, move, lanes) as streams:
+                    await migration.prepare(guest, terms)
+                    ram = await stack.enter_async_context(self._hypervisor.sample_memory(guest))
+                    plan = await ram_blocks.plan_sending(
+                        guest, ram, takes_dimms=prepared.takes_dimms
+                    )
                 sending = sending._replace(ram=plan.ram, recheck=plan.recheck)
-                stream, *page_lanes = await self._open_streams(stack, node, move, lanes)
+                stream, *page_lanes = streams
                 memory_stream = await stack.enter_async_context(
                     guest_memory.send_memory(stream, page_lanes, sending, indexes, wait_for_reads)
                 )
@@ -122,10 +125,14 @@ class MemorySource:
                 counts = memory_stream.page_counts()
                 yield {"sent_bytes": counts.wire_bytes, "pages": counts._asdict()}
 
-    async def _open_streams(
+    @contextlib.asynccontextmanager
+    async def _opening_streams(
         self, stack: contextlib.AsyncExitStack, node: Node, move: Move, lanes: int
-    ) -> list[ByteStream]:
-        """Open the stream that QEMU's state takes, and then *lanes* for pages, all at once."""
+    ) -> AsyncIterator[list[ByteStream]]:
+        """Open all streams during the block, and fill the list after it.
+
+        The first is for QEMU's state, and the others are the *lanes* for pages.
+        """
         window = memory_window_bytes(self._peers.round_trips().get(node.id))
         wanted = [(STATE_LANE if lanes else SINGLE_STREAM, 0)]
         wanted += [(PAGE_LANES, lane) for lane in range(lanes)]
@@ -143,9 +150,15 @@ class MemorySource:
                 opened[service, lane] = stream
                 stack.push_async_exit(stream)
 
+        streams: list[ByteStream] = []
         async with trio.open_nursery() as nursery:
             for one in wanted:
                 nursery.start_soon(open_stream, *one)
+            try:
+                yield streams
+            except NovaCronError as exc:
+                errors.append(exc)
+                nursery.cancel_scope.cancel()
         if errors:
             raise errors[0]
-        return [opened[one] for one in wanted]
+        streams += [opened[one] for one in wanted]

@@ -22,7 +22,7 @@ FD_NAME = "moving"
 CAPABILITIES = ("return-path", "pause-before-switchover", "events", "auto-converge")
 UNLIMITED_BYTES_PER_SECOND = 2**40
 """QEMU's default, 128 MiB/s, assumes a shared network, and also counts pages that we skip."""
-FIRST_POLL_SECONDS = 0.2  # for the first round, whose end QEMU signals with an event
+FIRST_POLL_SECONDS = 0.5  # for the first round, whose end QEMU signals with an event
 FAST_POLL_SECONDS = 0.005  # for when the VM may already be paused
 INITIAL_DOWNTIME_RATIO = 0.25  # most guests need less downtime than the operator allows
 DOWNTIME_GROWTH_FACTOR = 1.5

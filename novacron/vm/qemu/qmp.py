@@ -30,6 +30,9 @@ UNSOLICITED_BYTES_PER_SECOND = 1024 * 1024
 MAX_EVENT_AGE_SECONDS = 60
 """An older timestamp means that the host's clock was set, or that QEMU lies."""
 
+# QEMU polls for each single byte, and some commands are part of a migration's downtime.
+_encode = json.JSONEncoder(separators=(",", ":")).encode
+
 EventHandler = Callable[[str, JsonObject, float], None]
 """Gets an event's name, its data, and when QEMU emitted it by Trio's clock."""
 
@@ -119,7 +122,7 @@ class QmpMonitor:
         if arguments:
             message["arguments"] = dict(arguments)
         messages = [message, dict(followed_by)] if followed_by else [message]
-        lines = b"".join(json.dumps(one).encode() + b"\n" for one in messages)
+        lines = b"".join(_encode(one).encode() + b"\n" for one in messages)
         reply = self._waiting[number] = _Reply()
         began = trio.current_time()
         try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import threading
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
@@ -31,21 +32,31 @@ class WriteBack:
 
     async def keep_up(self) -> None:
         """Sync the files whenever they have changed, until this is cancelled."""
-        while self._modified_ns:
-            await trio.sleep(INTERVAL_SECONDS)
-            await self._catch_up()
+        if not self._modified_ns:
+            return
+        cancelled = threading.Event()
+
+        # A turn of the event loop for each check would cost ten times as much as the check.
+        def sync_until_cancelled() -> None:
+            while not cancelled.wait(INTERVAL_SECONDS):
+                self._sync_changed_files()
+
+        try:
+            # The thread lasts as long as the migration, so it takes none of the shared ones.
+            await trio.to_thread.run_sync(
+                sync_until_cancelled, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1)
+            )
+        finally:
+            cancelled.set()
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Sync the files, and keep doing so during the block."""
-        await self._catch_up()
+        await trio.to_thread.run_sync(self._sync_changed_files, abandon_on_cancel=True)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.keep_up)
             yield
             nursery.cancel_scope.cancel()
-
-    async def _catch_up(self) -> None:
-        await trio.to_thread.run_sync(self._sync_changed_files, abandon_on_cancel=True)
 
     def _sync_changed_files(self) -> None:
         for path, before_ns in self._modified_ns.items():
