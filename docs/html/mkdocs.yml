@@ -176,6 +176,7 @@ nav:
       - internals/migration-speed.md
       - internals/migration-disks.md
       - internals/migration-downtime.md
+      - internals/balancing.md
       - internals/large-clusters.md
       - internals/large-lists.md
       - internals/large-failover.md

@@ -241,11 +241,13 @@ class Planner:
         return vm.movable and min(vm.left.values(), default=math.inf) >= self._policy.pause_seconds
 
     def _open_hosts(self, vm: Placed, refused: _Refused) -> Column:
-        """Return a mask of the other hosts that have not refused the VM, and that it has not left."""
+        """Return a mask of the other hosts, less those that refused the VM or that it has left."""
         among = numpy.ones(len(self._indexes), bool)
         among[vm.host] = False
         left = (id for id, seconds in vm.left.items() if seconds < RETURN_SECONDS)
-        for id in (*left, *refused.get(vm.need.name, ())):
+        # On its replica's holder a VM is unprotected until a new copy is complete.
+        holder = [vm.replica_on] if self._policy.only_overload else []
+        for id in (*left, *holder, *refused.get(vm.need.name, ())):
             if id in self._indexes:
                 among[self._indexes[id]] = False
         return among
@@ -284,9 +286,8 @@ class Planner:
         return keeps
 
     def _after_move(self, vm: Placed, to: int) -> Placed:
-        hosts = self._fleet.hosts
-        # A migration to the replica's holder leaves the replica on the source.
-        holder = hosts[vm.host].id if vm.replica_on == hosts[to].id else vm.replica_on
+        # After a migration to the replica's holder, any other host may get the next replica.
+        holder = "" if vm.replica_on == self._fleet.hosts[to].id else vm.replica_on
         return vm._replace(host=to, movable=False, replica_on=holder)
 
     def _move(self, before: Placed, after: Placed) -> None:

@@ -30,6 +30,13 @@ def test_the_room_on_a_replicas_holder_is_kept_although_other_hosts_have_some():
     assert moves(hosts, [*busy_pair(4), replicated]) == [("x", "d")]
 
 
+def test_only_an_operator_moves_a_vm_onto_its_replica():
+    vms = [running("x", 0, 4, fails_over=True, replica_on="id-b"), busy_pair(1)[1]]
+    hosts = [measured("a"), measured("b")]
+    assert moves(hosts, vms) == []
+    assert moves(hosts, vms, MANUAL) == [("x", "b")]
+
+
 def test_a_cluster_that_lacks_room_already_is_still_balanced():
     hosts = [measured("a"), measured("b"), measured("c", 8, memory=64)]
     huge = running("huge", 2, 0, memory=40, fails_over=True)
