@@ -132,7 +132,13 @@ class OrchestrationSettings(Section):
         0.0,
         ge=0,
         le=86400,
-        description="Seconds that this host must exceed fill_to, with capacity available elsewhere, before the VM whose migration helps most is migrated automatically. 0: disabled.",
+        description="Seconds that this host must exceed fill_to, with capacity available elsewhere, before the VM whose migration helps most is migrated automatically. It rests while the cluster's automatic balancing is on. 0: disabled.",
+    )
+    cpu_capacity: float = Field(
+        0.0,
+        ge=0,
+        le=100000,
+        description="CPUs of this host that its VMs may keep busy, for placement and balancing by load; the load of other programs then does not count. 0: the CPUs that the host or its container has.",
     )
     trash_retention: Seconds = Field(
         7 * 86400.0,

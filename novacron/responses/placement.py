@@ -1,6 +1,6 @@
 """Responses for VM placement and rebalancing."""
 
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 Criterion = Literal["distance", "load", "lifetime", "fullness", "fetching", "order", "room"]
 
@@ -47,6 +47,24 @@ class RebalanceMove(TypedDict):
     after: list[float]
     live: Annotated[bool, "Whether the migration is live."]
     bytes: Annotated[int, "Upper bound of the bytes that the migration sends."]
+    cause: NotRequired[Literal["load", "allocation", "anti-affinity"]]
+    """With load, `before` and `after` are predicted CPU loads; otherwise allocated vCPUs or memory."""
+    reason: NotRequired[Annotated[str, "Why the VM migrates, in a sentence."]]
+
+
+class PlannedLoad(TypedDict):
+    """A host before and after the migrations of a plan."""
+
+    node: str
+    node_id: str
+    cpus: Annotated[float | None, "The CPUs that its load is measured against."]
+    pressure: float | None
+    """Fraction of the last interval in which tasks waited for a CPU. Null: the load is unknown, or the kernel has no PSI."""
+    load_before: Annotated[float | None, "Predicted CPU load, as a fraction; null if unknown."]
+    load_after: float | None
+    allocated_before: Annotated[float, "Fraction of its vCPUs or memory that VMs were given."]
+    allocated_after: float
+    unknown: Annotated[str, "Why its load is unknown; otherwise empty."]
 
 
 class RebalancePlan(TypedDict):
@@ -54,3 +72,33 @@ class RebalancePlan(TypedDict):
 
     moves: list[RebalanceMove]
     refused: Annotated[list[str], "Migrations that a node refused, and why."]
+    hosts: NotRequired[list[PlannedLoad]]
+    overloaded: NotRequired[Annotated[list[str], "The hosts that stay overloaded, and why."]]
+
+
+class AutomaticMove(TypedDict):
+    """A migration that automatic balancing has ordered."""
+
+    vm: str
+    from_node: str
+    to_node: str
+    reason: str
+    started_at: float
+    task: Annotated[str, "The id of its task, if it has started."]
+    state: Literal["running", "done", "failed", "unknown"]
+    """unknown: its source became unreachable, or was interrupted in the hand-over."""
+    error: str
+
+
+class Balancing(TypedDict):
+    """The settings and the state of automatic balancing."""
+
+    enabled: bool
+    interval_seconds: Annotated[float, "Seconds between two measurements, and between two checks."]
+    max_copy_bytes: Annotated[int, "The most bytes of disks that one migration may copy."]
+    node: Annotated[str | None, "The node that runs it; null while it is off."]
+    checked_at: Annotated[float | None, "The last check of the loads; null before the first."]
+    outcome: Annotated[str, "What that check did, or why it did nothing."]
+    problem: Annotated[str, "Why this state may be out of date; otherwise empty."]
+    overloaded: Annotated[list[str], "The overloaded hosts that no migration relieves, and why."]
+    moves: Annotated[list[AutomaticMove], "The last 20 migrations, newest first."]

@@ -23,6 +23,7 @@ class ListedSettings(TypedDict):
     away_from: NotRequired[list[str]]
     where: NotRequired[dict[str, str]]
     network_bps: NotRequired[int]
+    balancing: NotRequired[Literal["allow", "exempt"]]
     on_node_loss: NotRequired[Literal["restart", "wait"]]
     on_host_shutdown: NotRequired[Literal["migrate", "stay"]]
     protect: NotRequired[bool]

@@ -13,6 +13,7 @@ from novacron.config.pci_addresses import NAME_PATTERN as PCI_NAME_PATTERN
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.versions import (
+    BALANCING_SPEC_VERSION,
     FIRST_SPEC_VERSION,
     GROWTH_SPEC_VERSION,
     IDENTITY_SPEC_VERSION,
@@ -469,6 +470,21 @@ class PolicySettings:
             lt=2**53,
         ),
     ] = 0
+    balancing: Annotated[
+        Literal["allow", "exempt"],
+        # Only requests need that version: an older node runs the VM, and forgets the setting.
+        Since(BALANCING_SPEC_VERSION, when=lambda vm: False),
+        Setting(
+            "Whether a rebalance and automatic balancing may migrate the VM. Drains and fail-over "
+            "also move an exempt VM.",
+            Option(
+                "--balancing",
+                "whether a rebalance and automatic balancing may migrate the VM (default for a new "
+                "VM: allow)",
+                "placement",
+            ),
+        ),
+    ] = "allow"
     on_node_loss: Annotated[
         Literal["restart", "wait"],
         Setting(

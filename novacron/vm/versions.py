@@ -22,6 +22,7 @@ PROJECTS_SPEC_VERSION: Final = 7
 SITES_SPEC_VERSION: Final = 7  # every paired site supports it
 IDENTITY_SPEC_VERSION: Final = 8  # of the generation ID and the guest's UUID
 MEMBER_TOKENS_SPEC_VERSION: Final = 8  # every release that states it knows the tokens of members
+BALANCING_SPEC_VERSION: Final = 9  # of the releases that store a VM's exemption
 GROWTH_SPEC_VERSION: Final = 9  # of the maxima, and of what was hot-plugged within them
 
 

@@ -15,6 +15,7 @@ import trio
 from novacron.component import NodeState
 from novacron.environment.probes.storage import measure_space
 from novacron.errors import NovaCronError
+from novacron.orchestration.drains.component import Drains
 from novacron.orchestration.metrics.component import VmMetrics
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.nodes.condition import (
@@ -224,6 +225,11 @@ def _host_reasons(services: Services, orchestration: Orchestration) -> Iterator[
     if (outages := orchestration.hooks.outages.loaded) is not None:
         for text in outages.lost():
             yield Reason("host.cut_off", "critical", text, "follow the runbook cut-off-host")
+    if (drains := orchestration.feature(Drains).loaded) and (
+        text := drains.balancer.own_overload()
+    ):
+        remedy = "see docs/guide/balancing.md"
+        yield Reason("host.overloaded", "warning", text, remedy)
     for record in host.inventory.unreadable:
         yield Reason("record.unreadable", "warning", record.notice)
     if (vms := orchestration.feature(Vms).loaded) is None:

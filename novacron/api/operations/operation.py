@@ -52,6 +52,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.networks.requests",
     "novacron.orchestration.migration.requests",
     "novacron.orchestration.drains.requests",
+    "novacron.orchestration.balancing.requests",
     "novacron.orchestration.shutdown.requests",
     "novacron.orchestration.metrics.requests",
     "novacron.orchestration.imports.requests",

@@ -11,7 +11,9 @@ from novacron.orchestration.scheduler.component import Scheduling
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.api.operations.base_requests import Nothing
     from novacron.api.operations.caller import Caller
+    from novacron.orchestration.balancing.requests import SetBalancing
     from novacron.orchestration.drains.requests import Rebalance
     from novacron.orchestration.requests import CreateVm, OfVm
 
@@ -34,7 +36,7 @@ class Placement(Group):
     @operation("cluster.rebalance", "POST /cluster/rebalance")
     @closed()
     async def rebalance(self, caller: Caller, request: Rebalance) -> responses.TaskStarted:
-        """Migrate running VMs, one at a time, until no node exceeds its utilisation limit."""
+        """Migrate running VMs, one at a time, until no host is overloaded or too full."""
         rebalancer = (await self._use(Drains)).rebalancer
         return self._task_response(
             await rebalancer.enqueue_rebalance(request, str(caller), caller.principal)
@@ -48,5 +50,22 @@ class Placement(Group):
     )
     @closed()
     async def plan_rebalance(self, caller: Caller, request: Rebalance) -> responses.RebalancePlan:
-        """Show the migrations that a rebalance would perform, with their costs and gains."""
+        """Show the migrations that a rebalance would perform, why, and each host's load."""
         return await (await self._use(Drains)).rebalancer.plan(request, caller.principal)
+
+    @operation("cluster.balancing.read", "GET /cluster/balancing", action="peers.read")
+    @closed()
+    async def balancing(self, caller: Caller, request: Nothing) -> responses.Balancing:
+        """Get the settings of automatic balancing, its last check and its latest migrations."""
+        from novacron.orchestration.balancing.settings import read_balancing
+
+        return await read_balancing(self._orchestration.context)
+
+    @operation("cluster.balancing.set", "PATCH /cluster/balancing")
+    @closed()
+    async def set_balancing(self, caller: Caller, request: SetBalancing) -> responses.Balancing:
+        """Turn automatic balancing on or off, or change its settings."""
+        from novacron.orchestration.balancing.settings import set_balancing
+
+        caller.facts["settings"] = request.model_dump(exclude_none=True)
+        return await set_balancing(self._orchestration.context, request)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
 
 from novacron.cli.client import client_for
+from novacron.cli.cluster import balancing
 from novacron.cli.command import CONNECTED_NODE, Command
 from novacron.cli.options import TASK, flag
 from novacron.cli.output.progress import format_size
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
 
 def rebalance_vms(args: argparse.Namespace) -> int:
+    if balancing.is_about_automatic(args):
+        return balancing.set_or_show_automatic(args)
     body = {"even": args.even}
     if args.dry_run:
         plan = client_for(args).post("cluster/rebalance/plan", body)
@@ -28,10 +31,12 @@ def rebalance_vms(args: argparse.Namespace) -> int:
 
 
 def _format_plan(plan: responses.RebalancePlan, even: bool) -> str:
-    refused = _format_unmigrated_vms(plan["refused"])
+    rest = _format_unmigrated_vms(plan["refused"]) + _format_overloads(plan)
+    if hosts := plan.get("hosts"):
+        rest += f"\n\n{_format_hosts(hosts)}"
     if not plan["moves"]:
         hint = "" if even else "; `novacron rebalance --even` spreads VMs evenly"
-        return f"no migration would improve the balance{hint}{refused}"
+        return f"no migration would improve the balance{hint}{rest}"
     rows = [
         [
             move["vm"],
@@ -42,12 +47,40 @@ def _format_plan(plan: responses.RebalancePlan, even: bool) -> str:
         ]
         for move in plan["moves"]
     ]
-    return table(("vm", "from", "to", "gain", "cost"), rows) + refused
+    reasons = "".join(
+        f"\n{cell(move['vm'])}: {cell(move['reason'])}"
+        for move in plan["moves"]
+        if "reason" in move
+    )
+    moves = table(("vm", "from", "to", "gain", "cost"), rows)
+    return moves + (reasons and f"\n{reasons}") + rest
+
+
+def _format_hosts(hosts: Sequence[responses.PlannedLoad]) -> str:
+    rows = []
+    for host in hosts:
+        allocated = _format_change(host["allocated_before"], host["allocated_after"])
+        if (before := host["load_before"]) is None or (after := host["load_after"]) is None:
+            rows.append([host["node"], "", allocated, "", f"unknown: {host['unknown']}"])
+            continue
+        pressure = "no PSI" if host["pressure"] is None else f"{host['pressure']:.0%}"
+        cpus = f"{host['cpus']:g}"
+        rows.append([host["node"], cpus, allocated, pressure, _format_change(before, after)])
+    return table(("node", "cpus", "allocated", "pressure", "load"), rows, wrap_last=True)
+
+
+def _format_change(before: float, after: float) -> str:
+    return " to ".join(dict.fromkeys((f"{before:.0%}", f"{after:.0%}")))
+
+
+def _format_overloads(plan: responses.RebalancePlan) -> str:
+    return "".join(f"\n{cell(text)}" for text in plan.get("overloaded", ()))
 
 
 def _format_node_load_change(migration: responses.RebalanceMove, node: int) -> str:
     """Format the load of a migration's source (*node* 0) or destination (1), before and after."""
-    return f"({migration['before'][node]:.0%} to {migration['after'][node]:.0%} full)"
+    measure = "busy" if migration.get("cause") == "load" else "full"
+    return f"({migration['before'][node]:.0%} to {migration['after'][node]:.0%} {measure})"
 
 
 def _format_unmigrated_vms(refused: Sequence[str]) -> str:
@@ -60,22 +93,27 @@ def _format_result(task: responses.Task) -> str:
     nothing = "no VM was migrated" if result.get("failed") else "nothing to migrate"
     # Failed migrations are reported as an error afterwards.
     refused = [one for one in result["refused"] if one not in result.get("failed", ())]
-    return ("\n".join(lines) or nothing) + _format_unmigrated_vms(refused)
+    return (
+        ("\n".join(lines) or nothing) + _format_unmigrated_vms(refused) + _format_overloads(result)
+    )
 
 
 COMMANDS = [
     Command(
         "rebalance - Migrate VMs to balance the load",
-        "Live-migrate VMs, one at a time, off nodes that are fuller than orchestration.fill_to, and\nseparate VMs that violate anti-affinity rules. The migration with the highest gain goes first;\nmigrations that gain less than 5 % are skipped.",
+        "Live-migrate VMs, one at a time, off hosts whose measured CPU load is too high or that are fuller\nthan orchestration.fill_to, and separate VMs that violate anti-affinity rules. Migrations that gain\nlittle are skipped, and so are VMs with --balancing exempt. With --auto on, the cluster relieves\noverloaded hosts by itself.",
         {
-            "novacron rebalance --dry-run": "show the cost and gain of each migration",
+            "novacron rebalance --dry-run": "show each migration, why, and the hosts' loads",
             "novacron rebalance": "",
             "novacron rebalance --even": "spread VMs evenly after adding a node",
+            "novacron rebalance --auto on": "balance by load from now on",
+            "novacron rebalance --auto status": "show what that has done, or why nothing",
         },
         rebalance_vms,
         flag("--even", "spread VMs evenly even if no node is overloaded"),
         flag("--dry-run", "show the plan without migrating"),
         TASK,
+        balancing.OPTIONS,
         exit_codes={"1": "a migration failed, or its outcome is unknown"},
         reach=CONNECTED_NODE,
     )

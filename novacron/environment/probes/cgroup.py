@@ -133,6 +133,13 @@ def read_limits(host: HostFiles) -> Limits:
     )
 
 
+def top_directories(host: HostFiles) -> dict[str, str]:
+    """Return by controller the topmost cgroup that this process sees; v2 has the empty name."""
+    memberships = parse_membership(host.read_optional("/proc/self/cgroup") or "")
+    mounts = parse_mountinfo(host.read("/proc/self/mountinfo"))
+    return {name: found[-1] for name, found in _controller_directories(memberships, mounts)}
+
+
 def probe_cgroup(host: HostFiles) -> Value:
     """Return this process's cgroup limits on CPUs, memory and processes."""
     found = read_limits(host)

@@ -1,4 +1,4 @@
-"""The component that moves VMs off this node: for a drain, a rebalancing or an outage."""
+"""The component that moves VMs off this node: for a drain, for balance or in an outage."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from novacron.orchestration.migration.component import Migration
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.scheduler.component import Scheduling
+from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.orchestration.drains.wiring import DrainServices
@@ -20,7 +21,10 @@ if TYPE_CHECKING:
 class Drains(Feature["DrainServices"]):
     name: ClassVar[str] = "drains"
     loads: ClassVar[Loads] = Loads.AFTER_READY
-    peer_calls: ClassVar[tuple[str, ...]] = ("vm.room", "vm.return", "host.reach", "vm.expect")
+    peer_calls: ClassVar[tuple[str, ...]] = (
+        *("vm.room", "vm.return", "host.reach", "vm.expect"),
+        *("balance.read", "balance.start", "balance.progress"),
+    )
 
     def __init__(
         self,
@@ -31,9 +35,12 @@ class Drains(Feature["DrainServices"]):
         networks: GuestNetworks,
         fencing: Fencing,
         network: Network | None,
+        security: Security | None,
     ) -> None:
         super().__init__(orchestration, nodes, scheduling, migration, networks, fencing)
         self._network = network
+        self._security = security
+        self._provide(orchestration.hooks.loads, lambda services: services.load_meter)
         self._provide(orchestration.hooks.outages, lambda services: services.outages)
 
     def build(self) -> DrainServices:
@@ -48,4 +55,5 @@ class Drains(Feature["DrainServices"]):
             self._services_of(GuestNetworks),
             self._services_of(Fencing),
             self._network,
+            self._security.audit if self._security else None,
         )

@@ -1,4 +1,4 @@
-"""Migrates running VMs one at a time until no node exceeds its fill limit."""
+"""Migrates running VMs one at a time until no host is overloaded or exceeds its fill limit."""
 
 from __future__ import annotations
 
@@ -11,6 +11,15 @@ from typing import TYPE_CHECKING, Final, cast
 import trio
 
 from novacron.errors import NovaCronError, UnansweredError
+from novacron.orchestration.balancing.layout import Layout, LayoutReader
+from novacron.orchestration.balancing.plans import (
+    DryRun,
+    Plan,
+    PlannedMigration,
+    Refusals,
+    dry_run_migration,
+)
+from novacron.orchestration.balancing.records import balancing_of
 from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.drains.requests import Rebalance
 from novacron.orchestration.host import Host
@@ -20,18 +29,10 @@ from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes import restarts
 from novacron.orchestration.nodes.forwarder import TIMEOUT_SECONDS, PeerUnansweredError
 from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
-from novacron.orchestration.nodes.vm_list import RUNNING_STATES
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import OfTask, WatchTask
-from novacron.orchestration.scheduler.candidates import (
-    build_fleet,
-    host_of,
-    host_of_neighbour,
-    need_of_listed,
-)
-from novacron.placement.balance import Placed, Step, apply, best_step
-from novacron.record import Record
+from novacron.placement.moves import MANUAL
 from novacron.security import Principal, Role
 from novacron.tasks.queue import ENDED, Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
@@ -39,42 +40,12 @@ from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.placement.core import Fleet
 
 log = logging.getLogger("novacron.orchestration")
 
 MAX_POLL_INTERVAL_SECONDS: Final = 15.0
 LONG_POLL_SECONDS: Final = 15.0
-
-
-class _Layout(Record):
-    """The cluster's hosts and the running VMs on them."""
-
-    fleet: Fleet
-    vms: list[Placed]
-    ids: dict[tuple[str, int], str]
-    """VM id by VM name and host index."""
-
-
-class _PlannedMigration(Record):
-    vm: str
-    name: str
-    source: Node
-    target: Node
-    step: Step
-    cost: responses.MovePlan
-
-    def to_json(self) -> responses.RebalanceMove:
-        return {
-            "vm": self.name,
-            "from_node": self.source.name,
-            "to_node": self.target.name,
-            "gain": round(self.step.gain, 4),
-            "before": [round(share, 4) for share in self.step.before],
-            "after": [round(share, 4) for share in self.step.after],
-            "live": self.cost["live"],
-            "bytes": self.cost["memory_bytes"] + self.cost["disk_bytes"] + self.cost["image_bytes"],
-        }
+_NODE: Final = Principal("node", "node", Role.OPERATOR)
 
 
 class RebalanceCluster(TaskArguments):
@@ -86,12 +57,19 @@ class RebalanceCluster(TaskArguments):
 
 class Rebalancer:
     def __init__(
-        self, host: Host, context: NodeContext, nodes: NodeServices, migration: MigrationSource
+        self,
+        host: Host,
+        context: NodeContext,
+        nodes: NodeServices,
+        migration: MigrationSource,
+        reader: LayoutReader,
     ) -> None:
-        self._vms = nodes.local_vms
+        self._nodes = nodes
+        self._reader = reader
+        self._cluster = context.cluster
+        self._events = host.events
         self._tasks = host.tasks
         self._migration = migration
-        self._own = nodes.own
         self._neighbours = nodes.neighbours
         self._forwarder = nodes.forwarder
         self._fill_to = context.settings.fill_to
@@ -112,10 +90,15 @@ class Rebalancer:
         """Migrate one VM away once this host has been too full for long enough."""
         # An attempt, or a check that fails, starts the time anew.
         since, self._too_full_since = self._too_full_since, None
-        layout = await self._read_cluster_layout(Rebalance())
-        own = layout.fleet.host_index(self._neighbours.own.id)
-        layout.vms[:] = [placed for placed in layout.vms if placed.host == own]
-        if (move := await self._next_migration(layout, None, {})) is None:
+        # By different measures, the two would send VMs back and forth.
+        if balancing_of(self._cluster).enabled:
+            return
+        layout, own = (await self._reader.read()).without_loads(), self._neighbours.own.id
+        layout = layout.holding(
+            {vm.id: "is on another node" for vm in layout.vms if vm.node != own}
+        )
+        plan = await self._open_plan(layout, Rebalance())
+        if (move := await plan.next_migration(self._dry_run_as(_NODE), {})) is None:
             return
         now = trio.current_time()
         if since is None or now - since < self._after_seconds:
@@ -130,15 +113,18 @@ class Rebalancer:
 
     async def plan(self, request: Rebalance, principal: Principal) -> responses.RebalancePlan:
         """Return the migrations that a rebalance would perform, with their costs and gains."""
-        layout = await self._read_cluster_layout(request)
-        refused: dict[tuple[str, str], str] = {}
+        plan = await self._open_plan(await self._reader.read(), request)
+        refused: Refusals = {}
         moves = []
-        while (move := await self._next_migration(layout, principal, refused)) is not None:
+        while (move := await plan.next_migration(self._dry_run_as(principal), refused)) is not None:
             moves.append(move.to_json())
-            # Plan each VM at most once: later effects show only after its migration.
-            layout.vms.remove(move.step.placed)
-            apply(layout.fleet, move.step)
-        return {"moves": moves, "refused": _refusal_reasons(refused)}
+            plan.apply(move)
+        return {
+            "moves": moves,
+            "refused": list(refused.values()),
+            "hosts": plan.hosts_to_json(),
+            "overloaded": list(plan.overloads(refused).values()),
+        }
 
     async def enqueue_rebalance(
         self, request: Rebalance, caller: str, principal: Principal
@@ -158,16 +144,16 @@ class Rebalancer:
     async def _run(self, context: TaskContext, arguments: RebalanceCluster) -> None:
         """Rebalance the cluster, rereading its state before each migration."""
         request, principal = arguments.wanted, Principal(*arguments.principal)
-        refused: dict[tuple[str, str], str] = {}
+        refused: Refusals = {}
         moved: dict[str, responses.RebalanceMove] = {}
         failed: dict[str, str] = {}
+        first: dict[str, responses.PlannedLoad] = {}
         while True:
             context.progress("checking node load")
-            layout = await self._read_cluster_layout(request)
-            for placed in list(layout.vms):
-                if layout.ids[placed.need.name, placed.host] in moved:
-                    layout.vms.remove(placed)
-            move = await self._next_migration(layout, principal, refused)
+            layout = (await self._reader.read()).holding(dict.fromkeys(moved, "has just migrated"))
+            plan = await self._open_plan(layout, request)
+            first = first or {host["node_id"]: host for host in plan.hosts_to_json()}
+            move = await plan.next_migration(self._dry_run_as(principal), refused)
             if move is None:
                 break
             context.progress(f"migrating {move.name} from {move.source.name} to {move.target.name}")
@@ -176,74 +162,33 @@ class Rebalancer:
             else:
                 moved[move.vm] = move.to_json()
                 failed.pop(move.vm, None)
+                self._events.publish(
+                    "vm", move.vm, move.name, balanced_to=move.target.name, why=move.step.reason
+                )
+        hosts = plan.hosts_to_json()
+        for host in hosts:
+            before = first.get(host["node_id"], host)
+            host["load_before"] = before["load_before"]
+            host["allocated_before"] = before["allocated_before"]
         result: responses.RebalanceResult = {
             "moves": list(moved.values()),
-            "refused": _refusal_reasons(refused),
+            "refused": list(refused.values()),
             "failed": list(failed.values()),
+            "hosts": hosts,
+            "overloaded": list(plan.overloads(refused).values()),
         }
         await context.commit(result=result)
 
-    async def _read_cluster_layout(self, request: Rebalance) -> _Layout:
-        neighbours = await self._neighbours.query_all()
-        own = await self._own.status()
-        lists = {own.id: self._vms.list()}
-        lists |= {one.node.id: list(one.vms) for one in neighbours if one.state == "answers"}
-        hosts = [host_of(own, lists[own.id]), *map(host_of_neighbour, neighbours)]
-        found = await build_fleet(hosts, 0.0 if request.even else self._fill_to)
-        vms, ids = [], {}
-        for index, host in enumerate(found.hosts):
-            for vm in lists.get(host.id, ()):
-                # A VM with a host's PCI device cannot migrate live.
-                if vm["state"] in RUNNING_STATES and not vm.get("pci_devices"):
-                    vms.append(Placed(need_of_listed(vm), index))
-                    ids[vm["name"], index] = vm["id"]
-        return _Layout(found, vms, ids)
+    async def _open_plan(self, layout: Layout, request: Rebalance) -> Plan:
+        return await Plan(
+            layout, MANUAL, 0.0 if request.even else self._fill_to, pauses=False
+        ).open()
 
-    async def _next_migration(
-        self, layout: _Layout, principal: Principal | None, refused: dict[tuple[str, str], str]
-    ) -> _PlannedMigration | None:
-        """Return the best accepted migration for *principal* (None: this node); fill *refused*."""
-        while True:
-            step = await trio.to_thread.run_sync(best_step, layout.fleet, layout.vms, refused)
-            if step is None:
-                return None
-            placed = step.placed
-            source, target = (layout.fleet.hosts[index] for index in (placed.host, step.to))
-            id = layout.ids[placed.need.name, placed.host]
-            try:
-                cost = await self._dry_run_migration(
-                    source.id, MigrateVm(vm=id, to=target.id), principal
-                )
-            except NovaCronError as exc:
-                refused[placed.need.name, target.id] = f"{placed.need.name} to {target.name}: {exc}"
-                continue
-            return _PlannedMigration(
-                id,
-                placed.need.name,
-                Node(source.id, source.name),
-                Node(target.id, target.name),
-                step,
-                cost,
-            )
-
-    async def _dry_run_migration(
-        self, source: str, move: MigrateVm, principal: Principal | None
-    ) -> responses.MovePlan:
-        if principal is None or source == self._neighbours.own.id:
-            cost = await self._migration.dry_run(move)
-        else:
-            node = self._neighbours.find(source)
-            response = await self._forwarder.forward(
-                node, "vm.migrate.plan", move, principal, only_reads=True
-            )
-            cost = cast("responses.MovePlan", response)
-        for check in cost["checks"]:
-            if not check["fits"]:
-                raise VmConflictError(check["what"], why=check["why"], remedy=check["remedy"])
-        return cost
+    def _dry_run_as(self, principal: Principal) -> DryRun:
+        return partial(dry_run_migration, self._nodes, self._migration, principal)
 
     async def _migrate_vm(
-        self, move: _PlannedMigration, context: TaskContext, principal: Principal
+        self, move: PlannedMigration, context: TaskContext, principal: Principal
     ) -> str:
         """Migrate a VM; return the error text, or an empty string on success.
 
@@ -313,8 +258,3 @@ class Rebalancer:
             await self._tasks.cancel(task)
         else:
             await self._forwarder.forward(node, "task.cancel", OfTask(task=task), principal)
-
-
-def _refusal_reasons(refused: dict[tuple[str, str], str]) -> list[str]:
-    """Return the messages that say why nodes refused the migrations of a rebalance."""
-    return list(refused.values())

@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from novacron.network import Network
+from novacron.orchestration.balancing.automatic import AutomaticBalancer
+from novacron.orchestration.balancing.layout import LayoutReader
+from novacron.orchestration.balancing.meter import LoadMeter
+from novacron.orchestration.balancing.source import BalancingSource
 from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.drains.drainer import NodeDrainer
 from novacron.orchestration.drains.rebalancer import Rebalancer
@@ -19,6 +23,7 @@ from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.outages.checks import HostChecks
 from novacron.orchestration.outages.service import HostOutages
 from novacron.orchestration.scheduler.wiring import SchedulerServices
+from novacron.security import AuditLog
 
 
 class DrainServices(FeatureServices):
@@ -32,6 +37,7 @@ class DrainServices(FeatureServices):
         networks: NetworkServices,
         fencing: FenceServices,
         network: Network | None,
+        audit: AuditLog | None,
     ) -> None:
         self.outages = HostOutages(
             host,
@@ -43,14 +49,25 @@ class DrainServices(FeatureServices):
             networks.gateways.handover,
             lambda: any(task.kind == Drain.KIND for task in host.tasks.unfinished()),
         )
-        self.rebalancer = Rebalancer(host, context, nodes, migration.source)
+        self.load_meter = LoadMeter(host, context)
+        self.balancing_source = source = BalancingSource(
+            host, context, self.load_meter, migration.source, nodes.departures, audit
+        )
+        reader = LayoutReader(nodes, context.peers, source)
+        self.rebalancer = Rebalancer(host, context, nodes, migration.source, reader)
+        self.balancer = AutomaticBalancer(host, context, nodes, migration.source, reader, source)
         self.drainer = NodeDrainer(
             host, context, nodes, scheduling.predictor, migration.source, networks.gateways.handover
         )
+
+    async def open(self) -> None:
+        await self.load_meter.open()
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
             Loop("bring VMs back after a host shutdown", self.drainer.after_start),
             self.rebalancer.controller,
+            self.load_meter.controller,
+            self.balancer.controller,
             Loop("watch the storage and links of VMs", self.outages.run),
         )

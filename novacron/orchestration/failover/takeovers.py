@@ -239,6 +239,11 @@ class Takeovers:
         """
         neighbours = await self._neighbours.survivors(lost)
         own = await self._own.status()
+        # The VMs to place have the loads that their hosts last reported.
+        last = (one.host for one in self._neighbours.cached() if one.node.id in lost)
+        own = own._replace(
+            vm_loads={id: load for host in last if host for id, load in host.vm_loads.items()}
+        )
         # They keep their place in the order, so that a node that is late makes the same plan.
         arriving = {vm.id: (vm, own.id) for vm in self._awaiting_start()}
         arriving |= self._arriving_elsewhere(neighbours, owners)

@@ -281,6 +281,16 @@ class Outages(Protocol):
     async def why_lacking(self, resources: Sequence[tuple[str, str]]) -> str: ...
 
 
+class MeasuredLoads(Protocol):
+    """Documented in :class:`novacron.orchestration.balancing.meter.LoadMeter`."""
+
+    def report(self) -> tuple[tuple[Any, ...] | None, Mapping[str, Sequence[float]]]: ...
+
+    def export_history(self, vm: Vm) -> dict[str, Any]: ...
+
+    async def import_history(self, id: str, history: Mapping[str, Any]) -> None: ...
+
+
 class LiveRestores(Protocol):
     """Documented in :class:`novacron.orchestration.live_copies.copies.LiveCopies`."""
 
@@ -331,6 +341,7 @@ class Hooks:
         self.has_project_record: FunctionHook[[str], Awaitable[bool]] = FunctionHook(_has_no_record)
         # drains
         self.outages: Hook[Outages] = Hook()
+        self.loads: Hook[MeasuredLoads] = Hook()
         # replication
         self.replication: Hook[ReplicationRounds] = Hook()
         # backups

@@ -13,7 +13,7 @@ import logging
 import zlib
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import trio
 from pydantic import Field, FiniteFloat
@@ -23,12 +23,13 @@ from novacron.errors import NetworkError
 from novacron.files.stored import Stored
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.hooks import Hook, MeasuredLoads
 from novacron.orchestration.metrics.usage import Reading, UsageSampler
 from novacron.orchestration.migration.messages import MigrationRef
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers, PeerStartingError, UnknownRequestError
 from novacron.orchestration.vms.replica_status import ReplicaState, ReplicationStatus
-from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.qemu import console_log
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.run_directory import MIGRATED_HISTORY_FILE
@@ -61,6 +62,8 @@ class HistoryRequest(MigrationRef):
     archive: str = ""
     """The usage of the last day and of the last year; both compressed, in base64."""
     replica: ReplicaState | None = None
+    load: dict[str, Any] | None = None
+    """The history from which its load is predicted."""
 
 
 class ConsoleLogRequest(MigrationRef):
@@ -87,12 +90,18 @@ class _StoredHistory(Stored):
 
 class VmHistoryTransfer:
     def __init__(
-        self, host: Host, usage: UsageSampler, replicas: ReplicationStatus, peers: Peers
+        self,
+        host: Host,
+        usage: UsageSampler,
+        replicas: ReplicationStatus,
+        peers: Peers,
+        loads: Hook[MeasuredLoads],
     ) -> None:
         self._inventory = host.inventory
         self._hypervisor = host.hypervisor
         self._power = host.power
         self._usage = usage
+        self._loads = loads
         self._replicas = replicas
         self._peers = peers
         self._zstd_moves: dict[str, str] = {}
@@ -131,6 +140,7 @@ class VmHistoryTransfer:
         guest = self._power.running_guest(vm.id)
         counters, readings = await self._usage.export_counters(guest) if guest else ({}, {})
         day, archive = await self._usage.store.export_history(vm.id)
+        meter = await self._load_meter()
         request = HistoryRequest(
             move=move.id,
             id=vm.id,
@@ -139,9 +149,15 @@ class VmHistoryTransfer:
             graphs=self._pack(move, day),
             archive=self._pack(move, archive),
             replica=self._replicas.last_complete_round(vm.id),
+            load=meter.export_history(vm) if meter else None,
         )
         if (await HISTORY.call(self._peers, move.node, request)).takes_zstd:
             self._zstd_moves[move.node] = move.id
+
+    async def _load_meter(self) -> MeasuredLoads | None:
+        with contextlib.suppress(VmUnavailableError):
+            return None if self._loads.is_down else await self._loads.use()
+        return None
 
     def _pack(self, move: Move, data: bytes) -> str:
         """Compress *data* for the destination of *move*, and encode it in base64."""
@@ -189,6 +205,8 @@ class VmHistoryTransfer:
             await self._usage.store.import_history(
                 id, _unpack(request.graphs), _unpack(request.archive)
             )
+            if arriving and request.load and (meter := await self._load_meter()):
+                await meter.import_history(id, request.load)
         return HistoryResponse(takes_zstd=True)
 
     async def _carry_over_usage_counters(self, guest: Guest, request: HistoryRequest) -> None:

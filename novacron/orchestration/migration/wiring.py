@@ -30,7 +30,9 @@ class MigrationServices(FeatureServices):
         metrics: MetricServices,
     ) -> None:
         peers = context.peers
-        self.history = VmHistoryTransfer(host, metrics.usage, vms.replica_status, peers)
+        self.history = VmHistoryTransfer(
+            host, metrics.usage, vms.replica_status, peers, context.hooks.loads
+        )
         self.source = MigrationSource(host, context, vms.provisioner, storage, self.history)
         self.destination = MigrationDestination(host, images.images, vms.provisioner, peers)
         self.indexer = ImageIndexer(host.inventory, host.pools, peers)

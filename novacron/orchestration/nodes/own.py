@@ -13,6 +13,7 @@ from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.network import fastest_bps, probe_interfaces
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.hooks import Hook, MeasuredLoads
 from novacron.orchestration.nodes.calls import HostQuery, HostReport
 from novacron.orchestration.nodes.list_versions import ListVersions
 from novacron.orchestration.nodes.status import (
@@ -20,6 +21,7 @@ from novacron.orchestration.nodes.status import (
     HeldImage,
     HostStatus,
     PoolSpace,
+    ReportedLoad,
     parse_cpuinfo,
 )
 from novacron.orchestration.nodes.vm_list import VmList
@@ -51,6 +53,7 @@ class OwnHost:
         peers: Peers,
         labels: Mapping[str, str],
         mode: Callable[[], str],
+        loads: Hook[MeasuredLoads],
     ) -> None:
         self._node = node
         self._events = host.events
@@ -64,6 +67,7 @@ class OwnHost:
         self._peers = peers
         self._labels = dict(labels)
         self._mode = mode
+        self._loads = loads
         self._cpu: CpuInfo | None = None
         self._network_bits_per_second = 0
         self._spaces: dict[str, PoolSpace] = {}
@@ -135,6 +139,7 @@ class OwnHost:
                 for pool in self._pools.all():
                     nursery.start_soon(self._measure_pool_space, pool)
         pci_free = await self._hypervisor.pci.count_free()
+        load, vm_loads = meter.report() if (meter := self._loads.loaded) else (None, {})
         return HostStatus(
             id=self._node.id,
             name=self._node.name,
@@ -164,6 +169,8 @@ class OwnHost:
                 HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
                 for image in self._inventory.images.values()
             ],
+            load=None if load is None else ReportedLoad(*load),
+            vm_loads=vm_loads,
             sees=self._peers.round_trips(),
             **self._admission.view(self._power.running()),
         )

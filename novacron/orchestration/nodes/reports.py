@@ -22,6 +22,7 @@ from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.nodes.calls import HostQuery, HostReport
 from novacron.orchestration.nodes.neighbours import POLL_INTERVAL_SECONDS, Neighbours
 from novacron.orchestration.nodes.own import VMS_PER_TURN
+from novacron.orchestration.nodes.status import ReportedLoad
 from novacron.tasks.events import Events
 
 log = logging.getLogger("novacron.orchestration")
@@ -152,9 +153,16 @@ class HostGossip:
 
 
 def _without_volatile_fields(record: bytes) -> JsonObject:
-    """Return a host record without round-trip times and free bytes, which always change."""
+    """Return a host record without what always changes: round trips, free bytes and exact loads."""
     host = json.loads(record)
-    return {**host, "sees": sorted(host["sees"]), "pools": [pool["name"] for pool in host["pools"]]}
+    load, vm_loads = host.get("load"), host.get("vm_loads", {})
+    return {
+        **host,
+        "sees": sorted(host["sees"]),
+        "pools": [pool["name"] for pool in host["pools"]],
+        "load": load and ReportedLoad._read(load).tenths,
+        "vm_loads": {id: cpus for id, one in vm_loads.items() if (cpus := round(one[0]))},
+    }
 
 
 def _parse_records(records: Mapping[str, bytes | None], *, complete: bool) -> HostReport | None:

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import heapq
+import math
 import os
 from collections.abc import Mapping, Sequence
-from typing import Any
+from contextlib import suppress
+from typing import Any, Final
 
 from novacron.component import JsonObject
 from novacron.record import Record
 from novacron.vm.versions import FIRST_SPEC_VERSION
+
+MAX_REPORTED_VM_LOADS: Final = 16
+"""A fail-over places a lost host's VMs by these. It assumes a load for the others."""
 
 
 class PoolSpace(Record):
@@ -28,6 +34,22 @@ class HeldImage(Record):
     kind: str
     sha256: str
     file_bytes: int
+
+
+class ReportedLoad(Record):
+    """A host's predicted CPU load; see :class:`novacron.placement.load.Load`."""
+
+    usable_cpus: float
+    cpus: float
+    deviation: float
+    seconds: float
+    pressure: float | None = None
+    """The share of the last interval in which tasks waited for a CPU; None without PSI."""
+
+    @property
+    def tenths(self) -> int:
+        """The load in steps that are coarse enough to stay the same on a steady host."""
+        return int(10 * self.cpus / self.usable_cpus)
 
 
 class HostStatus(Record):
@@ -76,6 +98,10 @@ class HostStatus(Record):
     """The guest networks to which it can attach a NIC."""
     pci_free: Mapping[str, int] = {}
     """For each name in ``vm.pci_devices``, the usable devices that no VM has."""
+    load: ReportedLoad | None = None
+    """None if the node has no recent measurement."""
+    vm_loads: Mapping[str, Sequence[float]] = {}
+    """The fields of each running VM's predicted load, by id. Other nodes get only the busiest."""
 
     @property
     def is_probed(self) -> bool:
@@ -86,14 +112,32 @@ class HostStatus(Record):
         return self._asdict() | {
             "pools": [pool._asdict() for pool in self.pools],
             "images": [image._asdict() for image in self.images],
+            "load": self.load and self.load._asdict(),
+            "vm_loads": {
+                id: [round(amount, 3) for amount in self.vm_loads[id]]
+                for id in heapq.nlargest(
+                    MAX_REPORTED_VM_LOADS, self.vm_loads, key=lambda id: self.vm_loads[id][0]
+                )
+            },
         }
+
+
+def _read_loads(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Parse the loads of a host report. Unless all are valid they are unknown, which bars no host."""
+    with suppress(AttributeError, KeyError, TypeError, ValueError):
+        load = ReportedLoad._read(fields["load"])
+        vms = {id: (one[0], one[1], one[2]) for id, one in fields["vm_loads"].items() if one[2:]}
+        amounts = (*load[:4], load.pressure or 0, *(each for one in vms.values() for each in one))
+        if load.usable_cpus > 0 and all(0 <= amount < math.inf for amount in amounts):
+            return {"load": load, "vm_loads": vms}
+    return {"load": None, "vm_loads": {}}
 
 
 def read_host(fields: Mapping[str, Any]) -> HostStatus:
     """Parse a peer's host status. Raises TypeError, ValueError or KeyError if it is invalid."""
     pools = [PoolSpace._read(pool) for pool in fields["pools"]]
     images = [HeldImage._read(image) for image in fields.get("images", ())]
-    host = HostStatus._read({**fields, "pools": pools, "images": images})
+    host = HostStatus._read({**fields, "pools": pools, "images": images, **_read_loads(fields)})
     for field, default in HostStatus._defaults.items():
         expected = (list, tuple) if isinstance(default, tuple) else type(default)
         if default is not None and not isinstance(getattr(host, field), expected):

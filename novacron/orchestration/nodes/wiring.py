@@ -38,7 +38,9 @@ class NodeServices(FeatureServices):
         self._wait_for_peer = wait_for_peer
         peers = context.peers
         self.local_vms = vms.vms
-        self.own = OwnHost(host, context.own, vms.vms, peers, context.settings.labels, mode)
+        self.own = OwnHost(
+            host, context.own, vms.vms, peers, context.settings.labels, mode, context.hooks.loads
+        )
         self.neighbours = Neighbours(context.own, peers, self.own.report)
         self.names = VmNameRegistry(
             host.inventory, host.admission.names, self.neighbours, peers, context.cluster

@@ -27,6 +27,7 @@ from novacron.placement.hosts import (
     disk,
     pci_amounts,
 )
+from novacron.placement.load import Load
 from novacron.placement.processors import features
 from novacron.vm.devices.registry import required_packages
 from novacron.vm.settings import version_of_settings
@@ -56,7 +57,7 @@ def host_of(status: HostStatus, vms: Iterable[responses.VmSummary], barred: str 
     if status.cordoned:
         barred = "node is cordoned" + (f": {status.reason}" if status.reason else "")
     vms = list(vms)
-    speed = status.network_bps or inf
+    speed, load = status.network_bps or inf, status.load
     free = {
         # An older release does not report its vCPUs.
         CPUS: status.cpus_limit - status.cpus_committed if status.cpus_limit else inf,
@@ -87,6 +88,9 @@ def host_of(status: HostStatus, vms: Iterable[responses.VmSummary], barred: str 
         packages=frozenset(status.packages),
         spec_version=status.spec_version,
         networks=frozenset(status.networks),
+        load=Load(load.cpus, load.deviation, load.seconds) if load else None,
+        usable_cpus=load.usable_cpus if load else 0.0,
+        pressure=load.pressure if load else None,
     )
 
 
@@ -101,7 +105,9 @@ def host_of_neighbour(
     *needs_forwarding* bars older releases, which accept migrations but no forwarded calls.
     """
     status = one.host or HostStatus(one.node.id, one.node.name, "")
-    barred = "node is unreachable" if one.state == "silent" else ""
+    barred = ""
+    if one.state == "silent":
+        status, barred = status._replace(load=None), "node is unreachable"
     if one.state == "older" and needs_forwarding:
         barred = f"release {status.version} cannot create VMs for other nodes"
     return host_of(status, one.vms if vms is None else vms, barred)
@@ -135,6 +141,7 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool, with_caches: bool = True) ->
         near=frozenset(vm.near),
         away=frozenset(vm.away_from),
         data=data,
+        load=Load(*load) if runs and (load := own.vm_loads.get(vm.id)) else None,
     )
 
 
@@ -156,7 +163,8 @@ def need_of_listed(vm: responses.VmSummary) -> Need:
         # An older release omits these fields.
         Demands(
             labels=frozenset(vm.get("where", {}).items()),
-            spec_version=version_of_settings(vm),
+            # Any release runs an exempt VM.
+            spec_version=version_of_settings({**vm, "balancing": None}),
             networks=frozenset(vm.get("networks", ())),
         ),
         near=frozenset(vm.get("near", ())),

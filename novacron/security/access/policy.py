@@ -182,6 +182,7 @@ RULES: dict[str, Rule] = {
     "node.cordon": Rule(Role.OPERATOR, changes=True),
     "node.drain": Rule(Role.OPERATOR, changes=True),
     "node.doctor": Rule(Role.OPERATOR, changes=True),
+    "cluster.balancing.set": Rule(Role.OPERATOR, changes=True),
     "cluster.rebalance": Rule(Role.OPERATOR, changes=True),
     "cluster.shutdown": Rule(Role.ADMIN, changes=True),
     "cluster.test": Rule(Role.ADMIN, changes=True),  # creates a project, and deletes backups

@@ -42,6 +42,7 @@ ACTIVITIES: Final = {
     "certificate.renew": "renewing a node's certificate",
     "certificate.revoke": "revoking a node's certificate",
     "cluster.backup": "backing up the cluster state",
+    "cluster.balancing.set": "changing automatic balancing",
     "cluster.data_network.remove": "removing the cluster's data network",
     "cluster.data_network.set": "setting the cluster's data network",
     "cluster.read": "reading the cluster's voters and quorum",

@@ -232,7 +232,7 @@ async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair, mon
     assert [one["vm"] for one in result["moves"]] == [move["vm"]]
     assert len(names(a)) == len(names(b)) == 1
     plan = await a.rebalancer.plan(Rebalance(), ANN)
-    assert plan == {"moves": [], "refused": []}
+    assert (plan["moves"], plan["refused"], plan["overloaded"]) == ([], [], [])
 
 
 async def test_a_host_alone_asks_nobody_and_decides_nothing(host, monkeypatch):

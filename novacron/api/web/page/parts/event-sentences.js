@@ -123,6 +123,7 @@ function aboutState({ state, why, taken_from, migrated_to }, name) {
 function aboutVm({ data, node_id }, name) {
   const { changed, replica, backup_verification: outcome, target, site, copy, why } = data;
   if (changed) return { text: `The settings of ${name} were changed: ${changed.map((one) => SETTINGS[one] ?? one.replaceAll("_", " ")).join(", ")}` };
+  if (data.balanced_to) return { text: `Balancing sends ${name} to ${data.balanced_to}${because(why)}` };
   if ("outage" in data) return data.outage ? { text: `${name}: ${data.outage}`, tone: "warn", topic: "outage" } : null;
   if (outcome) {
     const finding = outcome === "failed" ? "could not be verified" : `was found ${outcome}`;
@@ -145,6 +146,7 @@ function aboutNode({ data, node, name }) {
   if (data.planned) return { text: `${name} is down for a planned stop`, topic: "state" };
   if (NODE_STATES[state]) return { text: `${name} ${NODE_STATES[state][0]}`, tone: NODE_STATES[state][1], topic: "state" };
   if (data.cut_off) return { text: `${name} has lost ${data.cut_off}${because(why)}`, tone: "bad" };
+  if (data.overloaded) return { text: data.overloaded.replace(/\.$/, ""), tone: "warn" };
   if (data.reconnected) return { text: `${name} is no longer cut off from ${data.reconnected}`, tone: "good" };
   if (gateway_of) return { text: `${name} is the gateway of network ${shortName(gateway_of)}`, topic: "gateway", about: gateway_of };
   if ("cordoned" in data) return { text: cordoned ? `${node} is cordoned${because(reason)}` : `${node} accepts VMs again`, topic: "cordon", about: node };

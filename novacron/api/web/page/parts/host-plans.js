@@ -39,18 +39,35 @@ export function drainPlan(plan) {
   ];
 }
 
-const loadChange = (move, side) => note(`${percent(100 * move.before[side])} to ${percent(100 * move.after[side])} full`);
+const loadChange = (move, side) => note(`${percent(100 * move.before[side])} to ${percent(100 * move.after[side])} ${move.cause === "load" ? "busy" : "full"}`);
 
 const REBALANCE_COLUMNS = [
   { title: "VM", value: (move) => move.vm },
   { title: "From", cell: (move) => [move.from_node, loadChange(move, 0)] },
   { title: "To", cell: (move) => [move.to_node, loadChange(move, 1)] },
+  { title: "Why", long: true, cell: (move) => move.reason ?? "–" },
   { title: "Sends up to", minor: true, cell: (move) => [bytes(move.bytes), note(!move.live && "while stopped")] },
 ];
 
-export const rebalancePlan = ({ moves, refused }, emptyText) => [
+const change = (before, after) => [...new Set([before, after].map((share) => percent(Math.round(100 * share))))].join(" to ");
+
+function describePressure({ load_before: load, pressure }) {
+  if (load === null) return "–";
+  return pressure === null ? "No PSI" : percent(Math.round(100 * pressure));
+}
+
+const LOAD_COLUMNS = [
+  { title: "Node", value: (host) => host.node },
+  { title: "CPU load", long: true, cell: (host) => (host.load_before === null || host.load_after === null ? ["Unknown", note(host.unknown)] : change(host.load_before, host.load_after)) },
+  { title: "Pressure", minor: true, cell: describePressure },
+  { title: "Allocated", minor: true, cell: (host) => change(host.allocated_before, host.allocated_after) },
+];
+
+export const rebalancePlan = ({ moves, refused, hosts = [], overloaded = [] }, emptyText) => [
   firstRows(REBALANCE_COLUMNS, moves, emptyText),
   refused.length > 0 && warning(`Not migrated: ${someOf(refused)}`),
+  overloaded.map((text) => warning(text)),
+  hosts.length > 0 && firstRows(LOAD_COLUMNS, hosts, ""),
 ];
 
 export const leftOutWarnings = (nodes) => nodes.map(({ node, why }) => warning(`${node} cannot take part: ${why}`));

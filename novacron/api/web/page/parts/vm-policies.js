@@ -8,8 +8,9 @@ import { shortName } from "./projects.js";
 import { actionButton, facts, row } from "./widgets.js";
 
 export const AUTOSTART = [["last", "If it was running"], ["always", "Always"], ["never", "Never"]];
+const BALANCING = [["allow", "May migrate the VM"], ["exempt", "Exempt"]];
 
-const DEFAULTS = { autostart: "last", protect: false, after: [], ready: "started", near: [], away_from: [], where: {}, network_bps: 0 };
+const DEFAULTS = { autostart: "last", protect: false, after: [], ready: "started", near: [], away_from: [], where: {}, network_bps: 0, balancing: "allow" };
 
 const formatNames = (names = []) => names.map(shortName).join(", ");
 const formatLabels = (labels = {}) => Object.entries(labels).map((label) => label.join("=")).join(", ");
@@ -50,6 +51,7 @@ export const placementFields = (vm) => [
     field("Required node labels", "where", { value: formatLabels(vm.where), parse: parseLabels, blank: {}, hint: "For example rack=r1, disk=ssd" }),
     field("Reserved bandwidth", "network_bps", { value: vm.network_bps ? bitRate(vm.network_bps) : "", parse: parseBitRate, blank: 0, hint: "On its node, for example 100 Mbit/s" }),
   ),
+  select("Balancing", "balancing", BALANCING, vm.balancing ?? DEFAULTS.balancing, { hint: "Drains and fail-over also move an exempt VM" }),
 ];
 
 function editPlacement(vm) {
@@ -71,6 +73,7 @@ export const placementFacts = (vm) => [
     "Away from": formatNames(vm.away_from),
     "Node labels": formatLabels(vm.where),
     "Reserved bandwidth": vm.network_bps > 0 && bitRate(vm.network_bps),
+    Balancing: vm.balancing === "exempt" && "Exempt",
   }),
   !vm.stranded && row(actionButton("Edit start and placement", () => editPlacement(vm))),
 ];

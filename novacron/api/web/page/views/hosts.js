@@ -6,6 +6,7 @@ import { h } from "../parts/dom.js";
 import { count } from "../parts/format.js";
 import { administersCluster, cancelShutdownButton, clusterActions, clusterBackupButton, nodeLinks, shutdownButton } from "../parts/host-actions.js";
 import { dataNetworkCard } from "../parts/host-addresses.js";
+import { balancingCard } from "../parts/host-balancing.js";
 import { Listing } from "../parts/table.js";
 import { card, grid, heading, link, note, row } from "../parts/widgets.js";
 
@@ -36,10 +37,11 @@ export default () => {
   const listing = new Listing("hosts", COLUMNS, "Node");
   return {
     title: "Hosts",
-    load: () => Promise.all([get("/cluster/nodes"), getOptional("/cluster/data-network")]),
-    render: ([{ nodes }, dataNetwork]) => [
+    load: () => Promise.all([get("/cluster/nodes"), getOptional("/cluster/data-network"), getOptional("/cluster/balancing")]),
+    render: ([{ nodes }, dataNetwork, balancing]) => [
       heading("Hosts", clusterActions()),
       listing.render(nodes, "No nodes."),
+      balancingCard(balancing),
       grid(dataNetworkCard(dataNetwork), administersCluster() && administration()),
     ],
   };

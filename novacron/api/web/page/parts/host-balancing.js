@@ -1,0 +1,56 @@
+// Automatic balancing: its state, its latest migrations and its settings.
+
+import { call } from "./api.js";
+import { h } from "./dom.js";
+import { dateTime, exactInterval, exactSize, parseInterval, parseSize } from "./format.js";
+import { checkbox, field, openForm, pair } from "./forms.js";
+import { operatesCluster } from "./projects.js";
+import { table } from "./table.js";
+import { actionButton, badge, card, errorBanner, facts, note, row, warning } from "./widgets.js";
+
+const MOVE_COLUMNS = [
+  { title: "Started", minor: true, cell: (move) => dateTime(move.started_at) },
+  { title: "VM", value: (move) => move.vm },
+  { title: "Migration", long: true, cell: (move) => [`${move.from_node} to ${move.to_node}`, note(move.reason)] },
+  { title: "State", wraps: true, cell: (move) => [badge(move.state), note(move.error)] },
+];
+
+function parseCheckInterval(text) {
+  const seconds = parseInterval(text);
+  if (!(seconds >= 1 && seconds <= 3600)) throw new Error("enter an interval from 1s to 1h");
+  return seconds;
+}
+
+const parseCopyLimit = (text) => (/^(0|none)$/i.test(text) ? 0 : parseSize(text));
+
+function openSettings({ enabled, interval_seconds: seconds, max_copy_bytes: limit }) {
+  const fields = [
+    checkbox("Migrate VMs off overloaded hosts automatically", "enabled", enabled),
+    pair(
+      field("Interval", "interval_seconds", { value: exactInterval(Math.round(seconds)), parse: parseCheckInterval, required: true, hint: "Between two measurements. Usually 5m" }),
+      field("Copy limit", "max_copy_bytes", { value: exactSize(limit), parse: parseCopyLimit, required: true, hint: "VMs with more data on local disks stay" }),
+    ),
+    note("To exempt a VM, edit its start and placement."),
+  ];
+  openForm("Automatic balancing", "Save", fields, (request) => call("PATCH", "/cluster/balancing", request));
+}
+
+/** Render a response of /cluster/balancing. */
+export function balancingCard(state) {
+  if (state.error) return card("Automatic balancing", errorBanner(state.error));
+  const { enabled, node, checked_at: checkedAt, outcome, problem, overloaded, moves } = state;
+  return card(
+    "Automatic balancing",
+    problem && warning(problem),
+    enabled
+      ? facts({
+          State: [badge("on", "enabled"), note(`Run by ${node}, every ${exactInterval(Math.round(state.interval_seconds))}`)],
+          "Last check": checkedAt ? dateTime(checkedAt) : "None yet",
+          Result: outcome,
+        })
+      : h("p", {}, "Off. VMs migrate for their load only when you rebalance."),
+    overloaded.map((text) => warning(text)),
+    moves.length > 0 && table(MOVE_COLUMNS, moves, ""),
+    operatesCluster() && row(actionButton("Set automatic balancing", () => openSettings(state))),
+  );
+}
