@@ -155,4 +155,5 @@ def placed_of(vm: RunningVm, host: int, node_ids: Mapping[str, str], *, pauses: 
         fails_over=vm.listed.get("on_node_loss") == "restart",
         replica_on=node_ids.get(replica["node"] or "", "") if replica else "",
         disk_bytes=facts.local_disk_bytes,
+        id=vm.id,
     )

@@ -15,7 +15,8 @@ from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
 from novacron.orchestration.scheduler.candidates import build_fleet
-from novacron.placement.load import Load
+from novacron.parsing.text import format_count
+from novacron.placement.load import Load, assumed_load
 from novacron.placement.moves import HostLoad, Policy, Step
 from novacron.record import Record
 from novacron.security import Principal
@@ -158,25 +159,37 @@ class Plan:
             host.id: f"{host.name} is overloaded, at {now.load:.0%} of its CPUs and up to "
             f"{now.peak:.0%}: {self._why_all_stay(by_node[host.id], refusals)}"
             for host, now in zip(self._hosts, self._planner.loads(), strict=True)
-            if now.overloaded
+            if self._is_overloaded(host, now, by_node[host.id])
         }
+
+    def _is_overloaded(self, host: Host, now: HostLoad, vms: Sequence[RunningVm]) -> bool:
+        """Leave out the VMs whose load is only assumed, or is that of their boot."""
+        if now.peak is None:
+            return False
+        new = [vm for vm in vms if not self._has_history(vm)]
+        cpus = sum((vm.facts.load or assumed_load(vm.listed["cpus"]))[0] for vm in new)
+        return now.peak - cpus / host.usable_cpus > self._policy.limit
+
+    def _has_history(self, vm: RunningVm) -> bool:
+        load = vm.facts.load
+        return load is not None and Load(*load).seconds >= self._policy.history_seconds
 
     def _why_all_stay(self, vms: Sequence[RunningVm], refusals: Mapping[str, str]) -> str:
         if not vms:
             return "it has no VM to migrate"
         reasons = []
         for vm in sorted(vms, key=lambda vm: vm.facts.load or (), reverse=True)[:MAX_REASONS]:
-            name, load = vm.listed["name"], Load(*vm.facts.load) if vm.facts.load else None
+            name = vm.listed["name"]
             if vm.hold:
                 reasons.append(f"{name} {vm.hold}")
             elif name in refusals:
                 reasons.append(f"cannot migrate {refusals[name]}")
-            elif load is None or load.seconds < self._policy.history_seconds:
+            elif not self._has_history(vm):
                 reasons.append(f"{name} has not been measured for long enough")
             else:
                 reasons.append(f"no suitable host has room for the load of {name}")
         if len(vms) > MAX_REASONS:
-            reasons.append(f"nor would one of its {len(vms) - MAX_REASONS} other VMs help")
+            reasons.append(f"{format_count(len(vms) - MAX_REASONS, 'calmer VM')} not listed")
         return "; ".join(reasons)
 
 
