@@ -63,6 +63,7 @@ nav:
   - Maintain hosts:
       - guide/monitoring.md
       - guide/migration.md
+      - guide/balancing.md
       - guide/maintenance.md
       - guide/upgrade.md
       - guide/shutdown.md

@@ -348,6 +348,7 @@ NOT_RUN: dict[str, dict[str, str]] = {
     "command-line.md": {"Install the client": INSTALLED},
     "upgrade.md": {"": f"{INSTALLED}, in `make test-matrix`"},
     "provider-recipes.md": {"": "tests/cli/people/test_recipes.py runs them against stand-ins"},
+    "balancing.md": {"": "needs busy guests; tests/integration/test_balancing.py runs them"},
     "quick-start.md": {"Build": "the tests run in its result"},
     "ansible.md": {"Connect by SSH": "needs an SSH server; tests/guest/debian_guest.py runs it"},
     "opentofu-backups.md": {"": "tests/integrations/opentofu/test_safekeeping.py runs it"},

@@ -65,7 +65,7 @@ def test_the_page_shows_the_plan_and_busy_guests_spread_out_and_stay(
         a.run("vm", "create", name, "--image=busy", "--memory=64M", "--on=node-a")
     go(page, "/vms/db")
     page.click("Edit start and placement")
-    submit(page, "Save", {"Balancing": "exempt"})
+    submit(page, "Save", {"Balancing": "Exempt"})
     wait_until(lambda: a.ask("vms/db")["balancing"] == "exempt")
 
     def is_planned() -> bool:
@@ -105,6 +105,6 @@ def test_the_page_shows_the_plan_and_busy_guests_spread_out_and_stay(
     assert [move["state"] for move in state["moves"]] == ["done", "done"]
     assert places(cluster) == spread
     assert "host.overloaded" in json.dumps(a.ask("cluster/nodes"))
-    audited = a.run("audit", "list", "--json")
+    audited = json.dumps(a.json("audit", "show", "--last", "1000"))
     assert all(move["reason"] in audited for move in state["moves"])
     assert "off" in a.run("rebalance", "--auto", "off").splitlines()[0]

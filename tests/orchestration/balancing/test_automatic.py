@@ -99,7 +99,7 @@ async def test_it_waits_for_a_quorum_a_drain_and_a_fail_over(cluster, monkeypatc
         assert "cannot reach a quorum" in (await settings.read_balancing(b.context))["problem"]
         cluster.mode.gossip_reason = ""
 
-        monkeypatch.setitem(a.tasks._handlers, Drain.KIND, lambda task: trio.sleep_forever())
+        monkeypatch.setitem(a.tasks._handlers, Drain.KIND, lambda task: trio.Event().wait())
         drain = await a.tasks.enqueue(Drain(), "")
         assert (await check(b))["outcome"] == "waiting for the drain on a"
         await a.tasks.cancel(drain.id)
