@@ -14,6 +14,8 @@ class PlaceCandidate(TypedDict):
     """Fraction of the node's CPUs or memory that would be used, whichever is higher."""
     costs: dict[str, float]
     """Ranking criteria, most important first; lower is better. distance: latency in seconds to related VMs. load: steps of 20 % by which the predicted CPU load is too high. fullness: utilisation, in steps. lifetime: chance, out of 300, that this VM alone will keep the node in use. fetching: bytes of images and disks to copy."""
+    cpu_load: NotRequired[float | None]
+    """The host's predicted CPU load with the VM, as a fraction; null if it is unknown."""
 
 
 class Unfit(TypedDict):
@@ -47,7 +49,7 @@ class RebalanceMove(TypedDict):
     after: list[float]
     live: Annotated[bool, "Whether the migration is live."]
     bytes: Annotated[int, "Upper bound of the bytes that the migration sends."]
-    cause: NotRequired[Literal["load", "allocation", "anti-affinity"]]
+    cause: NotRequired[Literal["load", "allocation", "anti-affinity"] | None]
     """With load, `before` and `after` are predicted CPU loads; otherwise allocated vCPUs or memory."""
     reason: NotRequired[Annotated[str, "Why the VM migrates, in a sentence."]]
 

@@ -39,7 +39,7 @@ def set_or_show_automatic(args: argparse.Namespace) -> int:
 
 
 def _format_state(state: responses.Balancing) -> str:
-    facts = {
+    facts: dict[str, object] = {
         "balancing": f"on, run by {state['node']}" if state["enabled"] else "off",
         "interval": f"{state['interval_seconds']:g} s",
         "copy limit": format_size(state["max_copy_bytes"]),

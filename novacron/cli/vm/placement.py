@@ -46,11 +46,14 @@ def show_placement(args: argparse.Namespace, placement: responses.Placement) -> 
 def format_node_ranking(placement: responses.Placement) -> str:
     candidates = placement["candidates"]
     by = list(candidates[0]["costs"]) if candidates else []
-    columns = ("node", "load", *(_COLUMNS[name] for name in by if name in _COLUMNS), "why not")
+    has_loads = any(one.get("cpu_load") is not None for one in candidates)
+    shares = ("full", "cpu load") if has_loads else ("full",)
+    columns = ("node", *shares, *(_COLUMNS[name] for name in by if name in _COLUMNS), "why not")
     rows: list[list[str]] = [
         [
             one["node"],
             f"{one['share']:.0%}",
+            *([_format_cpu_load(one)] if has_loads else []),
             *(_format_placement_cost(name, one["costs"][name]) for name in by if name in _COLUMNS),
             "",
         ]
@@ -67,7 +70,11 @@ def format_node_ranking(placement: responses.Placement) -> str:
     return f"{table(columns, rows, wrap_last=True)}\n\n{conclusion}"
 
 
-_COLUMNS = {"distance": "latency", "fetching": "to fetch"}  # A node's load has its own column.
+_COLUMNS = {"distance": "latency", "fetching": "to fetch"}  # The others have their own columns.
+
+
+def _format_cpu_load(candidate: responses.PlaceCandidate) -> str:
+    return "unknown" if (load := candidate.get("cpu_load")) is None else f"{load:.0%}"
 
 
 def _format_placement_cost(name: str, value: float) -> str:
@@ -87,9 +94,11 @@ def deciding_reason(placement: responses.Placement) -> str:
     best, second = candidates[:2]
     other = cell(second["node"])
     shares = f"{best['share']:.0%} full with the VM, {other} {second['share']:.0%}"
+    loads = f" ({_format_cpu_load(second)} with the VM, against {_format_cpu_load(best)})"
+    loads = "" if second.get("cpu_load") is None else loads
     return {
         "distance": f"that node is closer to the related VMs than {other}",
-        "load": f"the CPUs of {other} are predicted to be busier",
+        "load": f"the CPUs of {other} are predicted to be busier{loads}",
         "lifetime": f"that node is expected to stay in use longer than {other}",
         "fullness": f"nodes are filled one at a time up to their limit ({shares})",
         "fetching": f"{other} would have to fetch more data",

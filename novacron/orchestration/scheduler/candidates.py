@@ -188,6 +188,7 @@ def decision_to_json(
                 "node_id": candidate.host.id,
                 "share": round(candidate.share, 4),
                 "costs": candidate.costs,
+                "cpu_load": None if candidate.load is None else round(candidate.load, 4),
             }
             for candidate in decision.candidates
         ],

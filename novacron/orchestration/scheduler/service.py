@@ -32,7 +32,7 @@ from novacron.orchestration.storage.costs import task_started
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
 from novacron.parsing.project_names import SEPARATOR, short_name
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk, pci_amounts
-from novacron.placement.load import assumed_load
+from novacron.placement.load import load_without
 from novacron.placement.processors import features
 from novacron.security.access.resources import is_member
 from novacron.tasks.children import run_child
@@ -538,12 +538,8 @@ def _standing_of(id: str, neighbours: Sequence[Neighbour]) -> object:
 def _host_without_vm(host: Host, need: Need) -> Host:
     """Return *host* as placement would see it with one VM's vCPUs and memory freed."""
     free = {name: amount + need.amounts.get(name, 0) for name, amount in host.free.items()}
-    load, own = host.load, need.load or assumed_load(need.amounts[CPUS])
-    if load is not None:
-        variance = max(0.0, load.deviation**2 - own.deviation**2)
-        load = load._replace(cpus=max(0.0, load.cpus - own.cpus), deviation=variance**0.5)
     return host._replace(
-        load=load,
+        load=host.load and load_without(host.load, need.expected_load),
         free=free,
         used_cpus=host.used_cpus - need.amounts[CPUS],
         used_memory=host.used_memory - need.amounts[MEMORY],

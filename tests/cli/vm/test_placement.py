@@ -45,7 +45,7 @@ def test_a_dry_run_shows_all_nodes_and_what_decided(
     status, out, _ = run("vm", "place", "db", "--dry-run", *at(node))
     assert status == 0
     assert [line.rstrip() for line in out.splitlines()] == [
-        "NODE    LOAD  LATENCY    TO FETCH  WHY NOT",
+        "NODE    FULL  LATENCY    TO FETCH  WHY NOT",
         "node-a  75%   same node  nothing   -",
         "node-b  150%  2 ms       1.0 GiB   -",
         "node-d  25%   unknown    nothing   -",

@@ -1,6 +1,7 @@
 """Automatic balancing: who runs it, what it migrates, and when it holds back."""
 
 import math
+from functools import partial
 
 import pytest
 import trio
@@ -9,7 +10,7 @@ from novacron.cluster.state.errors import StateError
 from novacron.orchestration.balancing import automatic, settings
 from novacron.orchestration.balancing.calls import MoveReference
 from novacron.orchestration.balancing.holds import Holds
-from novacron.orchestration.balancing.records import Balancing
+from novacron.orchestration.balancing.records import Balancing, balancing_of
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.drains.records import Drain
 from novacron.orchestration.migration.requests import MigrateVm
@@ -18,6 +19,8 @@ from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import BackupChain, Publish, Snapshot
 from tests.orchestration.balancing.conftest import check, configure, measure, names
 from tests.orchestration.qemu_host import create, ended, until
+
+pytestmark = pytest.mark.slow
 
 
 async def overload(a, *others):
@@ -94,8 +97,11 @@ async def test_it_waits_for_a_quorum_a_drain_and_a_fail_over(cluster, monkeypatc
         await overload(a, b)
         cluster.mode.gossip_reason = "no leader"
         monkeypatch.setattr(settings, "READ_SECONDS", 0.1)
-        with trio.move_on_after(0.5), pytest.raises(StateError):
-            await b.balancer._check(Balancing(enabled=True, node="b"))
+        read = b.collections.read
+        with monkeypatch.context() as patch:
+            patch.setattr(b.collections, "read", partial(read, within=0.1))
+            with pytest.raises(StateError):
+                await b.balancer._check(balancing_of(b.context.cluster))
         assert "cannot reach a quorum" in (await settings.read_balancing(b.context))["problem"]
         cluster.mode.gossip_reason = ""
 

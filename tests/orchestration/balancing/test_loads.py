@@ -57,6 +57,7 @@ def test_an_exempt_vm_fits_every_release_and_the_default_is_not_sent():
     assert "balancing" not in CreateVm(name="web", balancing="allow").model_fields_set
 
 
+@pytest.mark.slow
 async def test_a_prediction_outlasts_a_restart_and_a_migration_but_not_silence(cluster):
     async with cluster.node("b") as b:
         async with cluster.node("a") as a:
@@ -91,6 +92,7 @@ async def test_a_damaged_history_is_measured_anew(cluster):
         assert (await a.own_host.status()).load.usable_cpus > 0
 
 
+@pytest.mark.slow
 async def test_new_vms_and_drains_avoid_a_busy_host(cluster):
     async with cluster.node("a") as a, cluster.node("b") as b, cluster.node("c") as c:
         await create(c, "web")
@@ -105,6 +107,7 @@ async def test_new_vms_and_drains_avoid_a_busy_host(cluster):
         assert [move["node"] for move in (await c.drains.plan(DrainNode()))["moves"]] == ["b"]
 
 
+@pytest.mark.slow
 async def test_a_rebalance_says_why_shows_the_loads_and_spares_exempt_vms(cluster):
     async with cluster.node("a") as a, cluster.node("b") as b:
         for name in ("db", "web"):
