@@ -372,6 +372,9 @@ RULES: dict[str, Rule] = {
     "gateway.hand_over": Rule(None, node=True),
     "host.reach": Rule(None, node=True),
     "vm.expect": Rule(None, node=True),
+    "balance.read": Rule(None, node=True),
+    "balance.start": Rule(None, node=True),
+    "balance.progress": Rule(None, node=True),
     "peers.rest": Rule(None, node=True),
     # These only let nodes forward calls; the handling node authorizes and audits the caller.
     "vm.obstacles": Rule(None, node=True),
