@@ -477,6 +477,8 @@ type VmCreateParams struct {
 	Tpm              *bool             `json:"tpm,omitzero"`
 	Vmgenid          *bool             `json:"vmgenid,omitzero"`
 	Uuid             *string           `json:"uuid,omitzero"`
+	MaxCpus          *int64            `json:"max_cpus,omitzero"`
+	MaxMemoryBytes   *int64            `json:"max_memory_bytes,omitzero"`
 	Restart          *string           `json:"restart,omitzero"`
 	Autostart        *string           `json:"autostart,omitzero"`
 	After            []string          `json:"after,omitzero"`
@@ -485,6 +487,7 @@ type VmCreateParams struct {
 	AwayFrom         []string          `json:"away_from,omitzero"`
 	Where            map[string]string `json:"where,omitzero"`
 	NetworkBps       *int64            `json:"network_bps,omitzero"`
+	Balancing        *string           `json:"balancing,omitzero"`
 	OnNodeLoss       *string           `json:"on_node_loss,omitzero"`
 	ReplicateSeconds *int64            `json:"replicate_seconds,omitzero"`
 	OnHostShutdown   *string           `json:"on_host_shutdown,omitzero"`
@@ -593,6 +596,8 @@ type VmEditParams struct {
 	BootOrder        []string          `json:"boot_order,omitzero"`
 	Vmgenid          *bool             `json:"vmgenid,omitzero"`
 	Uuid             *string           `json:"uuid,omitzero"`
+	MaxCpus          *int64            `json:"max_cpus,omitzero"`
+	MaxMemoryBytes   *int64            `json:"max_memory_bytes,omitzero"`
 	Restart          *string           `json:"restart,omitzero"`
 	Autostart        *string           `json:"autostart,omitzero"`
 	After            []string          `json:"after,omitzero"`
@@ -601,6 +606,7 @@ type VmEditParams struct {
 	AwayFrom         []string          `json:"away_from,omitzero"`
 	Where            map[string]string `json:"where,omitzero"`
 	NetworkBps       *int64            `json:"network_bps,omitzero"`
+	Balancing        *string           `json:"balancing,omitzero"`
 	OnNodeLoss       *string           `json:"on_node_loss,omitzero"`
 	ReplicateSeconds *int64            `json:"replicate_seconds,omitzero"`
 	OnHostShutdown   *string           `json:"on_host_shutdown,omitzero"`

@@ -375,6 +375,27 @@ type GroupView struct {
 	Grants []ProjectRole `json:"grants"`
 }
 
+type GrowthResult struct {
+	ID                string `json:"id"`
+	Name              string `json:"name"`
+	AddedCpus         int64  `json:"added_cpus"`
+	AddedMemoryBytes  int64  `json:"added_memory_bytes"`
+	OnlineCpus        *int64 `json:"online_cpus"`
+	OnlineMemoryBytes *int64 `json:"online_memory_bytes"`
+	GuestAdvice       string `json:"guest_advice"`
+	Warning           string `json:"warning"`
+}
+
+type GrowthView struct {
+	Cpus            int64    `json:"cpus"`
+	MemoryBytes     int64    `json:"memory_bytes"`
+	MaxCpus         int64    `json:"max_cpus"`
+	MaxMemoryBytes  int64    `json:"max_memory_bytes"`
+	MemoryStepBytes int64    `json:"memory_step_bytes"`
+	FreeMemorySlots int64    `json:"free_memory_slots"`
+	Pending         []string `json:"pending"`
+}
+
 type GuestNetwork struct {
 	Name             string        `json:"name"`
 	Project          *string       `json:"project,omitzero"`
@@ -635,6 +656,18 @@ type PlannedHandover struct {
 	Why     string  `json:"why"`
 }
 
+type PlannedLoad struct {
+	Node            string   `json:"node"`
+	NodeID          string   `json:"node_id"`
+	Cpus            *float64 `json:"cpus"`
+	Pressure        *float64 `json:"pressure"`
+	LoadBefore      *float64 `json:"load_before"`
+	LoadAfter       *float64 `json:"load_after"`
+	AllocatedBefore float64  `json:"allocated_before"`
+	AllocatedAfter  float64  `json:"allocated_after"`
+	Unknown         string   `json:"unknown"`
+}
+
 type Project struct {
 	Name         string               `json:"name"`
 	ID           *string              `json:"id,omitzero"`
@@ -721,12 +754,16 @@ type RebalanceMove struct {
 	After    []float64 `json:"after"`
 	Live     bool      `json:"live"`
 	Bytes    int64     `json:"bytes"`
+	Cause    *string   `json:"cause,omitzero"`
+	Reason   *string   `json:"reason,omitzero"`
 }
 
 type RebalanceResult struct {
-	Moves   []RebalanceMove `json:"moves"`
-	Refused []string        `json:"refused"`
-	Failed  []string        `json:"failed,omitzero"`
+	Moves      []RebalanceMove `json:"moves"`
+	Refused    []string        `json:"refused"`
+	Hosts      []PlannedLoad   `json:"hosts,omitzero"`
+	Overloaded []string        `json:"overloaded,omitzero"`
+	Failed     []string        `json:"failed,omitzero"`
 }
 
 type RecoverableVm struct {
@@ -1208,6 +1245,7 @@ type TypedResult struct {
 	VMFetch           *NewVmResult           `json:"vm_fetch,omitzero"`
 	VMFirmwareChange  *FirmwareResult        `json:"vm_firmware_change,omitzero"`
 	VMForget          *VmResult              `json:"vm_forget,omitzero"`
+	VMGrow            *GrowthResult          `json:"vm_grow,omitzero"`
 	VMImport          *NewVmResult           `json:"vm_import,omitzero"`
 	VMImportForeign   *NewVmResult           `json:"vm_import_foreign,omitzero"`
 	VMMerge           *MergeResult           `json:"vm_merge,omitzero"`
@@ -1296,6 +1334,8 @@ type Vm struct {
 	Cpus                   int64               `json:"cpus"`
 	MemoryBytes            int64               `json:"memory_bytes"`
 	PciDevices             []string            `json:"pci_devices,omitzero"`
+	MaxCpus                *int64              `json:"max_cpus,omitzero"`
+	MaxMemoryBytes         *int64              `json:"max_memory_bytes,omitzero"`
 	Restart                string              `json:"restart"`
 	Autostart              string              `json:"autostart"`
 	After                  []string            `json:"after"`
@@ -1304,6 +1344,7 @@ type Vm struct {
 	AwayFrom               []string            `json:"away_from,omitzero"`
 	Where                  map[string]string   `json:"where,omitzero"`
 	NetworkBps             *int64              `json:"network_bps,omitzero"`
+	Balancing              *string             `json:"balancing,omitzero"`
 	OnNodeLoss             *string             `json:"on_node_loss,omitzero"`
 	ReplicateSeconds       *int64              `json:"replicate_seconds,omitzero"`
 	OnHostShutdown         *string             `json:"on_host_shutdown,omitzero"`
@@ -1325,6 +1366,8 @@ type Vm struct {
 	Accelerator            *string             `json:"accelerator"`
 	Wanted                 string              `json:"wanted"`
 	RestartNeeded          *bool               `json:"restart_needed,omitzero"`
+	RunningCpus            *int64              `json:"running_cpus,omitzero"`
+	RunningMemoryBytes     *int64              `json:"running_memory_bytes,omitzero"`
 	Exposed                *string             `json:"exposed,omitzero"`
 	Replica                *ReplicaView        `json:"replica,omitzero"`
 	TakenFrom              *string             `json:"taken_from,omitzero"`
@@ -1358,6 +1401,8 @@ type Vm struct {
 	ConfinementWarning     *string             `json:"confinement_warning,omitzero"`
 	Images                 []UsedImage         `json:"images,omitzero"`
 	Notes                  []string            `json:"notes,omitzero"`
+	Growth                 *GrowthView         `json:"growth,omitzero"`
+	Grown                  *GrowthResult       `json:"grown,omitzero"`
 	TakenWhy               *string             `json:"taken_why,omitzero"`
 }
 
@@ -1399,49 +1444,54 @@ type VmResult struct {
 }
 
 type VmSummary struct {
-	Cpus             int64               `json:"cpus"`
-	MemoryBytes      int64               `json:"memory_bytes"`
-	PciDevices       []string            `json:"pci_devices,omitzero"`
-	Restart          string              `json:"restart"`
-	Autostart        string              `json:"autostart"`
-	After            []string            `json:"after"`
-	Ready            string              `json:"ready"`
-	Near             []string            `json:"near,omitzero"`
-	AwayFrom         []string            `json:"away_from,omitzero"`
-	Where            map[string]string   `json:"where,omitzero"`
-	NetworkBps       *int64              `json:"network_bps,omitzero"`
-	OnNodeLoss       *string             `json:"on_node_loss,omitzero"`
-	ReplicateSeconds *int64              `json:"replicate_seconds,omitzero"`
-	OnHostShutdown   *string             `json:"on_host_shutdown,omitzero"`
-	Protect          *bool               `json:"protect,omitzero"`
-	Tags             []string            `json:"tags,omitzero"`
-	Description      *string             `json:"description,omitzero"`
-	ID               string              `json:"id"`
-	Name             string              `json:"name"`
-	Project          *string             `json:"project,omitzero"`
-	State            string              `json:"state"`
-	Why              string              `json:"why"`
-	Image            *string             `json:"image"`
-	Addresses        []string            `json:"addresses"`
-	Networks         []string            `json:"networks,omitzero"`
-	Publish          []PublishedPortView `json:"publish"`
-	UptimeSeconds    *float64            `json:"uptime_seconds"`
-	StartedAt        *float64            `json:"started_at"`
-	Pid              *int64              `json:"pid"`
-	Accelerator      *string             `json:"accelerator"`
-	Wanted           string              `json:"wanted"`
-	RestartNeeded    *bool               `json:"restart_needed,omitzero"`
-	Exposed          *string             `json:"exposed,omitzero"`
-	Replica          *ReplicaView        `json:"replica,omitzero"`
-	TakenFrom        *string             `json:"taken_from,omitzero"`
-	TakenAt          *float64            `json:"taken_at,omitzero"`
-	TakenReplicaAt   *float64            `json:"taken_replica_at,omitzero"`
-	CreatedAt        float64             `json:"created_at"`
-	Restarts         int64               `json:"restarts"`
-	LastExit         *string             `json:"last_exit"`
-	CPUPercent       *float64            `json:"cpu_percent,omitzero"`
-	Node             *string             `json:"node,omitzero"`
-	Stranded         *bool               `json:"stranded,omitzero"`
-	PendingRollback  *string             `json:"pending_rollback,omitzero"`
-	ManagedBy        *string             `json:"managed_by,omitzero"`
+	Cpus               int64               `json:"cpus"`
+	MemoryBytes        int64               `json:"memory_bytes"`
+	PciDevices         []string            `json:"pci_devices,omitzero"`
+	MaxCpus            *int64              `json:"max_cpus,omitzero"`
+	MaxMemoryBytes     *int64              `json:"max_memory_bytes,omitzero"`
+	Restart            string              `json:"restart"`
+	Autostart          string              `json:"autostart"`
+	After              []string            `json:"after"`
+	Ready              string              `json:"ready"`
+	Near               []string            `json:"near,omitzero"`
+	AwayFrom           []string            `json:"away_from,omitzero"`
+	Where              map[string]string   `json:"where,omitzero"`
+	NetworkBps         *int64              `json:"network_bps,omitzero"`
+	Balancing          *string             `json:"balancing,omitzero"`
+	OnNodeLoss         *string             `json:"on_node_loss,omitzero"`
+	ReplicateSeconds   *int64              `json:"replicate_seconds,omitzero"`
+	OnHostShutdown     *string             `json:"on_host_shutdown,omitzero"`
+	Protect            *bool               `json:"protect,omitzero"`
+	Tags               []string            `json:"tags,omitzero"`
+	Description        *string             `json:"description,omitzero"`
+	ID                 string              `json:"id"`
+	Name               string              `json:"name"`
+	Project            *string             `json:"project,omitzero"`
+	State              string              `json:"state"`
+	Why                string              `json:"why"`
+	Image              *string             `json:"image"`
+	Addresses          []string            `json:"addresses"`
+	Networks           []string            `json:"networks,omitzero"`
+	Publish            []PublishedPortView `json:"publish"`
+	UptimeSeconds      *float64            `json:"uptime_seconds"`
+	StartedAt          *float64            `json:"started_at"`
+	Pid                *int64              `json:"pid"`
+	Accelerator        *string             `json:"accelerator"`
+	Wanted             string              `json:"wanted"`
+	RestartNeeded      *bool               `json:"restart_needed,omitzero"`
+	RunningCpus        *int64              `json:"running_cpus,omitzero"`
+	RunningMemoryBytes *int64              `json:"running_memory_bytes,omitzero"`
+	Exposed            *string             `json:"exposed,omitzero"`
+	Replica            *ReplicaView        `json:"replica,omitzero"`
+	TakenFrom          *string             `json:"taken_from,omitzero"`
+	TakenAt            *float64            `json:"taken_at,omitzero"`
+	TakenReplicaAt     *float64            `json:"taken_replica_at,omitzero"`
+	CreatedAt          float64             `json:"created_at"`
+	Restarts           int64               `json:"restarts"`
+	LastExit           *string             `json:"last_exit"`
+	CPUPercent         *float64            `json:"cpu_percent,omitzero"`
+	Node               *string             `json:"node,omitzero"`
+	Stranded           *bool               `json:"stranded,omitzero"`
+	PendingRollback    *string             `json:"pending_rollback,omitzero"`
+	ManagedBy          *string             `json:"managed_by,omitzero"`
 }

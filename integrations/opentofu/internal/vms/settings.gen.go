@@ -48,6 +48,7 @@ var settings = []field{
 	{name: "away_from", api: "away_from", kind: setOf(vmName, 64), standard: none, description: "Anti-affinity: VMs that must not share a node with this VM."},
 	{name: "where", api: "where", kind: labels, standard: object{}, description: "Labels that the VM's node must have, see orchestration.labels."},
 	{name: "network_rate", api: "network_bps", kind: bitRate, standard: int64(0), description: "Network bandwidth to reserve on the node, such as 800Mbit. Default: 0."},
+	{name: "balancing", api: "balancing", kind: choice("allow", "exempt"), standard: "allow", description: "Whether a rebalance and automatic balancing may migrate the VM. Drains and fail-over also move an exempt VM. One of allow, exempt. Default: allow."},
 	{name: "on_node_loss", api: "on_node_loss", kind: choice("restart", "wait"), standard: "wait", description: "Fail-over policy if the VM's node is lost. restart: start it on another node; requires shared pools or replication. One of restart, wait. Default: wait."},
 	{name: "replicate", api: "replicate_seconds", kind: interval, standard: int64(0), description: "Replicate disk changes to another node at this interval: 30s, 5m, 1h or off. Default: off."},
 	{name: "on_host_shutdown", api: "on_host_shutdown", kind: choice("migrate", "stay"), standard: "stay", description: "Whether the VM migrates to another node before its host shuts down or reboots. One of migrate, stay. Default: stay."},
