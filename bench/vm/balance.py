@@ -6,10 +6,10 @@ to 20 equal hosts, which are sized to be half busy on average. A host is overloa
 its VMs use more than 90 % of it. The first hour is not counted, but its migrations are.
 
 `predictive` is the product's predictor and planner, with the defaults of automatic balancing, its
-pauses and its limit on migrations. `static` never migrates. `reactive` acts on the last sample: up
-to six times it migrates a VM from the fullest host to the emptiest. The baselines share no code
-with the product. For all three, a migration takes effect with the next sample and costs no CPU
-time, and hosts have memory for any VMs.
+pauses and its limit on migrations. It sees each sample five minutes late, as a node may. `static`
+never migrates. `reactive` acts at once on the last sample: up to six times it migrates a VM from
+the fullest host to the emptiest. The baselines share no code with the product. For all three, a
+migration takes effect with the next sample and costs no CPU time, and hosts have memory for any VMs.
 """
 
 from __future__ import annotations
@@ -183,11 +183,15 @@ class Predictive(Balancer):
         self._left_at: list[dict[str, float]] = [{} for _ in range(VMS)]
 
     def balance(self, number: int, sample: Array, hosts: Array) -> int:
-        now = number * SAMPLE_SECONDS
+        # Nodes sample on their own clocks, so a plan may rest on samples that are an interval old.
+        moves = self._migrate(number * SAMPLE_SECONDS, hosts)
         self._trends = [
             trend.observe(cpus, SAMPLE_SECONDS)
             for trend, cpus in zip(self._trends, (sample * self._cpus).tolist(), strict=True)
         ]
+        return moves
+
+    def _migrate(self, now: float, hosts: Array) -> int:
         vms = [
             Placed(
                 Need(str(vm), self._amounts[vm], load=self._trends[vm].predict()),
