@@ -29,8 +29,7 @@ OFFERED = {
     *("chipset", "os", "hyperv", "clock", "nic_queues", "boot_order", "secure_boot", "tpm"),
     *("vmgenid", "uuid", "restart", "autostart", "after", "ready", "near", "away_from", "where"),
     *("network_bps", "on_node_loss", "replicate_seconds", "on_host_shutdown", "protect", "tags"),
-    "description",
-    "balancing",
+    *("description", "balancing", "max_cpus", "max_memory_bytes"),
 }
 WRITTEN_BY_HAND = {
     **{name: name for name in ("name", "image", "kernel", "initrd", "pool", "ssh_keys")},
@@ -52,6 +51,7 @@ EXCLUDED = {
 _KINDS = {
     "cpu_model": "cpuModel",
     "memory_bytes": "memorySize",
+    "max_memory_bytes": "memoryLimit",
     "network_bps": "bitRate",
     "replicate_seconds": "interval",
     "boot_order": "listOf(plainName, {most})",
@@ -69,8 +69,10 @@ _KEPT = {
     "tpm": "false, or true for Windows",
 }
 """What a new VM gets. An existing one keeps its value, which its guest may depend on."""
+_MAXIMA = {"cpus": "max_cpus", "memory_bytes": "max_memory"}
 _DESCRIPTIONS = {
     "memory_bytes": "Memory, such as 2G or 512M.",
+    "max_memory_bytes": "Memory up to which the VM can grow while it runs, such as 32G, or none.",
     "network_bps": "Network bandwidth to reserve on the node, such as 800Mbit.",
     "replicate_seconds": "Replicate disk changes to another node at this interval: 30s, 5m, 1h or off.",
     "after": "Names or ids of the VMs that must be ready before this VM autostarts.",
@@ -78,6 +80,7 @@ _DESCRIPTIONS = {
 _SHOWN_DEFAULTS = {
     "cpus": "1, or 2 for Windows",
     "memory_bytes": "1G, or 4G for Windows",
+    "max_memory_bytes": "none",
     "replicate_seconds": "off",
     "append": "console=ttyS0 with a kernel",
     "secure_boot": "false; a Windows VM gets true and keeps its value",
@@ -124,6 +127,11 @@ def describe(one: Declaration) -> str:
         sentences.append("A change replaces the VM.")
     elif not one.setting.editable:
         sentences.append("A change needs the VM stopped.")
+    elif one.name in _MAXIMA:
+        sentences.append(
+            f"An increase within the {_MAXIMA[one.name]} that the VM was started with takes "
+            "effect at once, any other change when it restarts."
+        )
     elif one.hardware:
         sentences.append("A change takes effect when the VM restarts.")
     if one.name in _KEPT:

@@ -331,6 +331,18 @@ def test_a_real_guest_is_awaited_restarted_only_if_allowed_and_shut_down(cluster
     assert "powered off" not in said + tofu.destroy()
 
 
+def test_a_running_vm_grows_within_its_maxima_without_a_restart(cluster, tofu):
+    settings = {"max_cpus": 2, "max_memory": "1G", "allow_restart": True, **IMPATIENT}
+    tofu.apply(vm("growing", memory="64M", **settings))
+    process = show(cluster, "growing")["pid"]
+    tofu.apply(vm("growing", cpus=2, memory="192M", **settings))
+    now = show(cluster, "growing")
+    assert (now["pid"], now["growth"]["cpus"]) == (process, 2)
+    assert now["growth"]["memory_bytes"] == 192 * MIB
+    tofu.assert_empty_plan()
+    tofu.destroy()
+
+
 def test_a_fail_over_and_a_restart_of_the_node_leave_an_empty_plan(cluster, tofu):
     lost = cluster.nodes[2]
     there = {"pool": POOL, "initial_node": lost.name}

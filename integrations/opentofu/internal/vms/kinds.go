@@ -171,11 +171,12 @@ func quantity(q spelling.Quantity, round func(int64) int64) kind {
 func exactly(value int64) int64 { return value }
 
 var (
-	memorySize = quantity(spelling.Memory, func(size int64) int64 { return size / mib * mib })
-	diskSize   = quantity(spelling.DiskSize, func(size int64) int64 { return (size + mib - 1) / mib * mib })
-	bandwidth  = quantity(spelling.Size.OrZero("0", "none", "off"), exactly)
-	bitRate    = quantity(spelling.BitRate.OrZero("0", "none", "off"), exactly)
-	interval   = quantity(spelling.Duration.OrZero("off", "none"), exactly)
+	memorySize  = quantity(spelling.Memory, func(size int64) int64 { return size / mib * mib })
+	memoryLimit = quantity(spelling.Memory.OrZero("none", "off"), func(size int64) int64 { return size / mib * mib })
+	diskSize    = quantity(spelling.DiskSize, func(size int64) int64 { return (size + mib - 1) / mib * mib })
+	bandwidth   = quantity(spelling.Size.OrZero("0", "none", "off"), exactly)
+	bitRate     = quantity(spelling.BitRate.OrZero("0", "none", "off"), exactly)
+	interval    = quantity(spelling.Duration.OrZero("off", "none"), exactly)
 
 	vmName      = matching(fullNamePattern).meaning(sameName(spelling.InProject))
 	networkName = matching(fullNamePattern).meaning(sameName(spelling.Shared))

@@ -23,9 +23,9 @@ var nicModels = []string{"virtio", "e1000e"}
 var windowsDefaults = object{"cpus": int64(2), "memory": int64(4294967296)}
 
 var settings = []field{
-	{name: "cpus", api: "cpus", kind: number(1, 255), standard: int64(1), description: "Number of vCPUs. A change takes effect when the VM restarts. Default: 1, or 2 for Windows."},
+	{name: "cpus", api: "cpus", kind: number(1, 255), standard: int64(1), description: "Number of vCPUs. An increase within the max_cpus that the VM was started with takes effect at once, any other change when it restarts. Default: 1, or 2 for Windows."},
 	{name: "cpu_model", api: "cpu_model", kind: cpuModel, description: "CPU model: auto (the best that all nodes have), x86-64-v2, x86-64-v3, x86-64-v4, host or another QEMU model, in any letter case. Flags may follow, as in Haswell,+pcid. A change takes effect when the VM restarts. Omitted: auto; an existing VM keeps its value."},
-	{name: "memory", api: "memory_bytes", kind: memorySize, standard: int64(1073741824), description: "Memory, such as 2G or 512M. A change takes effect when the VM restarts. Default: 1G, or 4G for Windows."},
+	{name: "memory", api: "memory_bytes", kind: memorySize, standard: int64(1073741824), description: "Memory, such as 2G or 512M. An increase within the max_memory that the VM was started with takes effect at once, any other change when it restarts. Default: 1G, or 4G for Windows."},
 	{name: "firmware", api: "firmware", kind: choice("bios", "uefi"), description: "Boot firmware. One of bios, uefi. A change needs the VM stopped. Omitted: bios, or uefi with Secure Boot or for Windows; an existing VM keeps its value."},
 	{name: "append", api: "append", kind: text(2000), standard: "", description: "Kernel command line. A change takes effect when the VM restarts. Default: console=ttyS0 with a kernel."},
 	{name: "pci_devices", api: "pci_devices", kind: listOf(matching("^[a-z][a-z0-9_-]{0,62}$"), 8), standard: none, description: "Host PCI devices to pass through, by their names in vm.pci_devices. Repeat a name for several devices. A change takes effect when the VM restarts."},
@@ -40,6 +40,8 @@ var settings = []field{
 	{name: "tpm", api: "tpm", kind: flag, fixed: true, description: "Whether the VM has a TPM 2.0. A change replaces the VM. Omitted: false, or true for Windows; an existing VM keeps its value."},
 	{name: "vmgenid", api: "vmgenid", kind: flag, description: "Whether the VM has a generation ID, by which its guest notices a restore or a clone. A change takes effect when the VM restarts. Omitted: on, once all nodes and paired sites support it; an existing VM keeps its value."},
 	{name: "uuid", api: "uuid", kind: word("^([0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12})?$"), standard: "", description: "The UUID that the guest sees in SMBIOS. Empty: the VM's id. A change takes effect when the VM restarts."},
+	{name: "max_cpus", api: "max_cpus", kind: number(0, 255), standard: int64(0), description: "Number of vCPUs up to which the VM can grow while it runs. 0: it cannot. A change takes effect when the VM restarts. Default: 0."},
+	{name: "max_memory", api: "max_memory_bytes", kind: memoryLimit, standard: int64(0), description: "Memory up to which the VM can grow while it runs, such as 32G, or none. A change takes effect when the VM restarts. Default: none."},
 	{name: "restart", api: "restart", kind: choice("always", "on-failure", "no"), standard: "on-failure", description: "When to restart the VM after it exits on its own. One of always, on-failure, no. Default: on-failure."},
 	{name: "autostart", api: "autostart", kind: choice("last", "always", "never"), standard: "last", description: "Whether the VM starts with the node. last: if it was running when the node went down. One of last, always, never. Default: last."},
 	{name: "after", api: "after", kind: setOf(vmName, 64), standard: none, description: "Names or ids of the VMs that must be ready before this VM autostarts."},
