@@ -49,3 +49,25 @@ def test_a_windows_vm_is_created_and_its_devices_are_changed(node, browser, tmp_
     assert (vm["vmgenid"], vm["uuid"], vm["nic_queues"]) == (True, uuid, 1)
     assert (vm["cpus"], vm["tpm"], vm["nics"][0]["model"]) == (2, False, "e1000e")
     assert (vm["disks"][0]["bus"], vm["disks"][0]["size_bytes"]) == ("virtio", 64 * 2**30)
+
+
+def test_a_running_vm_grows_within_its_maxima(node, browser):
+    log_in(browser, node)
+    visit(browser, "VMs")
+    browser.click("Create VM")
+    browser.click("More options")
+    fields = {"Name": "db", "Memory": "64M", "Disk size": "1M"}
+    submit(browser, "Create", fields | {"Maximum vCPUs": "2", "Maximum memory": "1G"})
+    done(browser, "Create VM")
+    browser.click("db")
+    browser.wait_for_text("Up to 2 vCPUs and 1 GiB of memory, in multiples of 128 MiB")
+    browser.click("Edit")
+    look(browser, "edit-maxima")
+    submit(browser, "Save", {"vCPUs": "3", "Memory": "192M"})
+    browser.wait_for_text("Added 128 MiB of memory.", "#notices")
+    browser.wait_for_text("started with a maximum of 2 vCPUs", "#notices")
+    browser.wait_for_text("Until the next start 1 vCPU")
+    look(browser, "grown")
+    browser.click("Edit")
+    submit(browser, "Save", {"Maximum vCPUs": ""})
+    browser.wait_for_text("Maximum 1 GiB of memory")

@@ -93,7 +93,7 @@ const TASKS = {
 const TASK_STATES = { waiting: "is waiting", running: "has begun", done: "succeeded", failed: "failed", cancelled: "was cancelled" };
 /** Steps of other work, which recur with every round, backup or export. Only their failure is news. */
 const ROUTINE_TASKS = ["site.prepare", "site.cleanup", "backup.prepare", "backup.cleanup", "vm.export.prepare", "vm.export.cleanup"];
-const SETTINGS = { cpus: "vCPUs", memory_bytes: "memory", on_node_loss: "fail-over", replicate_seconds: "replication" };
+const SETTINGS = { cpus: "vCPUs", memory_bytes: "memory", max_cpus: "maximum vCPUs", max_memory_bytes: "maximum memory", on_node_loss: "fail-over", replicate_seconds: "replication" };
 
 const because = (why) => (why ? `: ${why.replace(/\.$/, "")}` : "");
 

@@ -2,7 +2,7 @@
 
 import { call, get, path, post } from "./api.js";
 import { h } from "./dom.js";
-import { parseList } from "./format.js";
+import { bytes, count, parseList } from "./format.js";
 import { checkbox, field, openForm, pair, select } from "./forms.js";
 import { allows, imageChoice } from "./projects.js";
 
@@ -65,7 +65,19 @@ export const newHardwareFields = (project) => [
   listFields({ project }, ["root", "cdrom", "net0"]),
 ];
 
+export const describeSize = (cpus, memoryBytes) =>
+  [cpus && count(cpus, "vCPU"), memoryBytes && `${bytes(memoryBytes)} of memory`].filter(Boolean).join(" and ");
+
+function describeRoom(growth) {
+  const hasMemory = growth.max_memory_bytes > growth.memory_bytes && growth.free_memory_slots > 0;
+  const room = describeSize(growth.max_cpus > growth.cpus && growth.max_cpus, hasMemory && growth.max_memory_bytes);
+  return room ? `Up to ${room}${hasMemory ? `, in multiples of ${bytes(growth.memory_step_bytes)}` : ""}` : "None before the next start";
+}
+
 export const hardwareFacts = (vm) => ({
+  "Until the next start": describeSize(vm.running_cpus, vm.running_memory_bytes),
+  Maximum: describeSize(vm.max_cpus, vm.max_memory_bytes),
+  "Growth without a restart": vm.growth && describeRoom(vm.growth),
   "Guest OS": vm.os === "windows" && "Windows",
   "CPU model": vm.cpu_model,
   Chipset: vm.chipset,

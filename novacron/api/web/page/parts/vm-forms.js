@@ -7,7 +7,8 @@ import { h, update } from "./dom.js";
 import { failoverVerdict, nodeLossField, replicationField, withPageRemedy } from "./failover.js";
 import { bytes, duration, exactSize, isCrash, parseList, sortByName } from "./format.js";
 import { checkbox, field, nameField, openForm, pair, readFormValues, select, sizeField, tagsField } from "./forms.js";
-import { newHardwareFields, osField } from "./hardware-forms.js";
+import { describeSize, newHardwareFields, osField } from "./hardware-forms.js";
+import { withCommands } from "./manual.js";
 import { addressField, networkChoices } from "./network-forms.js";
 import { openNotification, runRequest } from "./notices.js";
 import { poolChoices } from "./pool-choices.js";
@@ -48,6 +49,15 @@ const resourceFields = (vm, ...more) =>
     sizeField("Memory", "memory_bytes", { value: exactSize(vm.memory_bytes) }),
     more,
   );
+
+// An empty field is sent only to clear a maximum: a node of an older release has neither setting.
+const maximaFields = ({ max_cpus, max_memory_bytes }) => {
+  const common = (value) => ({ placeholder: "None", hint: "The VM can grow to this without a restart", blank: value ? 0 : undefined });
+  return pair(
+    field("Maximum vCPUs", "max_cpus", { type: "number", min: 0, value: max_cpus || "", parse: Number, ...common(max_cpus) }),
+    sizeField("Maximum memory", "max_memory_bytes", { value: max_memory_bytes ? exactSize(max_memory_bytes) : "", ...common(max_memory_bytes) }),
+  );
+};
 
 const behaviourFields = (vm) => [
   (vm.publish.length > 0 || allows(vm.project, "ports")) &&
@@ -201,6 +211,7 @@ export async function createVm(chosen) {
       behaviourFields({ project, publish: [] }),
       placementFields({}),
       select("Second CD-ROM", "extra_isos", ofKind("iso"), "", { parse: (reference) => [reference] }),
+      maximaFields({}),
       newHardwareFields(project),
       ofOwner(() => hasNetworks() && pair(select("Second network", "network2", [["", "None"], ...choices()]), addressField("Its IP addresses", "ips2"))),
       allows(project, "bridges") && field("Bridge", "bridge", { placeholder: "None", hint: "A host bridge for the first NIC, unfiltered" }),
@@ -255,6 +266,16 @@ export function cloneVm(vm, chosen) {
   openForm(`Clone ${vm.name}`, "Clone", fields, ({ isolated, ...request }) => post(path`/vms/${vm.id}/clone`, { ...request, ...(isolated && { isolated }) }));
 }
 
+/** Report what an edit of `vm` has hot-plugged, what its guest has brought online, and what waits. */
+function notifyOfGrowth(vm, { grown = {}, growth, notes = [] }) {
+  const added = describeSize(grown.added_cpus, grown.added_memory_bytes);
+  const online = describeSize(grown.online_cpus, grown.online_memory_bytes);
+  const problems = [added && grown.guest_advice, grown.warning, ...notes, ...growth.pending].filter(Boolean);
+  if (!added && !problems.length) return;
+  const summary = added && h("p", {}, `Added ${added}.${online ? ` The guest has ${online} online.` : ""}`);
+  openNotification(`Resize ${vm.name}`)("done", summary, ...problems.map((text) => warning(withCommands(text))));
+}
+
 export function editVm(vm) {
   const hasIso = vm.disks.some((disk) => disk.kind === "cdrom");
   // Undefined without a user NIC, and on a node of an older release.
@@ -262,6 +283,7 @@ export function editVm(vm) {
   const fields = [
     nameField(vm.name),
     resourceFields(vm),
+    maximaFields(vm),
     noteFields(vm),
     behaviourFields(vm),
     autostartField(vm),
@@ -273,8 +295,12 @@ export function editVm(vm) {
     // The same ports, sent again, may move to another NIC.
     if (form.elements.publish?.value === formatPorts(vm)) delete request.publish;
     if (request.host_loopback === loopback) delete request.host_loopback;
+    // A size may exceed a maximum that stays as it is.
+    for (const name of ["max_cpus", "max_memory_bytes"]) if (request[name] === vm[name]) delete request[name];
     const edited = await call("PATCH", path`/vms/${vm.id}`, withoutUnchanged(request, vm));
-    if (edited.notes?.length) openNotification(`Move ${vm.name}`)("done", ...edited.notes.map((text) => warning(text)));
+    const isMoved = projectOf(edited.name) !== vm.project;
+    if (!isMoved && edited.growth) notifyOfGrowth(vm, edited);
+    else if (edited.notes?.length) openNotification(`Move ${vm.name}`)("done", ...edited.notes.map((text) => warning(text)));
     return edited;
   });
 }
