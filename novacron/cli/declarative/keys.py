@@ -193,9 +193,10 @@ VM: dict[str, Key] = {
 }
 VM["cpu_model"] = VM["cpu_model"]._replace(same=values.same_cpu_model)
 VM["boot_order"] = VM["boot_order"]._replace(same=_same_sequence)
-VM["memory_bytes"] = VM["memory_bytes"]._replace(
-    same=lambda wanted, current: wanted // MIB == (current or 0) // MIB
-)
+for _size in ("memory_bytes", "max_memory_bytes"):
+    VM[_size] = VM[_size]._replace(
+        same=lambda wanted, current: wanted // MIB == (current or 0) // MIB
+    )
 
 DISK: Keys = {
     **_fields(AddDisk),

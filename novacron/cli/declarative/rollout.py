@@ -153,5 +153,9 @@ def _remarks(response: Any) -> Iterator[str]:
     yield from (f"{one['name']}: {one['why']}" for one in nodes)
     for entry in result.get("trash", ()):
         yield f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}`"
+    if grown := vm.get("grown"):
+        yield from (grown["guest_advice"], grown["warning"])
+    if vm.get("growth"):
+        yield from vm.get("notes", ())
     if vm.get("restart_needed"):
         yield restart_hint(vm["name"])

@@ -6,7 +6,7 @@ import difflib
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
-from novacron.cli.declarative import keys
+from novacron.cli.declarative import keys, vm_growth
 from novacron.cli.declarative.changes import Call, Change, Comparison, inline
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.pruned_devices import prune_devices
@@ -121,6 +121,8 @@ class _VmComparison:
         ):
             # The new device may get the name of a removed one, which the stored order still has.
             settings.differing["boot_order"] = order
+        for size, maximum in vm_growth.maxima_below_size(self._wanted, self._current):
+            settings.refuse(f"below the VM's {keys.VM[size].name}", maximum)
         edit = settings.take(*EditVm.model_fields)
         firmware = take_firmware(
             self._change.name, settings, self._wanted, self._current, runs=self._keeps_running
@@ -133,17 +135,22 @@ class _VmComparison:
             self._call("DELETE", f"/disks/{name}")
         if firmware.get("firmware") == "uefi":
             self._call("POST", "/firmware", firmware)
-        if self._keeps_running and (
-            waiting := [
-                keys.VM[name].name
-                for name in edit
-                if name in SETTINGS and SETTINGS[name].needs_restart(edit[name])
-            ]
-        ):
-            self._change.notes.append(f"from the next restart: {', '.join(waiting)}")
+        if self._keeps_running:
+            self._note_effects(edit)
         settings.refuse("fixed when the VM is created")
         if state == "running":
             self._call("POST", "/start", {})
+
+    def _note_effects(self, edit: View) -> None:
+        """Say when the running guest gets those settings that usually need a restart."""
+        names = [one for one in edit if one in SETTINGS and SETTINGS[one].needs_restart(edit[one])]
+        at_once = [one for one in names if vm_growth.is_immediate(one, edit[one], self._current)]
+        waiting = [one for one in names if one not in at_once]
+        for when, fields in (("without a restart", at_once), ("from the next restart", waiting)):
+            if fields:
+                self._change.notes.append(
+                    f"{when}: {', '.join(keys.VM[one].name for one in fields)}"
+                )
 
     @property
     def _keeps_running(self) -> bool:
