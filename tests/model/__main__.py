@@ -30,7 +30,7 @@ from tests.model.nodes import Cluster
 from tests.model.plants import PLANTS
 from tests.model.sizes import LARGEST_BYTES
 from tests.model.steps import Steps
-from tests.model.stories import backup_tour
+from tests.model.stories import backup_tour, growth_tour
 from tests.model.tour import large_tour
 
 UNAVAILABLE = 77
@@ -65,6 +65,8 @@ def run(cluster: Cluster, args: argparse.Namespace) -> tuple[Steps, bool]:
         try:
             if args.backups:
                 backup_tour(steps, Random(seed))
+            elif args.growth:
+                growth_tour(steps, Random(seed))
             elif args.tour:
                 large_tour(steps, Random(seed), args.steps)
             else:
@@ -97,6 +99,7 @@ def main() -> int:
     parser.add_argument("--ceph", action="store_true", help="add a pool in Ceph")
     parser.add_argument("--lvm", action="store_true", help="add a pool in a shared volume group")
     parser.add_argument("--backups", action="store_true", help="only back up, restore and delete")
+    parser.add_argument("--growth", action="store_true", help="only grow a VM, and then copy it")
     parser.add_argument("--tour", action="store_true", help="only the tour of large disks")
     parser.add_argument("--verbose", action="store_true", help="print each step")
     args = parser.parse_args()

@@ -23,6 +23,25 @@ class Limits(NamedTuple):
         return Limits(*(min(filter(None, values), default=0) for values in fields))
 
 
+class Size(NamedTuple):
+    cpus: int
+    memory_bytes: int
+    max_cpus: int = 0
+    max_memory_bytes: int = 0
+
+    @classmethod
+    def of(cls, hardware: Mapping[str, int]) -> Size:
+        return cls(*(hardware.get(name, 0) for name in cls._fields))
+
+
+class Running(NamedTuple):
+    """What a guest has, with the maxima of its start."""
+
+    size: Size
+    dimm_marks: tuple[int, ...] = ()
+    """By slot; 0 in a new DIMM."""
+
+
 @dataclass(frozen=True)
 class Disk:
     pool: str
@@ -47,13 +66,16 @@ class State:
     variables: Content | None = None
     """UEFI's; None with a BIOS."""
     iso: Content | None = None
+    size: Size | None = None
+    """For the next start. None without a root disk."""
+    running: Running | None = None
     ram: int | None = None
     """The mark in its RAM, 0 after a boot. None: it is stopped, or no memory was saved."""
     is_one_disk: bool = field(default=False, compare=False)
     """A trash entry that returns as a further disk: a removed one, or the former copy of a moved one."""
 
     def cold(self) -> State:
-        return State(dict(self.disks), self.variables, self.iso)
+        return State(dict(self.disks), self.variables, self.iso, self.size)
 
 
 @dataclass
@@ -66,7 +88,7 @@ class Vm:
     paused: bool = False
     snapshots: dict[str, State] = field(default_factory=dict)
     """One with saved memory has the mark 0: the real one shows only when it is restored."""
-    saved_marks: dict[str, int] = field(default_factory=dict)
+    saved_marks: dict[str, tuple[int, Running]] = field(default_factory=dict)
     trash: dict[str, State] = field(default_factory=dict)
     """By id."""
     id: str = field(default="", compare=False, repr=False)
@@ -83,10 +105,10 @@ class Vm:
         return self.state.ram is not None
 
     def boot(self) -> None:
-        self.state.ram, self.paused = 0, False
+        self.state.ram, self.state.running, self.paused = 0, Running(self.state.size), False
 
     def stop(self) -> None:
-        self.state.ram, self.paused = None, False
+        self.state.ram, self.state.running, self.paused = None, None, False
 
     def return_to(self, kept: State) -> None:
         """The disks that it still has, by id or else by name, keep their present limits."""

@@ -6,10 +6,10 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.model import ram
+from tests.model import growth, ram
 from tests.model.disk_bytes import Reader
 from tests.model.guest_writes import enforced_limits
-from tests.model.model import Disk, Image, Limits, Model, State, Vm
+from tests.model.model import Disk, Image, Limits, Model, Size, State, Vm
 from tests.model.mounts import SERVED_POOLS
 from tests.model.nodes import Cluster
 
@@ -81,11 +81,13 @@ class Observation:
 
     def _add_vm(self, node: str, record: Any, view: Any) -> None:
         name, pool = view["name"], record["pool"]
+        assert not record.keys() & {"dimms", "plugged_cpus"}, f"{name} would not boot as recorded"
         files = {one["id"]: one["file"] for one in record["disks"]}
         variables = f"machines/{record['id']}/{VARIABLES_FILE}"
         state = self._state(node, pool, record, files, variables)
         if view["pid"]:
             state.ram = ram.read_mark(view["pid"])
+            state.running = growth.read_running(view)
             limits = {key: disk.limits for key, disk in state.disks.items() if any(disk.limits)}
             enforced = enforced_limits(view["sockets"]["monitor"])
             assert enforced == limits, f"QEMU of {name} enforces {enforced}, not {limits}"
@@ -136,6 +138,8 @@ class Observation:
                 state.disks[disk["name"]] = Disk(disk["pool"], content, limits, disk["id"])
             elif disk["kind"] == "cdrom" and disk["file"]:
                 state.iso = self._reader.content(self._path(node, disk["pool"], disk["file"]))
+        if "root" in state.disks:
+            state.size = Size.of(hardware)
         # An entry that holds a removed disk does not bring variables back.
         if hardware["firmware"] == "uefi" and variables and (not files or "root" in state.disks):
             state.variables = self._reader.content(self._path(node, pool, variables))

@@ -94,6 +94,8 @@ def _following(
     if outcome.state == "done":
         if after is not None:
             yield from (after, *operation.other_successes(state))
+            if operation.MAY_SUCCEED_IN_PART and (interruption or operation.excuse(state)):
+                yield from operation.partly_applied(state)
     elif outcome.state == "refused":
         # When it was submitted, the queue may have been anywhere.
         if interruption or any(_may_fail(one, operation) for one in earlier):

@@ -16,7 +16,7 @@ from random import Random
 
 from novacron.units import KIB, MIB
 from tests.listing import matching
-from tests.model import disk_bytes, ram, sizes
+from tests.model import disk_bytes, growth, ram, sizes
 from tests.model.checks import Checks, check_error
 from tests.model.counts import Counts
 from tests.model.guest_writes import RacingWriter, write_device
@@ -251,6 +251,9 @@ class Steps:
         if vm.running:
             vm.state.ram = next(self._numbers)
             ram.write_mark(view["pid"], vm.state.ram)
+            if dimms := len(vm.state.running.dimm_marks):
+                vm.state.running = vm.state.running._replace(dimm_marks=(vm.state.ram,) * dimms)
+                growth.write_dimm_marks(view, vm.state.ram)
         # A disk in a volume group has all its space already.
         if self.model.is_full(vm.node, vm.pools() - {SAN}) or any(
             at == vm.node for at, _ in self.model.unmounted

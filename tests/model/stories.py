@@ -15,10 +15,11 @@ from tests.model.operations.backups import (
     RestoreLive,
     VerifyBackup,
 )
-from tests.model.operations.copies import Export, Import
+from tests.model.operations.copies import Clone, Export, Import
 from tests.model.operations.disks import AddDisk, LimitDisk, MoveDisk, Resize
-from tests.model.operations.power import Pause, Resume, Start
-from tests.model.operations.snapshots import DeleteSnapshot, Restore, Snapshot
+from tests.model.operations.growth import Grow, SetMaxima
+from tests.model.operations.power import Pause, Restart, Resume, Start
+from tests.model.operations.snapshots import DeleteSnapshot, MemorySnapshot, Restore, Snapshot
 from tests.model.operations.trash import PurgeDeleted, ReviveVm
 from tests.model.operations.vms import Create, Delete, Migrate
 from tests.model.steps import Steps
@@ -45,6 +46,23 @@ def _full_target(steps: Steps, random: Random) -> None:
     before, during = [[BackUp], [BackUp]], [[BackUp], Steps.make_room, [restore], [DeleteBackup]]
     change = partial(Steps.change_target_space, random=random)
     steps.story([*before, change, *during, change, [BackUp]], random)
+
+
+def _growth_story(steps: Steps, random: Random) -> None:
+    """A snapshot of a grown VM returns after more growth, a migration and a restart."""
+    grow = [[SetMaxima], [Restart], [Grow], [MemorySnapshot], [Migrate], [Grow], [Migrate]]
+    interruption = random.choice(["cancel", "kill node", "kill qemu"])
+    interrupted = partial(Steps.operate, kinds=[Grow], random=random, interruption=interruption)
+    steps.story([*grow, [Restart], [Restore], interrupted, [Migrate]], random)
+
+
+def growth_tour(steps: Steps, random: Random) -> None:
+    """A whole episode with every way to copy a grown VM."""
+    steps.operate([Create], random)
+    _growth_story(steps, random)
+    copies = [[BackUp], [Export], [Clone], [Import], [RestoreBackup], [ReplaceFromBackup]]
+    steps.story([[Restore], *copies], random)
+    steps.empty_cluster()
 
 
 def backup_tour(steps: Steps, random: Random) -> None:
@@ -76,6 +94,7 @@ def stories(random: Random) -> Iterator[Callable[[Steps], None]]:
             story(queues=[[AddDisk], [MoveDisk], [BackUp], [Delete], [RestoreBackup]]),
             story(queues=[[AddDisk], [BackUp], [BackUp], [Delete], [RestoreLive], [DeleteBackup]]),
             story(queues=[[Export], [Import]]),
+            partial(_growth_story, random=random),
             partial(_full_target, random=random),
             partial(_interrupted_restores, random=random),
             story(queues=[[Start], [LimitDisk], [Snapshot], [MoveDisk], *anything, [Restore]]),

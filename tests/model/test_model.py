@@ -47,6 +47,12 @@ def test_every_kind_of_restore_brings_back_the_bytes_of_its_backup() -> None:
         assert re.search(rf"^{kind} +1 done$", done.stdout, re.MULTILINE), done.stdout
 
 
+def test_a_grown_vm_keeps_its_size_and_its_memory() -> None:
+    done = run("--growth", "--largest", "64G", "--seed", "1", "--steps", "1")
+    assert done.returncode == 0, done.stdout
+    assert re.search(r"^Grow with a new DIMM +\d+ done", done.stdout, re.MULTILINE), done.stdout
+
+
 @soak_only
 @pytest.mark.timeout(3600)
 def test_a_few_steps_with_a_volume_group_leak_nothing() -> None:

@@ -4,6 +4,7 @@ from tests.model.operations import (
     backups,
     copies,
     disks,
+    growth,
     images,
     pools,
     power,
@@ -15,7 +16,9 @@ from tests.model.operations.operation import Operation
 
 WEIGHTS: dict[type[Operation], int] = {
     vms.Create: 3,
-    vms.Edit: 2,
+    growth.Edit: 2,
+    growth.Grow: 4,
+    growth.SetMaxima: 1,
     vms.Rename: 1,
     vms.Protect: 1,
     vms.Eject: 1,

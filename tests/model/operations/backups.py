@@ -305,7 +305,7 @@ class ReplaceFromBackup(Operation):
             for name, disk in kept.disks.items()
         }
         was_running = vm.running
-        vm.return_to(State(disks, kept.variables, vm.state.iso))
+        vm.return_to(State(disks, kept.variables, vm.state.iso, vm.state.size))
         if was_running:
             vm.boot()
 

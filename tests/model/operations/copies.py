@@ -128,7 +128,7 @@ class Import(Operation):
     def _add(self, model: Model, then: Vm) -> None:
         require(not model.is_unmounted(self.node, {self.pool}), "unmounted")
         disks = {name: replace(disk, pool=self.pool) for name, disk in then.state.disks.items()}
-        state = State(disks, then.state.variables, then.state.iso)
+        state = State(disks, then.state.variables, then.state.iso, then.state.size)
         model.vms[self.name] = Vm(self.node, self.pool, state, then.restart, then.protect)
 
     def pools(self, model: Model) -> set[tuple[str, str]]:

@@ -93,6 +93,8 @@ class Operation(ABC):
     """Whether the guest's writes end up in the same place before, during and after it."""
     CREATES: ClassVar[bool] = False
     """Whether it may start a new VM, whose disks a rollback then puts into the trash."""
+    MAY_SUCCEED_IN_PART: ClassVar[bool] = False
+    """Whether it reports success although trouble has left it :meth:`partly_applied`."""
 
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Self
 
 from tests.model.model import Displaced, Model
@@ -35,7 +35,8 @@ class Snapshot(Operation):
         vm.snapshots[self.snapshot] = vm.state.cold()
         if self.memory and vm.running:
             vm.snapshots[self.snapshot].ram = 0
-            vm.saved_marks[self.snapshot] = vm.state.ram
+            vm.saved_marks[self.snapshot] = vm.state.ram, vm.state.running
+            vm.snapshots[self.snapshot].size = vm.state.running.size
 
     def copies_one_moment(self) -> bool:
         # Unlike a guest, the monitor could write while the memory is saved, and QEMU would abort.
@@ -43,6 +44,13 @@ class Snapshot(Operation):
 
     def may_replace(self, target: Target) -> bool:
         return target == ("snapshot", self.snapshot)
+
+
+class MemorySnapshot(Snapshot):
+    @classmethod
+    def choose(cls, choice: Choice) -> Self | None:
+        chosen = super().choose(choice)
+        return chosen and replace(chosen, memory=True)
 
 
 @dataclass
@@ -73,7 +81,7 @@ class Restore(_OfSnapshot):
         if was_running or kept.ram is not None:
             vm.boot()
         if kept.ram is not None:
-            vm.state.ram = vm.saved_marks[self.snapshot]
+            vm.state.ram, vm.state.running = vm.saved_marks[self.snapshot]
 
     def may_replace(self, target: Target) -> bool:
         return target.is_data_disk

@@ -7,10 +7,12 @@ from typing import Any, Self
 
 from novacron.units import MIB
 from tests.model.disk_bytes import Content
-from tests.model.model import Disk, Model, State, Vm
+from tests.model.model import Disk, Model, Size, State, Vm
 from tests.model.mounts import NODES, VARIABLES_BYTES
 from tests.model.nodes import Node
 from tests.model.operations.operation import MOST_VMS, Choice, Operation, require
+
+MAXIMA = 4, 416 * MIB
 
 
 @dataclass
@@ -22,6 +24,7 @@ class Create(Operation):
     restart: str
     start: bool
     disk_bytes: int
+    size: Size
 
     NEEDS_VM = False
     QUEUES = False
@@ -49,11 +52,12 @@ class Create(Operation):
             restart=random.choice(["no", "on-failure"]),
             start=random.random() < 0.6,
             disk_bytes=choice.disk_size(),
+            size=Size(1, 32 * MIB, *(MAXIMA if random.random() < 0.6 else ())),
         )
 
     def submit(self, node: Node) -> Any:
         request = {key: getattr(self, key) for key in ("name", "pool", "image", "iso", "restart")}
-        request |= {"memory_bytes": 32 * MIB, "disk_bytes": self.disk_bytes, "display": "none"}
+        request |= self.size._asdict() | {"disk_bytes": self.disk_bytes, "display": "none"}
         request |= {"firmware": "uefi" if self.uefi else "bios", "start": self.start}
         return node.call("POST", f"nodes/{node.name}/vms", request)
 
@@ -64,16 +68,18 @@ class Create(Operation):
             {"root": Disk(self.pool, Content(self.disk_bytes, blocks))},
             variables=Content(VARIABLES_BYTES) if self.uefi else None,
             iso=model.images[self.node, self.iso].content if self.iso else None,
-            ram=0 if self.start else None,
+            size=self.size,
         )
         model.vms[self.name] = Vm(self.node, self.pool, state, self.restart)
+        if self.start:
+            model.vms[self.name].boot()
 
     def pools(self, model: Model) -> set[tuple[str, str]]:
         images = [model.images[self.node, name] for name in (self.image, self.iso) if name]
         return {(self.node, pool) for pool in (self.pool, *(image.pool for image in images))}
 
 
-class _Patch(Operation):
+class Patch(Operation):
     NEEDS_SPACE = False
     NEEDS_POOL = False
     QUEUES = False
@@ -83,30 +89,7 @@ class _Patch(Operation):
 
 
 @dataclass
-class Edit(_Patch):
-    """A running VM keeps its hardware, which then differs from its record."""
-
-    cpus: int
-    memory_mib: int
-    restart: str
-
-    @classmethod
-    def choose(cls, choice: Choice) -> Self:
-        pick = choice.random.choice
-        return cls(*choice.subject, pick([1, 2]), pick([32, 40]), pick(["no", "on-failure"]))
-
-    def submit(self, node: Node) -> Any:
-        memory_bytes = self.memory_mib * MIB
-        view = self.patch(node, cpus=self.cpus, memory_bytes=memory_bytes, restart=self.restart)
-        assert (view["cpus"], view["memory_bytes"]) == (self.cpus, memory_bytes)
-        return view
-
-    def apply(self, model: Model) -> None:
-        self.vm(model).restart = self.restart
-
-
-@dataclass
-class Rename(_Patch):
+class Rename(Patch):
     to: str
 
     @classmethod
@@ -125,7 +108,7 @@ class Rename(_Patch):
 
 
 @dataclass
-class Protect(_Patch):
+class Protect(Patch):
     protect: bool
 
     @classmethod
@@ -139,7 +122,7 @@ class Protect(_Patch):
         self.vm(model).protect = self.protect
 
 
-class Eject(_Patch):
+class Eject(Patch):
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
         return cls(*choice.subject) if choice.vm.state.iso else None
