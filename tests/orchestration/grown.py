@@ -4,7 +4,7 @@ import os
 from typing import NamedTuple
 
 from novacron.orchestration.requests import EditVm
-from tests.orchestration.qemu_host import MIB
+from tests.orchestration.qemu_host import MIB, until
 
 MAXIMA = {"max_cpus": 4, "max_memory_bytes": 1024 * MIB}
 
@@ -20,6 +20,7 @@ def guest_of(parts, name="web"):
 
 
 async def grow(parts, cpus, memory_mib, name="web"):
+    await until(lambda: not parts.tasks.active(parts.inventory.find_vm(name).id), "its tasks")
     await parts.vms.edit(EditVm(vm=name, cpus=cpus, memory_bytes=memory_mib * MIB))
     assert not parts.inventory.find_vm(name).restart_needed
 

@@ -32,6 +32,7 @@ from novacron.orchestration.storage.requests import TakeSnapshot
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.storage import pool_identity
 from novacron.vm.storage.volumes import directory_of
+from tests.orchestration.grown import MAXIMA, Size, grow, real_size
 from tests.orchestration.projects.shop import edit_project, new_vm, refused
 from tests.orchestration.qemu_host import FEATURES, Host, create, disk_path, do, state, until
 from tests.orchestration.replicas import content, next_round, write
@@ -177,12 +178,13 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         lost, *others = nodes
         # A second machine has its disk on that node alone, and a replica.
         wanted = {"on_node_loss": "restart", "replicate_seconds": 3600}
-        db = await create(lost.parts, "db", vmgenid=True, **wanted)
+        db = await create(lost.parts, "db", vmgenid=True, **wanted, **MAXIMA)
         await write(lost.parts, "write -P 1 0 64k")
         replica = await next_round(lost.parts)
         [holder] = [node for node in others if node.name == replica["node"]]
         await until_shared(lost, db, holder=holder.name)
         await write(lost.parts, "write -P 2 0 64k")
+        await grow(lost.parts, 2, 192, "db")
         # Their project is above every limit, which refuses a new VM but no fail-over.
         limits = {"vms": 0, "cpus": 0, "memory_bytes": 0, "disk_bytes": 0}
         await edit_project(*(node.parts for node in nodes), name="default", **limits)
@@ -210,6 +212,8 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         assert await locked_volume(second.parts.pools, second.parts.inventory.find_vm("web"))
         await until(lambda: holder.process("db"), "a start from the replica")
         assert not failures
+        await until(lambda: state(holder.parts, "db")["state"] == "running", "its monitor")
+        assert await real_size(holder.parts, "db") == Size(2, 192)
         assert state(holder.parts, "db")["taken_replica_at"] == replica["copied_at"]
         [promoted, *_] = holder.parts.inventory.find_vm(db.id).disks
         assert content(disk_path(holder.parts, promoted))[0] == 1

@@ -36,6 +36,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.images.file_streams import Upload
 from tests.orchestration.backups.nodes import back_up
+from tests.orchestration.grown import MAXIMA, grow
 from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network, delete_vm
 from tests.orchestration.projects.shop import (
@@ -115,6 +116,20 @@ async def test_every_way_of_growing_is_limited(a, b, tmp_path):
     gauges = {one.name: one.values for one in observe.collect()}
     await until(lambda: gauges["novacron_project_quota_cpus"] == {("shop",): 7})
     assert gauges["novacron_project_used_vms"] == {("shop",): 2, ("default",): 2}
+
+
+async def test_the_memory_snapshot_of_a_grown_vm_needs_its_quota_again(a, b):
+    await add_project(a, b, memory_bytes=256 * MIB)
+    await edit_project(a, b, allows=["user-network"])
+    await create(a, "shop_web", **MAXIMA)
+    await do(a, a.snapshots.create, TakeSnapshot(vm="shop_web", name="small"))
+    await grow(a, 1, 192, "shop_web")
+    await do(a, a.snapshots.create, TakeSnapshot(vm="shop_web", name="grown"))
+    await do(a, a.snapshots.restore, RestoreSnapshot(vm="shop_web", snapshot="small"))
+    await settled(a, b, memory_bytes=64 * MIB)
+    await create(b, "shop_db", start=False, memory_bytes=128 * MIB)
+    request = RestoreSnapshot(vm="shop_web", snapshot="grown")
+    assert "of memory" in await refused(a, a.snapshots.restore(request, "test"))
 
 
 async def test_the_trash_and_uploads_take_their_share(a, b):
