@@ -48,6 +48,7 @@ nav:
       - guide/guest-networks.md
       - guide/firewalls.md
       - guide/hardware.md
+      - guide/growing.md
       - guide/large-vms.md
       - guide/importing.md
       - guide/apply.md

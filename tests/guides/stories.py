@@ -233,6 +233,7 @@ def _cheapen_key(host: Host) -> None:
 
 
 THREE_VOTERS = _until("cluster status --json", r'(?s)("role": "voter".*?"serves".*){3}')
+AGENT_OF_DB = _until("vm exec db -- echo ready", r"(?m)^ready$")
 IMPORT = "novacron image import debian-13.qcow2"
 BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
     "quick-start.md": {
@@ -243,6 +244,14 @@ BEFORE: dict[str, dict[str, list[str | Callable[[Host], None]]]] = {
         "Snapshots": [_delete_vms, f"novacron vm create web {TINY}"],
         "novacron vm restore": [_let_web_write],
         "novacron trash restore": [_let_web_write],
+    },
+    "growing.md": {
+        "1. Set the maxima": [
+            _delete_vms,
+            f"novacron vm create db {LINUX} --memory 1G",
+            AGENT_OF_DB,
+        ],
+        "2. Grow": [AGENT_OF_DB],
     },
     "importing.md": {
         "2. Preview the VM": [_delete_vms, "novacron network create lan --bridge br0"]

@@ -17,6 +17,7 @@ STORY = Story(
         "pools.md",
         "importing.md",
         "hardware.md",
+        "growing.md",
         "guest-networks.md",
         "firewalls.md",
     ],

@@ -179,12 +179,12 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         # A second machine has its disk on that node alone, and a replica.
         wanted = {"on_node_loss": "restart", "replicate_seconds": 3600}
         db = await create(lost.parts, "db", vmgenid=True, **wanted, **MAXIMA)
+        await grow(lost.parts, 2, 192, "db")
         await write(lost.parts, "write -P 1 0 64k")
         replica = await next_round(lost.parts)
         [holder] = [node for node in others if node.name == replica["node"]]
         await until_shared(lost, db, holder=holder.name)
         await write(lost.parts, "write -P 2 0 64k")
-        await grow(lost.parts, 2, 192, "db")
         # Their project is above every limit, which refuses a new VM but no fail-over.
         limits = {"vms": 0, "cpus": 0, "memory_bytes": 0, "disk_bytes": 0}
         await edit_project(*(node.parts for node in nodes), name="default", **limits)
