@@ -37,6 +37,8 @@ void nc_handover_progress(struct nc_handover *handover, uint64_t *ret_arrived_by
 /* Return whether the pipe's link had little to send at the peer's last acknowledgement: buffers
  * that wait then wait for a CPU. 0 without a pipe, and where the engine cannot tell. */
 int nc_handover_link_keeps_up(struct nc_handover *handover);
+/* Return the shortest round trip that TCP has seen on the pipe's link, or 0 if it is not known. */
+uint64_t nc_handover_round_trip_ns(struct nc_handover *handover);
 /* Discard what is queued, and fail all waiting and later calls with CLOSED. Idempotent. */
 void nc_handover_abort(struct nc_handover *handover);
 

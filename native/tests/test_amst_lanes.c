@@ -145,6 +145,22 @@ static void a_slow_consumer_is_not_taken_for_a_slow_link(void)
     close_engines(&pair);
 }
 
+static void a_producer_learns_the_links_round_trip(void)
+{
+    struct engines pair;
+    struct lane lanes[LANES];
+    int sockets[LANES];
+
+    open_streams(&pair, 1, sockets);
+    start_lanes(&pair, lanes, PLAIN);
+    for (int waited = 0; nc_handover_round_trip_ns(lanes->from) == 0 && waited < PATIENCE_MS;
+         waited++)
+        (void)usleep(1000);
+    CHECK(nc_handover_round_trip_ns(lanes->from) > 0);
+    finish_lanes(&pair, lanes, 1);
+    close_engines(&pair);
+}
+
 enum cause { PRODUCER, CONSUMER, LINK };
 
 static void an_abort_is_an_error_at_both_ends(enum cause cause)
@@ -227,6 +243,7 @@ int main(void)
     for (int cause = PRODUCER; cause <= LINK; cause++)
         an_abort_is_an_error_at_both_ends((enum cause)cause);
     a_slow_consumer_is_not_taken_for_a_slow_link();
+    a_producer_learns_the_links_round_trip();
     an_object_trickles_while_a_pipe_has_precedence();
     return CHECK_RESULT;
 }

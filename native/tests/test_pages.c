@@ -187,18 +187,22 @@ static void a_peer_that_lies_is_refused(void)
     (void)munmap(memory, MEMORY);
 }
 
-/* A sender, a link and 1 GB of pages, in steps of one batch; returns the mean rung's cost. */
-static double simulate(double link_bytes_per_ns, double cores, double *ret_bytes_per_ns)
+/* A sender, a link and 1 GB of pages, in steps of one batch; returns the mean rung's cost.
+ * `ping_ns`: the round trip that the nodes report for this short path. */
+static double simulate(double link_bytes_per_ns, double cores, uint64_t ping_ns,
+                       double *ret_bytes_per_ns)
 {
-    const double batch = 700e3, other_ns = 1.5;
+    /* The sockets and hand-overs take no more than `most_queued`, whatever the window. */
+    const double batch = 700e3, other_ns = 1.5, most_queued = 5e6;
     double now = 0, queued = 0, arrived = 0, content = 0, cost = 0;
     struct pace pace;
 
-    nc_pages_pace_open(&pace, (unsigned int)cores, (unsigned int)cores, &(struct nc_pages_terms){0},
-                       0);
+    nc_pages_pace_open(&pace, (unsigned int)cores, (unsigned int)cores,
+                       &(struct nc_pages_terms){.round_trip_ns = ping_ns}, 0);
+    nc_pages_pace_set_path(&pace, 50000);
     for (; content < 1e9; content += batch) {
         struct windows windows = nc_pages_pace_windows(&pace, 0);
-        double window = (double)windows.wire_bytes;
+        double window = fmin((double)windows.wire_bytes, most_queued);
         double fill = queued / (double)windows.full_bytes, ns, left;
         const struct rung *rung = nc_pages_pace_choose(&pace, fill, false, false).rung;
 
@@ -224,14 +228,25 @@ static void the_codec_follows_what_holds_the_move_up(void)
 
     for (size_t i = 0; i < sizeof links / sizeof *links; i++) {
         for (double cores = 2; cores <= 8; cores *= 4) {
-            (void)simulate(links[i], cores, &rate);
+            (void)simulate(links[i], cores, 0, &rate);
             for (size_t j = 0; j < sizeof costs / sizeof *costs; j++)
                 CHECK(rate >
                       0.85 * fmin(links[i] * (1 + log1p(costs[j])), cores / (costs[j] + 1.5)));
         }
     }
-    CHECK(simulate(12, 2, &rate) < 0.2);    /* the CPUs are the limit: hardly any compression */
-    CHECK(simulate(0.0125, 2, &rate) > 15); /* the link is */
+    CHECK(simulate(12, 2, 0, &rate) < 0.2);    /* the CPUs are the limit: hardly any compression */
+    CHECK(simulate(0.0125, 2, 0, &rate) > 15); /* the link is */
+}
+
+static void the_pings_of_busy_nodes_do_not_hide_a_full_link(void)
+{
+    double quick_rate, rate;
+
+    (void)simulate(0.125, 2, 100000, &quick_rate);
+    for (uint64_t ping_ns = 10000000; ping_ns <= 300000000; ping_ns *= 3) {
+        (void)simulate(0.125, 2, ping_ns, &rate);
+        CHECK(rate > 0.98 * quick_rate);
+    }
 }
 
 /* Return the plan after a while at this rate, in bytes per second, and with this queue. */
@@ -321,6 +336,7 @@ static void the_cache_keeps_what_is_sent_again(void)
 int main(void)
 {
     the_codec_follows_what_holds_the_move_up();
+    the_pings_of_busy_nodes_do_not_hide_a_full_link();
     images_and_the_cache_are_used_only_for_a_full_link();
     samples_tell_a_writing_guest_from_an_idle_one();
     the_backlog_is_a_time();

@@ -1,4 +1,4 @@
-/* Measures a link's queue, rate and thread load for the codec chooser. */
+/* Measures a link's queue, rate and thread load for the codec chooser and for hedging. */
 #include <linux/sockios.h>
 #include <linux/tcp.h>
 #include <math.h>
@@ -20,6 +20,11 @@
  * wait with its acknowledgement of so many bytes. */
 #define PATH_ROUND_TRIPS 2
 #define DELAYED_ACK_BYTES (64 * 1024)
+#define PROBE_NS UINT64_C(20000000)
+/* A link with this share of its best rate is full, and a stream with less than this share of its
+ * bytes is slow for a reason of its own. */
+#define FULL_LINK_SHARE 0.5
+#define SLOW_STREAM_SHARE 0.04
 
 /* Return a bitmask of the threads that serve the link's streams. */
 static uint32_t link_thread_mask(const struct nc_amst_link *link)
@@ -50,14 +55,33 @@ static bool read_tcp_info(const struct nc_stream *stream, struct tcp_info *ret_i
            getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, ret_info, &size) == 0;
 }
 
+uint64_t nc_gauge_round_trip_ns(struct nc_amst_link *link)
+{
+    uint32_t shortest_us = UINT32_MAX; /* as TCP has it without a sample */
+
+    if (link->window.round_trip_ns != 0)
+        return link->window.round_trip_ns;
+    for (const struct nc_stream *stream = link->streams; stream != NULL;
+         stream = stream->next_in_link) {
+        struct tcp_info info;
+
+        if (read_tcp_info(stream, &info) && info.tcpi_min_rtt < shortest_us)
+            shortest_us = info.tcpi_min_rtt;
+    }
+    if (shortest_us != UINT32_MAX)
+        link->window.round_trip_ns = shortest_us * UINT64_C(1000);
+    return link->window.round_trip_ns;
+}
+
 /* --- The queue --- */
 
 /* Return the bytes that wait for the link: unsent ones, and those in the queue of a shaper or a
  * switch, which are sent but more than the path holds. Unlike TCP_INFO, this takes no socket's
  * lock. RDMA counts as empty: it is faster than any codec. */
-static double queued_bytes(const struct nc_amst_link *link)
+static double queued_bytes(struct nc_amst_link *link)
 {
-    double path_bytes = PATH_ROUND_TRIPS * link->chooser.link * link->window.round_trip_ns;
+    double path_bytes =
+        PATH_ROUND_TRIPS * link->chooser.link * (double)nc_gauge_round_trip_ns(link);
     double all_unsent = 0;
     double all_sent = 0;
 
@@ -146,7 +170,6 @@ static void read_tcp_window(struct nc_amst_link *link, struct nc_hde_window *see
 {
     struct nc_tcp_totals before = link->window.tcp;
     struct nc_tcp_totals now = {0};
-    uint32_t round_trip_us = UINT32_MAX; /* as TCP has it without a sample */
 
     link->window.tcp = now;
     for (const struct nc_stream *stream = link->streams; stream != NULL;
@@ -159,11 +182,7 @@ static void read_tcp_window(struct nc_amst_link *link, struct nc_hde_window *see
         now.busy_us += info.tcpi_busy_time;
         now.unread_us += info.tcpi_rwnd_limited;
         now.streams++;
-        if (info.tcpi_min_rtt < round_trip_us)
-            round_trip_us = info.tcpi_min_rtt;
     }
-    if (round_trip_us != UINT32_MAX)
-        link->window.round_trip_ns = round_trip_us * 1e3;
     link->window.tcp = now;
     if (now.streams != before.streams || now.bytes <= before.bytes ||
         now.busy_us < before.busy_us || now.unread_us < before.unread_us)
@@ -189,6 +208,7 @@ static void report_window(struct nc_amst_link *link, uint64_t now_ns)
     window->wire = 0;
     window->chunks = 0;
     window->turn_ns = window->stalled_ns = 0;
+    window->round_trip_ns = 0; /* to be read again: the path may have changed */
 }
 
 void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *flight,
@@ -202,6 +222,52 @@ void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *fli
         (now_ns - window->from_ns >= nc_hde_window_ns(&link->chooser) &&
          window->chunks >= WINDOW_CHUNKS))
         report_window(link, now_ns);
+}
+
+/* --- Overdue chunks --- */
+
+static void end_probe(struct nc_amst_link *link, uint64_t now_ns)
+{
+    uint64_t ns = now_ns - link->probe.ended_ns;
+
+    link->probe = (struct nc_link_probe){.ended_ns = now_ns, .ns = ns < MAX_WINDOW_NS ? ns : 0};
+    for (struct nc_stream *stream = link->streams; stream != NULL; stream = stream->next_in_link) {
+        struct tcp_info info;
+
+        if (!read_tcp_info(stream, &info))
+            continue;
+        stream->probed_bytes = info.tcpi_bytes_acked - stream->acked_bytes;
+        stream->acked_bytes = info.tcpi_bytes_acked;
+        link->probe.bytes += stream->probed_bytes;
+    }
+}
+
+bool nc_probe_is_link_bound(const struct nc_link_probe *probe, uint64_t holder_bytes,
+                            double best_rate)
+{
+    double bytes = (double)probe->bytes;
+
+    return probe->ns == 0 || (bytes > FULL_LINK_SHARE * best_rate * (double)probe->ns &&
+                              (double)holder_bytes > SLOW_STREAM_SHARE * bytes);
+}
+
+bool nc_gauge_is_link_bound(const struct nc_stream *holder, struct nc_stream *idle, uint64_t now_ns,
+                            uint64_t *ret_wake_ns)
+{
+    struct nc_amst_link *link = idle->link;
+    struct tcp_info info;
+    int queued = 0;
+
+    if (holder->channel != NULL || ioctl(holder->fd, SIOCOUTQ, &queued) != 0 || queued == 0 ||
+        !read_tcp_info(idle, &info))
+        return false;
+    if (now_ns >= link->probe.ended_ns + PROBE_NS)
+        end_probe(link, now_ns);
+    if (!nc_probe_is_link_bound(&link->probe, holder->probed_bytes,
+                                fmax(link->chooser.link, (double)info.tcpi_delivery_rate * 1e-9)))
+        return false;
+    *ret_wake_ns = link->probe.ended_ns + PROBE_NS;
+    return true;
 }
 
 /* --- Chunks --- */
@@ -226,11 +292,13 @@ static double rate_limit(struct nc_amst_link *link, const struct nc_amst_object 
 static void begin_choosing(struct nc_amst_link *link, const struct nc_amst_object *object,
                            uint64_t now_ns)
 {
+    uint64_t round_trip_ns = nc_gauge_round_trip_ns(link);
+
     link->window.has_chosen = true;
     link->window.from_ns = 0;
     report_window(link, now_ns);
-    if (link->window.round_trip_ns > 0)
-        nc_hde_expect(&link->chooser, link->window.round_trip_ns, rate_limit(link, object));
+    if (round_trip_ns > 0)
+        nc_hde_expect(&link->chooser, (double)round_trip_ns, rate_limit(link, object));
 }
 
 struct nc_hde_queue nc_gauge_before(struct nc_stream *stream, struct nc_amst_object *object,
@@ -247,8 +315,8 @@ struct nc_hde_queue nc_gauge_before(struct nc_stream *stream, struct nc_amst_obj
     if (!link->window.has_chosen)
         begin_choosing(link, object, now_ns);
     /* The kernel measures only while data is in flight, so this holds after the queue drained. */
-    if (queue.fill <= 0 && queue.idle >= NC_HDE_MIN_IDLE &&
-        !nc_hde_is_off(&link->chooser) && read_tcp_info(stream, &info))
+    if (queue.fill <= 0 && queue.idle >= NC_HDE_MIN_IDLE && !nc_hde_is_off(&link->chooser) &&
+        read_tcp_info(stream, &info))
         queue.burst = (double)info.tcpi_delivery_rate * 1e-9;
     return queue;
 }

@@ -163,10 +163,12 @@ struct nc_stream {
     uint64_t sent_bytes;
     uint64_t received_bytes;
     uint64_t idle_since_ns;
-    int idle_why;         /* enum nc_idle */
-    uint64_t share_bps;   /* kernel pacing rate in bytes/s; 0: unpaced */
-    uint64_t paced_bytes; /* part of wire_sent_bytes already charged to the pacing bucket */
-    uint64_t coded_until; /* wire_sent_bytes once the last adaptively coded chunk is written */
+    int idle_why;          /* enum nc_idle */
+    uint64_t share_bps;    /* kernel pacing rate in bytes/s; 0: unpaced */
+    uint64_t paced_bytes;  /* part of wire_sent_bytes already charged to the pacing bucket */
+    uint64_t coded_until;  /* wire_sent_bytes once the last adaptively coded chunk is written */
+    uint64_t acked_bytes;  /* by TCP, at the link's last probe */
+    uint64_t probed_bytes; /* of those, during it */
 
     _Atomic uint32_t lowat; /* request more work when fewer bytes are unsent */
 
@@ -200,11 +202,18 @@ struct nc_link_window {
     uint64_t wire;
     unsigned chunks;
     struct nc_tcp_totals tcp; /* at from_ns */
-    double round_trip_ns;     /* the shortest that TCP has seen; 0: unknown */
+    uint64_t round_trip_ns;   /* see nc_gauge_round_trip_ns */
     bool has_chosen;          /* a codec, at any time */
     double turn_ns;           /* of the threads' turns that ended since */
     double stalled_ns;        /* of that, with work but without a CPU */
     struct nc_turn turns[16];
+};
+
+/* What a link carried in a short time, while a chunk was overdue. */
+struct nc_link_probe {
+    uint64_t ended_ns;
+    uint64_t ns; /* 0: the first one is under way */
+    uint64_t bytes;
 };
 
 struct nc_amst_link {
@@ -238,6 +247,7 @@ struct nc_amst_link {
     double ack_ns;       /* smoothed chunk acknowledgement latency */
     struct nc_hde_chooser chooser;
     struct nc_link_window window;
+    struct nc_link_probe probe;
     bool aborted;
     bool ended;
     struct nc_amst_link_info info;
@@ -465,8 +475,18 @@ struct nc_hde_queue nc_gauge_before(struct nc_stream *stream, struct nc_amst_obj
                                     size_t size, uint64_t now_ns);
 void nc_gauge_after(struct nc_amst_link *link, struct nc_amst_object *object,
                     struct nc_hde_queue *queue);
+/* Return the shortest round trip that TCP has seen, or 0 if it is not known. Link lock held. */
+uint64_t nc_gauge_round_trip_ns(struct nc_amst_link *link);
 /* Count a chunk of `wire` bytes as backlog until the stream has written it. Link lock held. */
 void nc_gauge_commit(struct nc_stream *stream, size_t wire);
+/* Return whether the holder of an overdue chunk only waits for a full link, so that a copy on the
+ * idle stream would delay it. If so, ask again at `ret_wake_ns`. Link lock held. */
+bool nc_gauge_is_link_bound(const struct nc_stream *holder, struct nc_stream *idle, uint64_t now_ns,
+                            uint64_t *ret_wake_ns);
+/* That rule, for a holder with `holder_bytes` of a probe, and a link that has reached `best_rate`
+ * bytes per nanosecond. */
+bool nc_probe_is_link_bound(const struct nc_link_probe *probe, uint64_t holder_bytes,
+                            double best_rate);
 /* Add an acknowledged flight to the measurement window. Link lock held. */
 void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *flight,
                           uint64_t now_ns);

@@ -182,7 +182,7 @@ void nc_pipe_update_progress(struct nc_amst_object *object)
     object->info.done_bytes = pipe->read;
     if (pipe->handover != NULL)
         nc_handover_report(pipe->handover, object->info.moved_bytes, pipe->read,
-                           nc_lane_link_keeps_up(object));
+                           nc_lane_link_keeps_up(object), nc_gauge_round_trip_ns(object->link));
     if (pipe->end_acked && pipe->reset)
         nc_object_finish(object, NC_ERR_CLOSED, 0);
     else if (pipe->end_acked && pipe->end_known && pipe->read == pipe->end)

@@ -2,7 +2,8 @@
  *
  * Streams pull the most urgent work when they have room, so a slow stream takes less. An idle
  * stream may resend (hedge) a chunk that is overdue on another; frames carry their offset, so
- * duplicates are harmless. */
+ * duplicates are harmless. It does not while the link is full, where the copy would only compete.
+ */
 #include <stdlib.h>
 
 #include "nc_amst_internal.h"
@@ -218,6 +219,8 @@ static bool pick_hedge(struct nc_stream *stream, uint64_t now_ns, struct nc_work
         *ret_wake_ns = oldest->sent_ns + hedge_delay_ns;
         return false;
     }
+    if (nc_gauge_is_link_bound(holder, stream, now_ns, ret_wake_ns))
+        return false;
     copy = new_flight(stream, oldest->object, NC_FRAME_DATA, now_ns);
     if (copy == NULL)
         return false;

@@ -32,6 +32,7 @@ struct nc_handover {
     uint64_t taken_bytes;
     uint64_t arrived_bytes;
     uint64_t consumed_bytes;
+    uint64_t round_trip_ns;
     unsigned users;
     int signal_fd; /* of the attached pipe, or -1 */
     bool pipe_awaits_data;
@@ -184,6 +185,16 @@ int nc_handover_link_keeps_up(struct nc_handover *handover)
     keeps_up = handover->link_keeps_up;
     (void)pthread_mutex_unlock(&handover->lock);
     return keeps_up;
+}
+
+uint64_t nc_handover_round_trip_ns(struct nc_handover *handover)
+{
+    uint64_t round_trip_ns;
+
+    (void)pthread_mutex_lock(&handover->lock);
+    round_trip_ns = handover->round_trip_ns;
+    (void)pthread_mutex_unlock(&handover->lock);
+    return round_trip_ns;
 }
 
 void nc_handover_abort(struct nc_handover *handover)
@@ -340,10 +351,11 @@ int nc_handover_pull(struct nc_handover *handover, struct nc_buffer *ret_buffer)
 }
 
 void nc_handover_report(struct nc_handover *handover, uint64_t arrived_bytes,
-                        uint64_t consumed_bytes, bool link_keeps_up)
+                        uint64_t consumed_bytes, bool link_keeps_up, uint64_t round_trip_ns)
 {
     (void)pthread_mutex_lock(&handover->lock);
     handover->link_keeps_up = link_keeps_up;
+    handover->round_trip_ns = round_trip_ns;
     handover->arrived_bytes = arrived_bytes;
     handover->consumed_bytes = consumed_bytes;
     (void)pthread_mutex_unlock(&handover->lock);

@@ -59,6 +59,7 @@ static uint64_t poll_wire(struct lanes *all, struct wire *wire)
 
     if (wire->handover != NULL) {
         nc_handover_progress(wire->handover, &arrived, &released);
+        nc_pages_pace_set_path(&all->pace, nc_handover_round_trip_ns(wire->handover));
     } else {
         /* Only our own socket can be seen. It counts its overhead too. */
         (void)ioctl(all->socket, SIOCOUTQ, &queued);

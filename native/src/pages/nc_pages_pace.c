@@ -61,6 +61,7 @@ void nc_pages_pace_open(struct pace *pace, unsigned int lanes, unsigned int cpus
     *pace = (struct pace){
         .sampled_ns = now_ns,
         .round_trip_ns = (double)terms->round_trip_ns,
+        .path_round_trip_ns = (double)terms->round_trip_ns,
         .limit = terms->limit > 0 ? (double)terms->limit / 1e9 : INFINITY,
         .lanes = lanes,
         .cores = lanes < cpus ? lanes : cpus,
@@ -91,6 +92,12 @@ void nc_pages_pace_observe(struct pace *pace, uint64_t landed_bytes, uint64_t ar
     pace->sampled_ns = now_ns;
 }
 
+void nc_pages_pace_set_path(struct pace *pace, uint64_t round_trip_ns)
+{
+    if (round_trip_ns > 0)
+        pace->path_round_trip_ns = fmin((double)round_trip_ns, pace->round_trip_ns);
+}
+
 struct windows nc_pages_pace_windows(const struct pace *pace, uint64_t backlog_ns)
 {
     double content = fmax(rate(&pace->content), fmin(MIN_CONTENT_RATE, pace->limit));
@@ -106,7 +113,9 @@ struct windows nc_pages_pace_windows(const struct pace *pace, uint64_t backlog_n
     return (struct windows){
         .content_bytes = (uint64_t)fmax(content_bytes, MIN_CONTENT_BYTES),
         .wire_bytes = (uint64_t)wire_bytes,
-        .full_bytes = (uint64_t)fmin(wire_bytes, 2 * wire * pace->round_trip_ns + FULL_BYTES),
+        /* Only what the path really holds: the queues before it take a few MiB, so with a longer
+         * round trip a full link would never look full. */
+        .full_bytes = (uint64_t)fmin(wire_bytes, 2 * wire * pace->path_round_trip_ns + FULL_BYTES),
         .poll_ns = (uint64_t)clamp(wire_bytes / wire / 8, MIN_POLL_NS, MAX_POLL_NS),
     };
 }

@@ -25,8 +25,9 @@ struct pace {
     struct meter content; /* guest bytes that have landed */
     struct meter wire;    /* coded bytes that have arrived */
     uint64_t sampled_ns;
-    double round_trip_ns;
-    double limit; /* bytes per nanosecond */
+    double round_trip_ns;      /* as the nodes see it, with their waits for a CPU */
+    double path_round_trip_ns; /* without any wait or queue, once that is known */
+    double limit;              /* bytes per nanosecond */
     unsigned int lanes;
     unsigned int cores; /* that can compress at once */
     double effort;      /* a position on the codec ladder */
@@ -57,6 +58,8 @@ void nc_pages_pace_open(struct pace *pace, unsigned int lanes, unsigned int cpus
                         const struct nc_pages_terms *terms, uint64_t now_ns);
 void nc_pages_pace_observe(struct pace *pace, uint64_t landed_bytes, uint64_t arrived_bytes,
                            uint64_t now_ns);
+/* Record the shortest round trip that the link has seen; 0 is ignored. */
+void nc_pages_pace_set_path(struct pace *pace, uint64_t round_trip_ns);
 /* Return the windows for a backlog of `backlog_ns`; 0 while QEMU cannot stop the guest yet. */
 struct windows nc_pages_pace_windows(const struct pace *pace, uint64_t backlog_ns);
 /* Plan a batch. `fill`: the link's queue in full_bytes. `urgent`: the guest may be stopped.
