@@ -76,9 +76,10 @@ struct nc_hde_chooser {
     double capacity;     /* `link` when it was last full; 0 if that is long ago */
     double load;         /* the last window's rate as a share of that; 0: unknown */
     uint32_t windows_since_full;
+    bool had_backlog;   /* for most of a window, since the capacity has been known */
     bool cpu_bound;     /* in the last window, whatever the queue shows */
     bool window_dry;    /* the queue was empty during this window */
-    int window_lead; /* its chunks that found a full queue afterwards, less the others */
+    int window_lead;    /* its chunks that found a full queue afterwards, less the others */
     bool window_waited; /* a thread waited for the link during it */
     uint32_t windows;
     struct nc_hde_content contents[NC_HDE_CLASSES];
@@ -100,7 +101,7 @@ struct nc_hde_queue {
     double burst; /* if idle with an empty queue: the delivery rate in bytes per nanosecond, or 0 */
     double cores; /* that the link's threads could have used in that time */
     double backlog; /* the bytes behind `fill`, and those coded but not yet given to the link */
-    size_t size;  /* of the codec's input */
+    size_t size;    /* of the codec's input */
 };
 /* Before: a thread that waited for the link raises the price. */
 void nc_hde_begin_chunk(struct nc_hde_chooser *chooser, const struct nc_hde_queue *queue);

@@ -35,11 +35,11 @@ struct setting {
     double link; /* bytes per nanosecond */
     int threads;
     int streams;
-    double cores;     /* left for the transfer */
-    bool shared;      /* the receiver needs the same ones */
-    double hint;      /* bytes per second */
-    double source_ns; /* between two chunks; 0: all are there */
-    double slowdown;  /* further CPU time for the same work, as a share */
+    double cores;         /* left for the transfer */
+    bool shared;          /* the receiver needs the same ones */
+    double hint;          /* bytes per second */
+    double source_ns;     /* between two chunks; 0: all are there */
+    double slowdown;      /* further CPU time for the same work, as a share */
     double round_trip_ns; /* that the first guess sees; 0: unknown */
     double path_bytes;    /* of each stream, that wait in a shaper or a switch, not in its socket */
 };
@@ -109,6 +109,7 @@ static double queue_fill(const struct world *world)
     return fmin(sum_of_streams(world, world->unsent) / FULL_QUEUE_BYTES, 1);
 }
 
+/* A chunk counts from when it is coded, while its thread still seals it. */
 static double backlog(const struct world *world)
 {
     double total = sum_of_streams(world, world->unsent) + sum_of_streams(world, world->pending);
@@ -133,9 +134,12 @@ static void begin_chunk(struct world *world, struct worker *worker, const struct
     if (world->fixed == ADAPTIVE) {
         worker->queue = (struct nc_hde_queue){
             .fill = queue_fill(world),
-            .idle = worker->turn_at > 0 ? fmax(worker->idle_ns - worker->stalled_ns, 0) / (world->now - worker->turn_at) : 1,
+            .idle = worker->turn_at > 0 ? fmax(worker->idle_ns - worker->stalled_ns, 0) /
+                                              (world->now - worker->turn_at)
+                                        : 1,
             .burst = queue_fill(world) <= 0 ? world->setting.link : 0,
-            .cores = world->setting.threads * (1 - worker->stalled_ns / (world->now - worker->turn_at)),
+            .cores =
+                world->setting.threads * (1 - worker->stalled_ns / (world->now - worker->turn_at)),
             .backlog = backlog(world),
             .size = (size_t)size};
         nc_hde_begin_chunk(&world->chooser, &worker->queue);
@@ -242,7 +246,8 @@ static int advance(struct world *world, double ns)
     speed = fmin(setting->cores / fmax(busy + (setting->shared ? receivers : 0), 1), 1);
     drain_sockets(world, ns);
     if (receivers > 0)
-        run_receiver(world, ns * receivers * (setting->shared ? speed : 4) / (1 + setting->slowdown));
+        run_receiver(world,
+                     ns * receivers * (setting->shared ? speed : 4) / (1 + setting->slowdown));
     world->now += ns;
     for (int i = 0; i < setting->threads; i++) {
         struct worker *worker = &world->workers[i];
@@ -284,6 +289,7 @@ static double transfer(struct world *world, const struct content *const *content
             if (stream >= 0 && next < count && world->now >= world->source_at) {
                 world->source_at = world->now + world->setting.source_ns;
                 worker->stream = stream;
+                drain_sockets(world, 0); /* a write hands the link what it takes at once */
                 begin_chunk(world, worker, contents[next++ / run % kinds]);
             }
         }

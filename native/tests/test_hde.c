@@ -30,7 +30,21 @@ static const struct content DIRTY = {0,
 /* The delta of a chunk that hardly changed. */
 static const struct content UNCHANGED = {
     4, 0.001, {0, 5, 12, 20, 25, 40, 60}, {0, 1, 3, 6, 6, 6, 6}, {1, 2, 2, 2.5, 2.5, 2.5, 2.5}};
+/* A guest's kernel, and memory that is nearly all zeros. */
+static const struct content KERNEL = {6,
+                                      1,
+                                      {0, 0.8, 1, 1.4, 2.2, 7, 12},
+                                      {0, 0.3, 0.4, 0.5, 0.5, 0.5, 0.5},
+                                      {1, 6, 6, 9, 10, 11, 11}};
+static const struct content THIN = {7,
+                                    1,
+                                    {0, 0.15, 0.3, 0.4, 0.8, 3, 5},
+                                    {0, 0.2, 0.2, 0.2, 0.2, 0.2, 0.2},
+                                    {1, 60, 70, 100, 100, 100, 100}};
 
+static const struct content *const GUEST[] = {&KERNEL,    &THIN, &LOGS,   &LIBRARIES, &LIBRARIES,
+                                              &LIBRARIES, &LOGS, &KERNEL, &THIN,      &THIN,
+                                              &NOISE,     &THIN, NULL};
 static const struct content *const PHASES[] = {&LOGS, &NOISE, &LIBRARIES, NULL};
 static const struct content *const IMAGE[] = {&UNCHANGED, &UNCHANGED, &UNCHANGED,
                                               &UNCHANGED, &UNCHANGED, &UNCHANGED,
@@ -139,6 +153,98 @@ static void it_is_close_to_the_best_on_a_busy_host(void)
         check_first_transfer(setting, ONLY(&LIBRARIES), 1, 128, least);
         check_first_transfer(setting, ONLY(&LOGS), 1, 128, least);
     }
+}
+
+/* The cells of `bench hde --brief` at 1 Gbit/s: most last less than a third of a second. */
+static void short_transfers_find_their_codec_on_slow_cpus(void)
+{
+    for (double cores = 1; cores <= 2; cores++) {
+        struct setting setting = one_host(GBIT);
+
+        setting.cores = cores;
+        setting.slowdown = 0.3;
+        setting.round_trip_ns = 30e3;
+        setting.path_bytes = 200e3;
+        check_first_transfer(setting, ONLY(&LIBRARIES), 1, 16, 0.9);
+        check_first_transfer(setting, ONLY(&LIBRARIES), 1, 64, 0.95);
+        check_first_transfer(setting, ONLY(&LOGS), 1, 64, 0.9);
+        check_first_transfer(setting, ONLY(&DIRTY), 1, 64, 0.95);
+        check_first_transfer(setting, GUEST, 4, 48, 0.9);
+        check_first_transfer(setting, IMAGE, 2, 64, 0.88);
+        check_first_transfer(setting, PHASES, 64, 192, 0.95);
+    }
+}
+
+static int first_rung(double hint, double round_trip_ns, double limit)
+{
+    struct nc_hde_chooser chooser;
+    enum nc_hde_why why;
+
+    nc_hde_open(&chooser, ALL_RUNGS, hint);
+    nc_hde_expect(&chooser, round_trip_ns, limit);
+    return nc_hde_decide(&chooser, LOGS.class, &why);
+}
+
+static void only_a_short_path_without_a_limit_starts_with_a_light_codec(void)
+{
+    CHECK(first_rung(0, 30e3, 0) <= NC_HDE_ZSTD_1);
+    CHECK(first_rung(0, 300e3, 0) == NC_HDE_ZSTD_1);
+    CHECK(first_rung(0, 2e6, 0) == NC_HDE_ZSTD_3);
+    CHECK(first_rung(0, 30e3, 1e6) == NC_HDE_ZSTD_3);
+    CHECK(first_rung(1e6, 30e3, 0) == NC_HDE_ZSTD_3);
+    CHECK(first_rung(4e9, 2e6, 0) == NC_HDE_RAW);
+}
+
+static void a_slow_link_with_a_short_path_costs_only_the_first_chunks(void)
+{
+    for (double link = 10 * MBIT; link < GBIT; link *= 10) {
+        struct setting setting = one_host(link);
+
+        setting.round_trip_ns = 30e3;
+        check_first_transfer(setting, ONLY(&LIBRARIES), 1, 48, 0.97);
+    }
+}
+
+static void chunks_that_shrink_to_little_do_not_turn_compression_off(void)
+{
+    const struct nc_hde_queue dry = {.size = (size_t)MIB};
+    struct nc_hde_chooser chooser;
+
+    nc_hde_open(&chooser, ALL_RUNGS, 0);
+    for (int i = 0; i < 100; i++)
+        nc_hde_end_chunk(&chooser, &dry, dry.size / 60);
+    CHECK(!nc_hde_is_off(&chooser));
+    for (int i = 0; i < 10; i++)
+        nc_hde_end_chunk(&chooser, &dry, dry.size);
+    CHECK(nc_hde_is_off(&chooser));
+}
+
+/* Return the rung for a backlog, after a window in which the queue was full but no thread waited,
+ * and as many empty queues as take the price to its lowest. */
+static int rung_for_backlog(double link, double backlog)
+{
+    const struct nc_hde_queue full = {.fill = 1, .cores = 1, .size = (size_t)MIB};
+    const struct nc_hde_queue dry = {.cores = 1, .size = (size_t)MIB};
+    struct nc_hde_queue now = full;
+    struct nc_hde_chooser chooser;
+    enum nc_hde_why why;
+
+    nc_hde_open(&chooser, ALL_RUNGS, 0);
+    nc_hde_end_chunk(&chooser, &full, full.size);
+    nc_hde_observe(&chooser, &(struct nc_hde_window){
+                                 .ns = 20e6, .wire = link * 20e6, .threads = 2, .stalled = 0.7});
+    for (int i = 0; i < 100; i++)
+        nc_hde_end_chunk(&chooser, &dry, dry.size);
+    now.backlog = backlog;
+    nc_hde_begin_chunk(&chooser, &now);
+    return nc_hde_decide(&chooser, LIBRARIES.class, &why);
+}
+
+static void a_backlog_brings_a_codec_back_at_once(void)
+{
+    CHECK(rung_for_backlog(GBIT, 0) == NC_HDE_RAW);
+    CHECK(rung_for_backlog(GBIT, 1.5 * MIB) == NC_HDE_LZ4);
+    CHECK(rung_for_backlog(10 * GBIT, 1.5 * MIB) == NC_HDE_RAW);
 }
 
 static void one_stream_is_enough(void)
@@ -297,6 +403,11 @@ int main(void)
     it_reaches_the_best_fixed_codec_in_the_cells_of_the_benchmark();
     it_is_close_to_the_best_between_two_hosts();
     it_is_close_to_the_best_on_a_busy_host();
+    short_transfers_find_their_codec_on_slow_cpus();
+    only_a_short_path_without_a_limit_starts_with_a_light_codec();
+    a_slow_link_with_a_short_path_costs_only_the_first_chunks();
+    chunks_that_shrink_to_little_do_not_turn_compression_off();
+    a_backlog_brings_a_codec_back_at_once();
     one_stream_is_enough();
     a_short_transfer_survives_the_first_guess();
     nothing_runs_where_the_cpus_are_the_limit();

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -14,8 +15,9 @@ from bench import __main__ as entry
 from bench.harness import BenchError
 from bench.hde import adaptive, rounds, zstd_adapt
 from bench.hde.data import MIB, Dataset, write_dirty
-from bench.hde.link import KINDS, KINDS_BY_OPTION, OpenLink, emulate_link, parse_kinds
+from bench.hde.link import KINDS, KINDS_BY_OPTION, OpenLink, choose_cpus, emulate_link, parse_kinds
 from bench.hde.pair import ADAPTIVE, FIXED, WITHOUT_BASE, TransferResult, start_pair
+from bench.nodes.loopback_cluster import child_pids
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
 from tests.waiting import DEADLINE
@@ -124,6 +126,33 @@ def test_links_are_named_shortly() -> None:
     assert parse_kinds("10m, LOOPBACK") == (KINDS[0], KINDS[3])
     with pytest.raises(BenchError, match="unknown link '2g'"):
         parse_kinds("1g,2g")
+
+
+@pytest.mark.parametrize(
+    ("usable", "half"), [({0, 1}, (1,)), ({2, 3, 5}, (5,)), (set(range(64)), (60, 61, 62, 63))]
+)
+def test_half_the_cpu_time_is_half_of_what_the_threads_can_fill(
+    usable: set[int], half: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: usable)
+    assert choose_cpus(KINDS_BY_OPTION["1g-half"].cpu_share) == half
+    assert choose_cpus(KINDS_BY_OPTION["1g"].cpu_share) == ()
+
+
+def test_one_cpu_cannot_be_halved(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: {0})
+    with pytest.raises(BenchError, match="at least two CPUs"):
+        choose_cpus(0.5)
+
+
+def test_every_thread_of_both_ends_keeps_to_the_links_cpus(no_leaks: None) -> None:
+    cpu = max(os.sched_getaffinity(0))
+    before = set(child_pids(os.getpid()))
+    with start_pair(OpenLink(LOOPBACK, cpus=(cpu,))):
+        ends = set(child_pids(os.getpid())) - before
+        threads = [int(task.name) for pid in ends for task in Path(f"/proc/{pid}/task").iterdir()]
+        assert len(threads) > len(ends) == 2
+        assert all(os.sched_getaffinity(thread) == {cpu} for thread in threads)
 
 
 @pytest.fixture

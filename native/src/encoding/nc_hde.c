@@ -53,6 +53,8 @@ static const struct {
 /* With this backlog, they spend at least as much time as they save. A lower one would take the
  * chunk that a thread has just written for a queue. */
 #define EVEN_BACKLOG_BYTES 1.6e6
+/* Before any measurement, this backlog justifies GIGABIT_PRICE. */
+#define FIRST_BACKLOG_BYTES 400e3
 #define CORES_RATE 0.4
 /* A capacity holds for so many windows in which the link was not full: it may have got faster. */
 #define CAPACITY_WINDOWS 10
@@ -66,7 +68,7 @@ static const struct {
 #define GIGABIT_PRICE 12
 /* Changes of the price's logarithm per chunk: for a thread that only waited, a full queue and an
  * empty one. Larger ones swing past the best rung. */
-#define IDLE_RISE 0.17
+#define IDLE_RISE 0.25
 #define FULL_RISE 0.02
 #define FALL 0.025
 /* Buffers on the path hide a full link for a few chunks. Only after that many of a kind does each
@@ -280,7 +282,10 @@ void nc_hde_end_chunk(struct nc_hde_chooser *chooser, const struct nc_hde_queue 
  * time to compress. This needs no history, so a price that fell too far costs few chunks. */
 static double backlog_price(const struct nc_hde_chooser *chooser)
 {
-    if (chooser->capacity <= 0 || chooser->cpu_bound)
+    /* The first guess may be too light, and a slow link takes long to end a window. */
+    if (chooser->windows == 0 && !chooser->has_hint)
+        return chooser->backlog / FIRST_BACKLOG_BYTES * GIGABIT_PRICE;
+    if (chooser->capacity <= 0 || !chooser->had_backlog || chooser->cpu_bound)
         return 0;
     return chooser->backlog / EVEN_BACKLOG_BYTES * chooser->cores / chooser->capacity;
 }
@@ -318,6 +323,9 @@ static void measure_link(struct nc_hde_chooser *chooser, double rate)
                rate > MAX_LOAD * chooser->capacity) {
         chooser->capacity = 0;
     }
+    /* A thread also waits briefly for a fast link, which then leaves no backlog. */
+    chooser->had_backlog =
+        chooser->window_lead > 0 || (chooser->had_backlog && chooser->capacity > 0);
     chooser->load = chooser->capacity > 0 ? rate / chooser->capacity : 0;
     chooser->window_dry = chooser->window_waited = false;
     chooser->window_lead = 0;
