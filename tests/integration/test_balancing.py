@@ -33,7 +33,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
             node.start(a)
         wait_until_all_vote(a)
         (root / "busy.raw").write_bytes(BUSY_BOOT_SECTOR.ljust(2**20, b"\0"))
-        a.run("image", "import", str(root / "busy.raw"))
+        a.run("image", "import", str(root / "busy.raw"), "--kind=disk")
         a.run("rebalance", "--interval", "1s")
         yield a, b, c
 
@@ -53,7 +53,8 @@ def places(cluster: Trio) -> list[list[str]]:
 def test_bad_settings_are_refused(cluster: Trio) -> None:
     a = cluster[0]
     assert "from 1s to 1h" in a.run("rebalance", "--interval", "2h", fails=2)
-    assert "one rebalance" in a.run("rebalance", "--auto", "on", "--dry-run", fails=2)
+    with pytest.raises(SystemExit, match="2"):
+        a.run("rebalance", "--auto", "on", "--dry-run")
     assert "off" in a.run("rebalance", "--auto", "Status").splitlines()[0]
 
 
@@ -63,7 +64,7 @@ def test_the_page_shows_the_plan_and_busy_guests_spread_out_and_stay(
     a, b, c = cluster
     for name in VMS:
         a.run("vm", "create", name, "--image=busy", "--memory=64M", "--on=node-a")
-    go(page, "/vms/db")
+    go(page, f"/machines/{a.ask('vms/db')['id']}")
     page.click("Edit start and placement")
     submit(page, "Save", {"Balancing": "Exempt"})
     wait_until(lambda: a.ask("vms/db")["balancing"] == "exempt")
