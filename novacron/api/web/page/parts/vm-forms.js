@@ -297,6 +297,8 @@ export function editVm(vm) {
     if (request.host_loopback === loopback) delete request.host_loopback;
     // A size may exceed a maximum that stays as it is.
     for (const name of ["max_cpus", "max_memory_bytes"]) if (request[name] === vm[name]) delete request[name];
+    // A size, even the same one, queues a task for a VM that can grow.
+    for (const name of ["cpus", "memory_bytes"]) if (request[name] === vm[name] && !vm.growth?.pending.length) delete request[name];
     const edited = await call("PATCH", path`/vms/${vm.id}`, withoutUnchanged(request, vm));
     const isMoved = projectOf(edited.name) !== vm.project;
     if (!isMoved && edited.growth) notifyOfGrowth(vm, edited);
