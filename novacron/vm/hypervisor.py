@@ -75,6 +75,7 @@ log = logging.getLogger("novacron.vm")
 # how long a new QEMU may make no progress before it responds
 START_TIMEOUT_SECONDS = hang_timeout(30.0)
 OLDER_LAUNCHER_MAX_DESCRIPTORS = 15  # what one below version 4 passes to QEMU
+CPUINFO_PATH = "/proc/cpuinfo"
 
 
 class Capabilities(Record):
@@ -130,6 +131,11 @@ class Hypervisor:
                     self._settings.accelerator, self._launcher, self._run_root.parent / "kvm-worked"
                 )
         return Capabilities(qemu, self.accelerator)
+
+    async def check_addressable(self, vm: Vm) -> None:
+        """Raise VmCapacityError if this host's CPU cannot address the maximum memory of *vm*."""
+        if vm.has_memory_slots and (await self.capabilities()).accelerator.name == "kvm":
+            address_space.check_host(vm, await trio.Path(CPUINFO_PATH).read_text())
 
     async def qemu(self) -> Qemu:
         """Return the installed QEMU without contacting the launcher. Raises VmUnavailableError."""
@@ -197,8 +203,6 @@ class Hypervisor:
                 vm = vm.without_plugged()
                 size = command_line.memory_bytes(vm, accelerator, qemu.version)
                 vm = vm.model_copy(update={"address_bits": address_space.bits_at_boot(vm, size)})
-            if accelerator == "kvm" and vm.has_memory_slots and not disks_only:
-                address_space.check_host(vm, await trio.Path("/proc/cpuinfo").read_text())
             context = LaunchContext(
                 qemu.version,
                 accelerator,

@@ -473,6 +473,8 @@ class VmAdmission:
         )
         if (request.runs or is_resized) and not request.saved_memory:
             check_bootable(request.vm)
+        if request.runs or is_resized:  # Also an edit: a restart would leave the VM stopped.
+            await self._hypervisor.check_addressable(request.vm)
         if request.runs or request.changes(lambda vm: vm.cpus):
             self._check_vcpu_count(request.vm, request.purpose)
         if request.runs:

@@ -11,7 +11,7 @@ from typing import Final
 
 from novacron.parsing.text import format_size
 from novacron.units import GIB
-from novacron.vm.errors import VmInvalidError, VmUnavailableError
+from novacron.vm.errors import VmCapacityError, VmInvalidError
 from novacron.vm.spec import MEMORY_SLOTS, Hardware, Vm
 
 MAX_MEMORY_BYTES: Final = 8192 * GIB
@@ -66,7 +66,7 @@ def check_bootable(vm: Vm) -> None:
 
 
 def check_host(vm: Vm, cpuinfo: str) -> None:
-    """Raise VmUnavailableError if a KVM host with this /proc/cpuinfo cannot address the maximum.
+    """Raise VmCapacityError if a KVM host with this /proc/cpuinfo cannot address the maximum.
 
     QEMU would only warn, and the guest would not reach the devices that lie above its memory slots.
     """
@@ -74,10 +74,10 @@ def check_host(vm: Vm, cpuinfo: str) -> None:
     # The gap below 4 GiB, and the PCI window with its alignment.
     needed_bits = (_addressed_bytes(vm) + 66 * GIB).bit_length()
     if found and int(found[1]) < needed_bits:
-        raise VmUnavailableError(
+        raise VmCapacityError(
             f"{vm.name} cannot run on this host with a maximum of {format_size(vm.max_memory_bytes)}",
             why=f"that needs {needed_bits} physical address bits, and the host's CPU has {found[1]}",
-            remedy=f"lower the maximum: novacron vm edit {vm.name} --max-memory SIZE",
+            remedy="choose less with --max-memory of `vm create` or `vm edit`",
         )
 
 

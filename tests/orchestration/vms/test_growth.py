@@ -11,6 +11,7 @@ import trio
 from novacron.orchestration.requests import EditVm, OfVm, RestartVm
 from novacron.orchestration.vms import growth
 from novacron.units import GIB, MIB
+from novacron.vm import hypervisor
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
 from novacron.vm.qemu.guest import Guest
 from tests.orchestration.qemu_host import (
@@ -126,6 +127,21 @@ async def test_a_growth_for_which_the_host_has_no_room_changes_nothing(host):
                 await edit(parts, **change)
         assert parts.inventory.find_vm("web") == before
         assert (await edit(parts, cpus=2))["grown"]["added_cpus"] == 1
+
+
+async def test_a_maximum_that_the_cpu_cannot_address_is_refused_before_a_restart(
+    host, monkeypatch, tmp_path
+):
+    (cpuinfo := tmp_path / "cpuinfo").write_text("address sizes\t: 39 bits physical\n")
+    monkeypatch.setattr(hypervisor, "CPUINFO_PATH", cpuinfo)
+    async with host.running(**ROOMY) as parts:
+        await create(parts, "web")
+        kvm = parts.hypervisor.accelerator._replace(name="kvm")
+        monkeypatch.setattr(parts.hypervisor, "accelerator", kvm)
+        await edit(parts, max_memory_bytes=400 * GIB)
+        with pytest.raises(VmCapacityError, match="40 physical address bits"):
+            await edit(parts, max_memory_bytes=512 * GIB)
+        assert parts.inventory.find_vm("web").max_memory_bytes == 400 * GIB
 
 
 async def test_a_refusal_of_qemu_leaves_the_truth_and_the_edit_can_be_repeated(host, monkeypatch):

@@ -6,7 +6,7 @@ import pytest
 
 from novacron.units import GIB, MIB
 from novacron.vm.devices.registry import validate_devices
-from novacron.vm.errors import VmInvalidError, VmUnavailableError
+from novacron.vm.errors import VmCapacityError, VmInvalidError
 from novacron.vm.qemu import address_space
 from novacron.vm.spec import Vm
 from novacron.vm.versions import required_version
@@ -59,7 +59,7 @@ def test_the_address_width_follows_the_maximum_and_stays_as_the_vm_grows():
     assert value(large.with_plugged(memory_bytes=2047 * GIB), "-cpu") == value(large, "-cpu")
     cpuinfo = "address sizes\t: 39 bits physical, 48 bits virtual\n"
     address_space.check_host(GROWABLE, cpuinfo)
-    with pytest.raises(VmUnavailableError, match="42 physical address bits"):
+    with pytest.raises(VmCapacityError, match="42 physical address bits"):
         address_space.check_host(large, cpuinfo)
     with pytest.raises(VmInvalidError, match="--max-memory"):
         address_space.check_bootable(PLAIN.model_copy(update={"max_memory_bytes": 8193 * GIB}))
