@@ -61,7 +61,7 @@ class Placement(Group):
 
         return await read_balancing(self._orchestration.context)
 
-    @operation("cluster.balancing.set", "PATCH /cluster/balancing")
+    @operation("cluster.balancing.set", "POST /cluster/balancing")
     @closed()
     async def set_balancing(self, caller: Caller, request: SetBalancing) -> responses.Balancing:
         """Turn automatic balancing on or off, or change its settings."""

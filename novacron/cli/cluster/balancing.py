@@ -34,7 +34,7 @@ def set_or_show_automatic(args: argparse.Namespace) -> int:
     }
     changes = {name: value for name, value in given.items() if value is not None}
     client = client_for(args)
-    state: responses.Balancing = client.patch(_PATH, changes) if changes else client.get(_PATH)
+    state: responses.Balancing = client.post(_PATH, changes) if changes else client.get(_PATH)
     return print_result(args, state, lambda: _format_state(state), despite_quiet=not changes)
 
 

@@ -1,6 +1,6 @@
 // Automatic balancing: its state, its latest migrations and its settings.
 
-import { call } from "./api.js";
+import { post } from "./api.js";
 import { h } from "./dom.js";
 import { dateTime, exactInterval, exactSize, parseInterval, parseSize } from "./format.js";
 import { checkbox, field, openForm, pair } from "./forms.js";
@@ -32,7 +32,7 @@ function openSettings({ enabled, interval_seconds: seconds, max_copy_bytes: limi
     ),
     note("To exempt a VM, edit its start and placement."),
   ];
-  openForm("Automatic balancing", "Save", fields, (request) => call("PATCH", "/cluster/balancing", request));
+  openForm("Automatic balancing", "Save", fields, (request) => post("/cluster/balancing", request));
 }
 
 /** Render a response of /cluster/balancing. */
