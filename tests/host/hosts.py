@@ -244,6 +244,14 @@ class Host(Shell):
         self.put_package(package)
         self.follow("Install")
 
+    def install_previous_release(self) -> None:
+        # Its package takes any free ids, and the shared pool needs the same on all hosts.
+        self.run("sudo groupadd --system --gid 940 novacron")
+        user = "sudo useradd --system --shell /usr/sbin/nologin"
+        self.run(f"{user} --uid 940 --gid novacron --home-dir /var/lib/novacron novacron")
+        self.run(f"{user} --uid 941 --user-group --home-dir / novacron-vm")
+        self.install(builds.released_package(builds.PREVIOUS_RELEASE, self._site.suite))
+
     def install_wheel(self, checkout: Path, wheel: Path, heading: str) -> None:
         """Install without the package, as root, by the guide of *checkout*."""
         for name in "configs", "requirements.lock":

@@ -26,17 +26,14 @@ from tests.trials.releases import require_commit
 def hosts(site: Site) -> list[Host]:
     """The first is of the previous release, and the last is no voter."""
     require_commit(builds.PREVIOUS_RELEASE)
-    previous = builds.released_package(builds.PREVIOUS_RELEASE, site.suite)
     old, second, third, spare = (site.add_host() for _ in range(4))
 
     def install(host: Host) -> None:
         host.show_boot_id_to_node()
-        if host is old:  # Its package takes any free ids, and the shared pool needs the same.
-            host.run("sudo groupadd --system --gid 940 novacron")
-            user = "sudo useradd --system --shell /usr/sbin/nologin"
-            host.run(f"{user} --uid 940 --gid novacron --home-dir /var/lib/novacron novacron")
-            host.run(f"{user} --uid 941 --user-group --home-dir / novacron-vm")
-        host.install(previous if host is old else None)
+        if host is old:
+            host.install_previous_release()
+        else:
+            host.install()
         host.prepare_for_failover()
         if host is not old:  # The join restarts its node.
             host.run(f"echo {cluster_size.VARIABLE}=1 | sudo tee -a /etc/novacron/environment")

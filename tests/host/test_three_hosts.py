@@ -20,9 +20,11 @@ import pytest
 from bench.browser import launch_chromium
 from bench.lab.netns import Namespace
 from guest.build import build
+from novacron.placement.moves import AUTOMATIC
 from tests import identity_provider
-from tests.host import guests
+from tests.host import balancing, guests
 from tests.host.download import Download
+from tests.host.growth import guest_size
 from tests.host.guests import wait_for_counting
 from tests.host.hosts import CLIENT_ADDRESS, DATA, DEADLINE_SECONDS, HOME, Host, Site, wait_for
 from tests.host.proxy import put_behind_nginx
@@ -86,11 +88,12 @@ def test_a_private_network_spans_the_hosts(hosts: list[Host]) -> None:
     assert [node["why"] for node in hosts[2].json("network show backend")["nodes"]] == [""] * 3
 
 
-def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
+def test_a_vm_migrates_with_its_disk_grows_and_leaves_before_a_reboot(
     site: Site, hosts: list[Host]
 ) -> None:
     first, second, third = hosts
-    guests.create_linux(first, "web", f"--disk 16M --on {first.name} --on-host-shutdown migrate")
+    options = "--disk 16M --max-cpus 2 --max-memory 1G --on-host-shutdown migrate"
+    guests.create_linux(first, "web", f"{options} --on {first.name}")
     booted = guests.boot_id(first, "web")
     guests.in_guest(first, "web", "memory fill 16; echo moved >/dev/vda; sync")
     first.novacron(f"vm migrate web --to {second.name}")
@@ -102,6 +105,12 @@ def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
     [plan] = second.json(f"vm migrate web --to {first.name} --dry-run")["plans"]
     assert plan["memory_bytes"] > 16 * 2**20
 
+    grown = guest_size(second, "web").plus(1, 128)
+    assert "restart" not in first.novacron("vm edit web --cpus 2 --memory 320M")
+    wait_for(lambda: guest_size(second, "web") == grown, "the guest to grow")
+    # Linux takes memory from its highest zone first, which is the DIMM.
+    guests.in_guest(second, "web", "memory fill 16")
+
     second.shut_down("reboot")
     assert first.qemu_pids() or third.qemu_pids()
     second.boot()
@@ -110,7 +119,8 @@ def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
         "web to return",
     )
     assert guests.boot_id(second, "web") == booted
-    assert guests.in_guest(second, "web", "memory check >/dev/null; head -n1 /dev/vda") == "moved"
+    assert guest_size(second, "web") == grown
+    assert guests.in_guest(second, "web", "memory check >/dev/null && head -n1 /dev/vda") == "moved"
     second.novacron("vm delete web --force")
     site.wait_for_voters()
 
@@ -193,6 +203,25 @@ def test_deleted_networks_leave_nothing_on_the_hosts(hosts: list[Host]) -> None:
     for host in hosts:
         left = "ip -o link | grep ': nc' || pgrep dnsmasq || sudo nft list tables | grep novacron"
         wait_for(lambda host=host, left=left: not host.succeeds(left), "the network to go")
+
+
+def test_busy_guests_spread_out_and_stay(site: Site, hosts: list[Host]) -> None:
+    """matrix/test_balancing.py also waits until nothing but the loads keeps them there."""
+    first, vms = hosts[0], ("busy-1", "busy-2", "busy-3")
+    balancing.set_cpu_capacity(site, balancing.SMALL_CAPACITY)
+    guests.put_spinning_image(first, "busy.raw")
+    first.novacron("image import busy.raw --kind disk --pool team")
+    for vm in vms:
+        options = f"--image busy --pool team --memory 32M --on {first.name} --no-start"
+        first.novacron(f"vm create {vm} {options}")
+    first.novacron(f"vm start {' '.join(vms)}")
+    first.novacron(f"rebalance --auto on --interval {balancing.INTERVAL_SECONDS}s")
+    moves = balancing.wait_until_spread(hosts)
+    balancing.wait_for_check_after(first, moves, AUTOMATIC.history_seconds)
+    first.novacron("rebalance --auto off --interval 5m")
+    first.novacron(f"vm delete --force {' '.join(vms)}")
+    first.novacron("image delete busy")
+    balancing.set_cpu_capacity(site, 0)
 
 
 def test_the_watchdog_has_real_time_priority_and_its_vm_has_none(

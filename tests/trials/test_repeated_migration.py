@@ -12,6 +12,7 @@ import pytest
 from bench.vm.migration.hosts import Hosts, open_hosts
 from bench.vm.migration.node_vm import NodeVm
 from novacron.units import MIB
+from tests.host.builds import PREVIOUS_RELEASE
 from tests.lab.privilege import needs_lab
 from tests.sampling import EVERY, soak_only
 from tests.trials import writing_guest
@@ -20,7 +21,7 @@ from tests.trials.writing_guest import DISK_MIB, MEMORY_MIB, WritingGuest, build
 
 pytestmark = [needs_lab, pytest.mark.slow]
 
-RELEASE = "3012f1f5"
+RELEASES = ("3012f1f5", PREVIOUS_RELEASE)
 SETTINGS = {"dwcp.amst.migration_lanes": "4"}
 MIGRATIONS = writing_guest.MIGRATIONS if EVERY else 2
 LINKS_GBPS = (0, 0.5, 0)
@@ -35,8 +36,9 @@ def test_nothing_is_lost() -> None:
 
 @soak_only
 @pytest.mark.timeout(3600)
-def test_nothing_is_lost_to_and_from_an_earlier_release(tmp_path: Path) -> None:
-    release = runnable_release(RELEASE)
+@pytest.mark.parametrize("commit", RELEASES)
+def test_nothing_is_lost_to_and_from_an_earlier_release(commit: str, tmp_path: Path) -> None:
+    release = runnable_release(commit)
     python = tmp_path / ".venv/bin/python"
     python.parent.mkdir(parents=True)
     python.write_text(f'#!/bin/sh\nPYTHONPATH={release} exec {sys.executable} "$@"\n')

@@ -6,6 +6,7 @@ import pytest
 
 from novacron.vm.qemu.allowances import DISK_BYTES, memory_limit_bytes
 from tests.host import guests
+from tests.host.growth import assert_limits, cgroup_value
 from tests.host.hosts import Site, wait_for
 from tests.host.matrix.emulated_host import EmulatedHost
 
@@ -46,11 +47,6 @@ def host(site: Site) -> EmulatedHost:
 def uses_kvm(host: EmulatedHost) -> bool:
     [pid] = host.run("pgrep qemu-system").split()
     return "kvm-vcpu" in host.run(f"sudo ls -l /proc/{pid}/fd")
-
-
-def cgroup_value(host: EmulatedHost, pid: str, file: str) -> str:
-    read = f"sudo cat /sys/fs/cgroup$(cut -d: -f3 /proc/{pid}/cgroup)/{file}"
-    return host.attempt(read).stdout.strip()
 
 
 def has_memory_limit(host: EmulatedHost, pid: str) -> bool:
@@ -118,3 +114,20 @@ def test_the_launcher_is_reloaded_and_restarted_under_cgroup_controllers(
     el = create("el", "--cpu-model host")
     assert has_memory_limit(host, el)
     assert host.qemu_pids() == {web, db, el}
+
+
+def test_the_limits_follow_a_vm_that_grows(host: EmulatedHost) -> None:
+    size = "--cpus 1 --memory 64M --max-cpus 4 --max-memory 4G"
+    host.novacron(f"vm create big --image counter {size} --on {host.name}")
+    guests.wait_for_counting(host, "big")
+    assert_limits(host, "big", 1, 64)
+    said = host.novacron("vm edit big --cpus 2 --memory 576M")
+    assert "added 1 vCPU and 512 MiB of memory" in said
+    assert "no guest agent is running" in said
+    assert_limits(host, "big", 2, 576)
+    pid = host.json("vm show big")["pid"]
+    assert host.run(f"sudo ls -l /proc/{pid}/fd | grep -c 'kvm-vcpu:'") == "2"
+    guests.wait_for_counting(host, "big")
+    host.novacron("vm stop big --force")
+    host.novacron("vm start big")
+    assert_limits(host, "big", 2, 576)

@@ -1,0 +1,140 @@
+"""A Debian guest gains vCPUs and memory, migrates, grows again and restarts."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from guest.build import SOURCES, compile_static
+from novacron.units import MIB
+from tests.host import builds, growth
+from tests.host.growth import GuestSize, guest_size
+from tests.host.guests import boot_id, in_guest
+from tests.host.hosts import Host, Site, wait_for
+
+pytestmark = pytest.mark.timeout(3600)
+
+BOOT_MIB = 512
+DATA_MIB = 600
+"""More than the guest has booted with, so that plugged memory holds it."""
+
+
+def wait_for_boot(host: Host) -> None:
+    has_booted = "sudo novacron vm exec db -- test -e /run/cloud-init/result.json"
+    wait_for(lambda: host.succeeds(has_booted), "cloud-init to finish", within=2400, every=8)
+
+
+def assert_limits(host: Host, cpus: int, memory_mib: int) -> None:
+    """test_kvm.py checks them on any machine."""
+    if growth.has_cgroup_controllers(host):
+        growth.assert_limits(host, "db", cpus, memory_mib)
+
+
+def migrate(source: Host, destination: Host) -> None:
+    """The guest keeps its size, its data and its writes."""
+    before = boot_id(source, "db"), guest_size(source, "db")
+    pages = source.json(f"vm migrate db --to {destination.name}")["pages"]
+    wait_for(lambda: not source.qemu_pids(), "the source's QEMU to end")
+    assert (boot_id(destination, "db"), guest_size(destination, "db")) == before
+    assert in_guest(destination, "db", "memory check").startswith("good")
+    # The nodes sent the pages of the DIMMs themselves, and not as part of QEMU's stream.
+    assert pages["whole_pages"] * 4096 > DATA_MIB * MIB > 10 * pages["passed_bytes"]
+
+
+@pytest.fixture(scope="module")
+def hosts(site: Site) -> list[Host]:
+    def install(host: Host) -> None:
+        host.install()
+        # An emulated guest on a busy machine can take longer than an edit waits for its report.
+        host.run("echo NOVACRON_TIMEOUT_FACTOR=5 | sudo tee -a /etc/novacron/environment")
+        host.run("sudo systemctl restart novacron")
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(install, [site.add_host(), site.add_host()]))
+    site.form_cluster()
+    return list(site.hosts)
+
+
+@pytest.fixture(scope="module")
+def booted(site: Site, hosts: list[Host]) -> GuestSize:
+    """The size with which db has booted on the first host. It has the small guest's `memory`."""
+    first = hosts[0]
+    first.put(builds.debian_guest(site.suite), "debian.qcow2")
+    first.novacron("image import debian.qcow2")
+    size = f"--cpus 1 --memory {BOOT_MIB}M --max-cpus 4 --max-memory 4G"
+    first.novacron(f"vm create db --image debian {size} --on {first.name}")
+    (first.home / "memory").write_bytes(compile_static(SOURCES / "memory.c"))
+    wait_for_boot(first)
+    unpack = "base64 -d | gunzip >/usr/bin/memory; chmod +x /usr/bin/memory"
+    first.run(f"gzip <memory | base64 | sudo novacron vm exec db -- sh -ec '{unpack}'")
+    return guest_size(first, "db")
+
+
+def test_the_guest_gains_a_vcpu_and_memory(hosts: list[Host], booted: GuestSize) -> None:
+    first = hosts[0]
+    assert booted.cpus == 1
+    assert booted.memory_kib < BOOT_MIB * 1024
+    assert_limits(first, 1, BOOT_MIB)
+    pids = first.qemu_pids()
+    assert first.novacron("vm edit db --cpus 2 --memory 1280M").splitlines() == [
+        "updated db",
+        "added 1 vCPU and 768 MiB of memory; the VM now has 2 vCPUs and 1.25 GiB of memory",
+        "the guest has 2 vCPUs and 1.25 GiB of memory online",
+    ]
+    assert guest_size(first, "db") == booted.plus(1, 768)
+    assert first.qemu_pids() == pids
+    assert_limits(first, 2, 1280)
+    # The new vCPU runs the writer.
+    in_guest(first, "db", f"taskset -c 1 memory fill {DATA_MIB} random && memory dirty 2000 8")
+
+
+def test_it_migrates_while_it_writes_to_the_new_memory(hosts: list[Host]) -> None:
+    migrate(*hosts)
+    assert_limits(hosts[1], 2, 1280)
+
+
+def test_it_grows_again_and_migrates_back(hosts: list[Host], booted: GuestSize) -> None:
+    first, second = hosts
+    second.run("sudo systemctl restart novacron")
+    wait_for(lambda: first.state("db") == "running", "the nodes to meet again")
+    edited = first.json("vm edit db --cpus 3 --memory 1536M")
+    grown = edited["grown"]
+    assert (grown["added_cpus"], grown["added_memory_bytes"]) == (1, 256 * MIB)
+    assert (grown["online_cpus"], grown["online_memory_bytes"]) == (3, 1536 * MIB)
+    assert not edited["restart_needed"]
+    assert guest_size(first, "db") == booted.plus(2, 1024)
+    assert_limits(second, 3, 1536)
+    migrate(second, first)
+    assert_limits(first, 3, 1536)
+
+
+def test_fewer_vcpus_and_more_memory_than_the_maximum_wait(
+    hosts: list[Host], booted: GuestSize
+) -> None:
+    first = hosts[0]
+    said = first.novacron("vm edit db --cpus 2 --memory 5G")
+    assert "novacron vm restart db" in said
+    assert "waits for the next start: a running VM cannot lose vCPUs" in said
+    assert "waits for the next start: the VM was started with a maximum of 4 GiB" in said
+    assert guest_size(first, "db") == booted.plus(2, 1024)
+    assert_limits(first, 3, 1536)
+    assert not first.json("vm edit db --cpus 3 --memory 1536M")["restart_needed"]
+
+
+def test_it_restarts_with_its_new_size_and_can_still_grow(hosts: list[Host]) -> None:
+    first = hosts[0]
+    before, size = boot_id(first, "db"), guest_size(first, "db")
+    first.novacron("vm restart db")
+    wait_for_boot(first)
+    assert boot_id(first, "db") != before
+    restarted = guest_size(first, "db")
+    assert restarted.cpus == 3
+    # MemTotal now lacks the kernel's bookkeeping for the added memory too.
+    assert restarted.memory_kib == pytest.approx(size.memory_kib, abs=64 * 1024)
+    assert "pc-dimm" not in first.run("pgrep --list-full -u novacron-vm qemu-system")
+    assert_limits(first, 3, 1536)
+
+    assert not first.json("vm edit db --cpus 4 --memory 1664M")["grown"]["guest_advice"]
+    assert guest_size(first, "db") == restarted.plus(1, 128)
+    assert_limits(first, 4, 1664)
