@@ -68,8 +68,9 @@ class VmGrowth:
         self.controller = Controller(
             "bring the hot-plugged vCPUs and memory of guests online",
             self._bring_online_later,
-            keys=lambda: [id for id, guest in host.power.guests.items() if guest.awaits_onlining],
+            keys=lambda: [id for id, guest in host.power.guests.items() if guest.onlining_attempts],
             resync=AGENT_POLL_SECONDS,
+            workers=4,
         )
 
     async def _growable(self, vm: Vm) -> Hardware | None:
@@ -187,19 +188,20 @@ class VmGrowth:
         """Return what the guest has online, or None if nothing was ever hot-plugged."""
         from novacron.vm.qemu.onlining import bring_online
 
-        guest.awaits_onlining = False  # First, so that a reboot meanwhile is not forgotten.
         if not running.has_plugged:
             return None
-        is_done = False
-        try:
-            online = await bring_online(guest, running, ONLINE_SECONDS)
-            is_done = online.has_answered
-        finally:
-            guest.awaits_onlining |= not is_done
+        # Counted first, so that a change of the count shows a reboot or a growth meanwhile.
+        left = guest.onlining_attempts = max(0, guest.onlining_attempts - 1)
+        online = await bring_online(guest, running, ONLINE_SECONDS)
+        if guest.onlining_attempts == left:
+            if not online.was_asked:
+                guest.onlining_attempts += 1
+            elif (online.cpus, online.memory_bytes) == (guest.cpus, guest.memory_bytes):
+                guest.onlining_attempts = 0
         return online
 
     async def _bring_online_later(self, id: str) -> None:
-        """Catch up once the agent runs: after a pause, or a reboot that the guest has made itself."""
+        """Catch up once the agent runs: after a pause, the guest's own reboot, or a slow growth."""
         vm, guest = self._inventory.vms.get(id), self._power.running_guest(id)
         if vm is None or guest is None or guest.state != "running" or self._tasks.busy(id):
             return

@@ -44,6 +44,7 @@ QUIT_GRACE_SECONDS = 5.0
 """How long QEMU may make no progress after ``quit`` before it is killed."""
 MAX_QUIT_SECONDS = 30.0
 """For a QEMU that is still flushing its disks; more for a large guest."""
+ONLINING_ATTEMPTS = 10  # A guest on a busy host can take minutes to notice a new device.
 MAX_START_SECONDS = 300.0
 """For a QEMU that is still opening its disks and mapping its memory; more for a large guest."""
 KILL_GRACE_SECONDS = 30.0
@@ -146,8 +147,8 @@ class Guest:
         self.cpus = self.memory_bytes = 0
         """The size that the guest has, whatever its spec says by now."""
         self.has_plugged = False
-        self.awaits_onlining = False
-        """Whether hot-plugged vCPUs or memory may be offline in the guest."""
+        self.onlining_attempts = 0
+        """How often its agent is yet to be asked to bring hot-plugged vCPUs and memory online."""
         self.memory_limit = memory_limit
         """None where the launcher sets no limits."""
         self._monitor: QmpMonitor | None = None
@@ -349,7 +350,7 @@ class Guest:
                 self.shut_down = bool(data.get("guest")) and data.get("reason") != "guest-panic"
                 self._set_state_and_notify("stopping", "")
             case "RESET":
-                self.awaits_onlining = self.has_plugged
+                self.onlining_attempts = ONLINING_ATTEMPTS if self.has_plugged else 0
             case "GUEST_PANICKED":
                 self.panicked = True
             case "MIGRATION":
@@ -361,7 +362,8 @@ class Guest:
 
     def set_size(self, hardware: Hardware) -> None:
         self.cpus, self.memory_bytes = hardware.cpus, hardware.memory_bytes
-        self.has_plugged = self.awaits_onlining = hardware.has_plugged
+        self.has_plugged = hardware.has_plugged
+        self.onlining_attempts = ONLINING_ATTEMPTS if self.has_plugged else 0
 
     def set_frozen(self, why: str) -> None:
         """Record why the watchdog has frozen the VM's process; empty means it was resumed."""

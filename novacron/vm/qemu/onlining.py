@@ -19,6 +19,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Hardware
 
 POLL_SECONDS: Final = 0.2
+SET_SECONDS: Final = 60.0  # The agent responds only once all is online.
 
 T = TypeVar("T")
 
@@ -30,7 +31,7 @@ class Online(Record):
     memory_bytes: int | None = None
     why: str = ""
     """What kept the agent from telling, or from bringing something online."""
-    has_answered: bool = False
+    was_asked: bool = False
     is_paused: bool = False
 
 
@@ -66,10 +67,7 @@ async def bring_online(guest: Guest, hardware: Hardware, timeout_seconds: float)
     why = f"{errors[0].what}: {errors[0].why}" if errors else ""
     if not why and len(seen) < 2:
         why = f"the guest agent did not respond within {timeout_seconds:g} s"
-    # Asking again is of use only if the agent was silent.
-    is_silent = any(isinstance(exc, VmUnresponsiveError) for exc in errors)
-    is_settled = not is_silent and len(seen) + len(errors) >= 2
-    return Online(seen.get("cpus"), seen.get("memory"), why, is_settled)
+    return Online(seen.get("cpus"), seen.get("memory"), why, was_asked=True)
 
 
 async def _online_vcpus(guest: Guest, hardware: Hardware) -> int:
@@ -104,7 +102,7 @@ async def _online_memory(guest: Guest, hardware: Hardware) -> int:
 async def _request(guest: Guest, command: str, arguments: dict[str, Any]) -> None:
     """Send a change, and ignore a refusal: what the guest then has online says more."""
     try:
-        await guest.agent.call(command, within=60.0, **arguments)
+        await guest.agent.call(command, within=SET_SECONDS, **arguments)
     except VmUnresponsiveError:
         raise
     except VmError:

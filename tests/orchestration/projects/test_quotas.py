@@ -56,6 +56,17 @@ from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_reposi
 pytestmark = pytest.mark.slow
 
 
+async def test_a_running_vm_grows_within_its_quota_and_its_maxima_cost_nothing(a, b):
+    await add_project(a, b, cpus=2, memory_bytes=256 * MIB)
+    await edit_project(a, b, allows=["user-network"])
+    vm = await create(a, "shop_web", max_cpus=8, max_memory_bytes=1024 * MIB)
+    await a.vms.edit(EditVm(vm="shop_web", memory_bytes=192 * MIB))
+    assert "quota" in await refused(a, a.vms.edit(EditVm(vm="shop_web", memory_bytes=320 * MIB)))
+    await a.vms.edit(EditVm(vm="shop_web", cpus=2, memory_bytes=64 * MIB))
+    assert (a.power.guests[vm.id].cpus, a.power.guests[vm.id].memory_bytes) == (2, 192 * MIB)
+    await until(lambda: (used(b).cpus, used(b).memory_bytes) == (2, 192 * MIB), "the use")
+
+
 async def test_every_way_of_growing_is_limited(a, b, tmp_path):
     await add_project(a, b, vms=2, cpus=3, memory_bytes=256 * MIB, disk_bytes=5 * MIB)
     await edit_project(a, b, allows=["user-network"])

@@ -4,6 +4,7 @@ import json
 import signal
 import sys
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -13,7 +14,9 @@ from novacron.orchestration.vms import growth
 from novacron.units import GIB, MIB
 from novacron.vm import hypervisor
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
+from novacron.vm.qemu import onlining
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.onlining import Online
 from tests.orchestration.qemu_host import (
     answering,
     boot,
@@ -220,6 +223,20 @@ async def test_a_growth_is_finished_after_a_kill_of_the_node(host, moment):
         await until(lambda: not parts.tasks.list("active"), "the end of the growth")
         assert await size(parts) == (3, 192)
         assert not state(parts, "web")["restart_needed"]
+
+
+async def test_an_agent_is_asked_again_until_its_guest_has_noticed_everything(host, monkeypatch):
+    reports = [Online(1, 64 * MIB, was_asked=True), Online(2, 64 * MIB, was_asked=True)]
+    monkeypatch.setattr(growth, "AGENT_POLL_SECONDS", 0.05)
+    monkeypatch.setattr(onlining, "bring_online", asked := AsyncMock(side_effect=reports))
+    monkeypatch.setattr(Guest, "has_agent", AsyncMock(return_value=True))
+    async with host.running(**ROOMY) as parts:
+        await create(parts, "web", **MAXIMA)
+        assert (
+            "not brought all of its vCPUs" in (await edit(parts, cpus=2))["grown"]["guest_advice"]
+        )
+        await until(lambda: not guest_of(parts).onlining_attempts, "the second request")
+        assert asked.await_count == 2
 
 
 async def online(parts):
