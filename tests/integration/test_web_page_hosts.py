@@ -243,7 +243,11 @@ def test_an_operator_and_a_viewer_are_offered_only_what_they_may_do(
     cluster: Trio, page: Browser
 ) -> None:
     for role, tabs, buttons in (
-        ("operator", "Summary Doctor Maintenance Addresses Receivers", ["Rebalance"]),
+        (
+            "operator",
+            "Summary Doctor Maintenance Addresses Receivers",
+            ["Rebalance", "Set automatic balancing"],
+        ),
         ("viewer", "Summary Addresses Receivers", []),
     ):
         token = cluster[0].run("token", "create", role, "--role", role)

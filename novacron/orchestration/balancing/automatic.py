@@ -208,7 +208,6 @@ class AutomaticBalancer:
                 if move.state != "done" and move.at > since
             }
         )
-        replicated = {vm.id for vm in layout.vms if vm.listed.get("replica")}
         tried = 0
 
         async def dry_run(source: str, move: MigrateVm) -> responses.MovePlan:
@@ -218,9 +217,6 @@ class AutomaticBalancer:
             tried += 1
             cost = await dry_run_migration(self._nodes, self._migration, _PRINCIPAL, source, move)
             if why := _why_too_large(cost, record.max_copy_bytes):
-                # The node with its replica may need much less.
-                if move.vm in replicated:
-                    raise VmConflictError(f"it {why}")
                 self._too_large[move.vm] = why
             elif cost["link_bytes_per_second"] and cost["seconds"] is None:
                 raise VmConflictError("its guest writes memory faster than the link sends it")

@@ -36,6 +36,7 @@ VMs:
     memory: 1.5 GiB
     restart: no
     protect: Yes
+    balancing: Exempt
     On-Node-Loss: WAIT
     description: 1.10
     tags: Prod, 010
@@ -50,6 +51,7 @@ backup_schedules:
         "memory": "1536M",
         "restart": "no",
         "protect": True,
+        "balancing": "exempt",
         "on_node_loss": "wait",
         "description": "1.10",
         "tags": ["prod", "010"],

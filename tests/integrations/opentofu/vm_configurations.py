@@ -19,6 +19,7 @@ SETTINGS: dict[str, tuple[str, list[tuple[list[Any], Any]]]] = {
     "description": ("description", [([None, ""], ""), (['Grüße "1"\n'], 'Grüße "1"\n')]),
     "restart": ("restart", [([None, "On-Failure"], "on-failure"), (["no"], "no")]),
     "autostart": ("autostart", [([None], "last"), (["never"], "never")]),
+    "balancing": ("balancing", [([None, "Allow"], "allow"), (["exempt"], "exempt")]),
     "clock": ("clock", [([None], "auto"), (["utc", "UTC"], "utc")]),
     "ready": ("ready", [([None], "started"), (["TCP:22"], "tcp:22")]),
     "network_rate": ("network_bps", [([None, "0"], 0), (["8Mbit", "1M"], 8_000_000)]),
