@@ -43,7 +43,8 @@ class Clone(Operation):
         clone.removed_limits = vm.removed_limits
         if self.snapshot:
             clone.return_to(vm.snapshots[self.snapshot])
-        clone.state.ram = 0 if self.start else None
+        if self.start:
+            clone.boot()
 
     def copies_one_moment(self) -> bool:
         return True
