@@ -24,7 +24,7 @@ from bench.lab.libvirt_host import LibvirtHost
 from bench.lab.netns import Lab
 from novacron.pacing import timeouts
 from tests.guides.terminal import Result, Terminal
-from tests.integration.node_process import PATIENT_BOOT
+from tests.integration.node_process import NEVER_BUSY, PATIENT_BOOT
 from tests.waiting import DEADLINE, wait_until
 
 CONFIGURATION = "/etc/novacron/novacron.yaml"
@@ -54,6 +54,7 @@ exec sleep infinity
 """
 _ON_ANY_MACHINE = {
     **PATIENT_BOOT,
+    **NEVER_BUSY,
     "NOVACRON_BOOT__HEALTH__FAILURES": "100",
     "NOVACRON_API__REQUEST_TIMEOUT": "120",
     "NOVACRON_RESOURCES__MIN_CPUS": "1",

@@ -33,6 +33,8 @@ PATIENT_BOOT = {
     "NOVACRON_BOOT__STOP__FORCE": "60",
 }
 """A node's own deadlines are made for a host of its own; on a busy machine they would end its boot."""
+NEVER_BUSY = {"NOVACRON_ORCHESTRATION__CPU_CAPACITY": "100000"}
+"""Otherwise the load of other tests would decide where VMs go, once a node has measured it."""
 REPOSITORY = Path(__file__).resolve().parents[2]
 
 Event = dict[str, Any]
@@ -68,6 +70,7 @@ class NodeProcess:
         inherited = dict(os.environ)
         if repository == REPOSITORY:  # Thousands of nodes share one disk.
             inherited["NOVACRON_RESOURCES__DISK_RESERVE_BYTES"] = "0"
+            inherited |= NEVER_BUSY
         else:  # An earlier release warns about the variables, which it does not know.
             inherited.pop(timeouts.VARIABLE, None)
             inherited.pop(cluster_size.VARIABLE, None)
