@@ -224,7 +224,7 @@ class AutomaticBalancer:
 
         while True:
             held = layout.holding(self._too_large)
-            plan = await Plan(held, AUTOMATIC, self._context.settings.fill_to, pauses=True).open()
+            plan = await Plan(held, AUTOMATIC, self._context.settings.fill_to).open()
             if (move := await plan.next_migration(dry_run, self._refused)) is None:
                 return None, plan.overloads(self._refused)
             if move.vm not in self._too_large:

@@ -15,7 +15,7 @@ from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peer_calls import Empty, ask_each
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.scheduler.candidates import host_of, host_of_neighbour, need_of_listed
-from novacron.placement.hosts import Host, disk
+from novacron.placement.hosts import CPUS, MEMORY, Host, disk
 from novacron.placement.load import Load
 from novacron.placement.moves import Placed
 from novacron.record import Record
@@ -33,6 +33,11 @@ class RunningVm(Record):
     facts: VmFacts
     hold: str = ""
     """Why this plan leaves it alone; it follows the VM's name in a sentence."""
+
+    @property
+    def vcpus(self) -> int:
+        """Those that it runs with, while another number may wait for its next start."""
+        return self.listed.get("running_cpus", self.listed["cpus"])
 
 
 class Layout(Record):
@@ -140,19 +145,24 @@ def _why_unknown(*, is_silent: bool, measures: bool) -> str:
     return "the node reports no load, as in earlier releases"
 
 
-def placed_of(vm: RunningVm, host: int, node_ids: Mapping[str, str], *, pauses: bool) -> Placed:
+def placed_of(vm: RunningVm, host: int, node_ids: Mapping[str, str], *, automatic: bool) -> Placed:
     """Convert a VM on the host with that index. *node_ids* are by name."""
     need, facts = need_of_listed(vm.listed), vm.facts
-    replica = vm.listed.get("replica")
+    replica, fails_over = vm.listed.get("replica"), vm.listed.get("on_node_loss") == "restart"
+    amounts = {
+        **need.amounts,
+        CPUS: vm.vcpus,
+        MEMORY: vm.listed.get("running_memory_bytes", vm.listed["memory_bytes"]),
+    }
+    # A node without the VM's pool takes the disks into its own, which an operator may accept.
+    if automatic or (fails_over and not replica):
+        amounts |= {disk(pool): 0.0 for pool in facts.pools}
     return Placed(
-        need._replace(
-            amounts={**need.amounts, **{disk(pool): 0.0 for pool in facts.pools}},
-            load=Load(*facts.load) if facts.load else None,
-        ),
+        need._replace(amounts=amounts, load=Load(*facts.load) if facts.load else None),
         host,
         movable=not vm.hold,
-        left=facts.left if pauses else {},
-        fails_over=vm.listed.get("on_node_loss") == "restart",
+        left=facts.left if automatic else {},
+        fails_over=fails_over,
         replica_on=node_ids.get(replica["node"] or "", "") if replica else "",
         disk_bytes=facts.local_disk_bytes,
         id=vm.id,

@@ -82,11 +82,10 @@ async def dry_run_migration(
 class Plan:
     """A plan in the making. *fill_to* is the share above which a host counts as too full."""
 
-    def __init__(self, layout: Layout, policy: Policy, fill_to: float, *, pauses: bool) -> None:
+    def __init__(self, layout: Layout, policy: Policy, fill_to: float) -> None:
         self._layout = layout
         self._policy = policy
         self._fill_to = fill_to
-        self._pauses = pauses
         self._vms = {(vm.listed["name"], vm.node): vm for vm in layout.vms}
         self._hosts: Sequence[Host] = ()
 
@@ -100,7 +99,8 @@ class Plan:
             indexes = {host.id: index for index, host in enumerate(fleet.hosts)}
             ids = {host.name: host.id for host in fleet.hosts}
             placed = [
-                placed_of(vm, indexes[vm.node], ids, pauses=self._pauses) for vm in self._layout.vms
+                placed_of(vm, indexes[vm.node], ids, automatic=self._policy.only_overload)
+                for vm in self._layout.vms
             ]
             self._planner = Planner(fleet, placed, self._policy)
 
@@ -128,7 +128,9 @@ class Plan:
     def apply(self, move: PlannedMigration) -> None:
         """Continue as if *move* had been made. No VM migrates twice in one plan."""
         self._planner.apply(move.step)
-        del self._vms[move.name, move.source.id]
+        self._vms[move.name, move.target.id] = self._vms.pop((move.name, move.source.id))._replace(
+            node=move.target.id, hold="migrates there"
+        )
 
     def hosts_to_json(self) -> list[responses.PlannedLoad]:
         """Return each host's load as it was measured, and after the migrations applied so far."""
@@ -167,7 +169,7 @@ class Plan:
         if now.peak is None:
             return False
         new = [vm for vm in vms if not self._has_history(vm)]
-        cpus = sum((vm.facts.load or assumed_load(vm.listed["cpus"]))[0] for vm in new)
+        cpus = sum((vm.facts.load or assumed_load(vm.vcpus))[0] for vm in new)
         return now.peak - cpus / host.usable_cpus > self._policy.limit
 
     def _has_history(self, vm: RunningVm) -> bool:

@@ -32,6 +32,7 @@ from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import OfTask, WatchTask
+from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of_listed
 from novacron.placement.moves import MANUAL
 from novacron.security import Principal, Role
 from novacron.tasks.queue import ENDED, Task, TaskContext
@@ -91,7 +92,7 @@ class Rebalancer:
         # An attempt, or a check that fails, starts the time anew.
         since, self._too_full_since = self._too_full_since, None
         # By different measures, the two would send VMs back and forth.
-        if balancing_of(self._cluster).enabled:
+        if balancing_of(self._cluster).enabled or not await self._has_cause_to_migrate():
             return
         layout, own = (await self._reader.read()).without_loads(), self._neighbours.own.id
         layout = layout.holding(
@@ -110,6 +111,14 @@ class Rebalancer:
             check_done(await self._tasks.wait_ended(task.id))
         except NovaCronError as exc:
             report_error(exc, f"migrate {move.name} to {move.target.name}")
+
+    async def _has_cause_to_migrate(self) -> bool:
+        """Return whether this host is too full or breaks a rule, without asking other nodes."""
+        vms = self._nodes.local_vms.list()
+        fleet = await build_fleet([host_of(await self._nodes.own.status(), vms)], self._fill_to)
+        return fleet.share(0) > self._fill_to or any(
+            fleet.violates_anti_affinity(need_of_listed(vm), 0) for vm in vms if vm.get("away_from")
+        )
 
     async def plan(self, request: Rebalance, principal: Principal) -> responses.RebalancePlan:
         """Return the migrations that a rebalance would perform, with their costs and gains."""
@@ -180,9 +189,7 @@ class Rebalancer:
         await context.commit(result=result)
 
     async def _open_plan(self, layout: Layout, request: Rebalance) -> Plan:
-        return await Plan(
-            layout, MANUAL, 0.0 if request.even else self._fill_to, pauses=False
-        ).open()
+        return await Plan(layout, MANUAL, 0.0 if request.even else self._fill_to).open()
 
     def _dry_run_as(self, principal: Principal) -> DryRun:
         return partial(dry_run_migration, self._nodes, self._migration, principal)

@@ -263,6 +263,20 @@ async def test_a_host_that_stays_too_full_parts_with_a_machine(pair, monkeypatch
     assert [task["caller"] for task in a.tasks.list() if task["kind"] == "vm.migrate"] == ["node"]
 
 
+@pytest.mark.slow
+async def test_a_host_with_room_asks_no_other_until_it_breaks_a_rule(host, monkeypatch):
+    async with host.running() as parts:
+        await create(parts, "one")
+        await create(parts, "two", start=False)
+        read = AsyncMock(wraps=parts.rebalancer._reader.read)
+        monkeypatch.setattr(parts.rebalancer._reader, "read", read)
+        await parts.rebalancer._migrate_if_too_full()
+        read.assert_not_awaited()
+        await parts.inventory.update(parts.inventory.find_vm("two").id, away_from=("one",))
+        await parts.rebalancer._migrate_if_too_full()
+        read.assert_awaited_once()
+
+
 def test_numpy_is_imported_when_something_is_placed():
     modules = "novacron.orchestration.drains.wiring, novacron.orchestration.failover.wiring"
     looked = f"import sys, {modules}; sys.exit('numpy' in sys.modules)"
