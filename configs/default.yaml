@@ -710,9 +710,14 @@ orchestration:
   # Accepts true or false.
   by_lifetimes: true
   # Seconds that this host must exceed fill_to, with capacity available elsewhere, before the VM
-  # whose migration helps most is migrated automatically. 0: disabled.
+  # whose migration helps most is migrated automatically. It rests while the cluster's automatic
+  # balancing is on. 0: disabled.
   # Accepts a number of seconds (or 90s, 5m), at least 0 and at most 86400.
   rebalance_after: 0.0
+  # CPUs of this host that its VMs may keep busy, for placement and balancing by load; the load
+  # of other programs then does not count. 0: the CPUs that the host or its container has.
+  # Accepts a number, at least 0 and at most 100000.
+  cpu_capacity: 0.0
   # Seconds that the trash keeps data replaced by a restore, rollback, fail-over or disk
   # removal. Only the node's uptime counts.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
