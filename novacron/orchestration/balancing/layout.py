@@ -149,10 +149,11 @@ def placed_of(vm: RunningVm, host: int, node_ids: Mapping[str, str], *, automati
     """Convert a VM on the host with that index. *node_ids* are by name."""
     need, facts = need_of_listed(vm.listed), vm.facts
     replica, fails_over = vm.listed.get("replica"), vm.listed.get("on_node_loss") == "restart"
+    # Its host has committed the larger of its present size and that of its next start.
     amounts = {
         **need.amounts,
-        CPUS: vm.vcpus,
-        MEMORY: vm.listed.get("running_memory_bytes", vm.listed["memory_bytes"]),
+        CPUS: max(vm.vcpus, vm.listed["cpus"]),
+        MEMORY: max(vm.listed.get("running_memory_bytes", 0), vm.listed["memory_bytes"]),
     }
     # A node without the VM's pool takes the disks into its own, which an operator may accept.
     if automatic or (fails_over and not replica):

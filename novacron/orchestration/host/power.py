@@ -107,17 +107,17 @@ class VmPower:
                 by_vm.pop(before.id, None)
 
     def running(self) -> list[Vm]:
-        """Return the VMs that use memory and ports on this host, each at its guest's size."""
+        """Return the VMs that use memory and ports on this host, each at its committed size."""
         vms = self._inventory.vms
         ids = (id for id in self.guests if id in vms and id not in self._only_disks)
-        return [self.at_running_size(vms[id]) for id in ids]
+        return [self.at_committed_size(vms[id]) for id in ids]
 
-    def at_running_size(self, vm: Vm) -> Vm:
-        """Return *vm* with its guest's vCPUs and memory, which an edit may not have reached yet."""
-        guest = self.running_guest(vm.id)
-        if guest is None or (guest.cpus, guest.memory_bytes) == (vm.cpus, vm.memory_bytes):
-            return vm
-        return vm.model_copy(update={"cpus": guest.cpus, "memory_bytes": guest.memory_bytes})
+    def at_committed_size(self, vm: Vm) -> Vm:
+        """Return *vm* with the larger of the size that it runs with and that of its next start."""
+        now = self.running_guest(vm.id) or vm
+        cpus, memory = max(vm.cpus, now.cpus), max(vm.memory_bytes, now.memory_bytes)
+        is_same = (cpus, memory) == (vm.cpus, vm.memory_bytes)
+        return vm if is_same else vm.model_copy(update={"cpus": cpus, "memory_bytes": memory})
 
     def running_guest(self, id: str) -> Guest | None:
         """Return the VM's guest, or None if it is stopped or QEMU has only opened its disks."""

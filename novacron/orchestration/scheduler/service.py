@@ -495,7 +495,7 @@ class Scheduler:
             host_of(own, [vm for vm in self._vms.list() if vm["id"] != vm_record.id]),
             *(host_of_neighbour(one, needs_forwarding=False) for one in neighbours),
         ]
-        need = need_of(self._power.at_running_size(vm_record), own, runs=runs)
+        need = need_of(self._power.at_committed_size(vm_record), own, runs=runs)
         if runs:
             hosts[0] = _host_without_vm(hosts[0], need)
         decided = await build_fleet(hosts, self._fill_to)

@@ -89,7 +89,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
         "restarts": power.restarts.get(vm.id, 0),
         "last_exit": power.last_exit.get(vm.id),
     }
-    running = power.at_running_size(vm) if guest else vm
+    running = (power.running_guest(vm.id) if guest else None) or vm
     if running.cpus != vm.cpus:
         shown["running_cpus"] = running.cpus
     if running.memory_bytes != vm.memory_bytes:

@@ -45,11 +45,13 @@ async def test_only_an_operator_moves_a_vm_out_of_its_pool(policy, pool, on_node
     assert (move is not None) == moves
 
 
-async def test_a_vm_needs_room_for_the_size_at_which_it_runs():
+async def test_a_vm_needs_room_for_the_larger_of_its_two_sizes():
     target = host("b", 0, "fast", free_memory=2 * GIB)
     _, move = await plan_for(target, MANUAL, running_memory_bytes=4 * GIB)
     assert move is None
     _, move = await plan_for(target, MANUAL, memory_bytes=4 * GIB, running_memory_bytes=GIB)
+    assert move is None
+    _, move = await plan_for(target, MANUAL, memory_bytes=GIB)
     assert move.target.id == "b"
 
 

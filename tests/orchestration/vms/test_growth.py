@@ -52,7 +52,9 @@ async def size(parts):
     hardware = await parts.hypervisor.hardware(parts.inventory.find_vm("web"))
     committed = parts.admission.view(parts.power.running())
     assert (hardware.cpus, hardware.memory_bytes) == found
-    assert (committed["cpus_committed"], committed["memory_committed_bytes"]) == found
+    spec = parts.inventory.find_vm("web")
+    assert committed["cpus_committed"] == max(found[0], spec.cpus)
+    assert committed["memory_committed_bytes"] == max(found[1], spec.memory_bytes)
     assert len(await guest.execute("query-memdev")) == 1 + len(hardware.dimms)
     return found[0], found[1] // MIB
 
