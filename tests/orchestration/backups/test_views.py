@@ -27,6 +27,7 @@ from tests.orchestration.backups.nodes import (
     restored,
 )
 from tests.orchestration.backups.test_creation import BLOCK, change, filled, start, stop
+from tests.orchestration.host import test_claim_rows
 from tests.orchestration.qemu_host import (
     MIB,
     boot_with_disk,
@@ -41,6 +42,8 @@ from tests.orchestration.replicas import next_round, write
 from tests.orchestration.replication.test_replication import replica
 from tests.orchestration.sites.rounds import test_vms as rounds
 from tests.orchestration.sites.rounds.streams import link_to
+
+power_button = test_claim_rows.power_button
 
 
 @pytest.fixture
@@ -190,6 +193,16 @@ async def test_a_backup_begins_again_after_a_stop_a_start_or_a_change_of_its_dis
     await back_up(a)
     assert await restored(a) == disks(a)
     await assert_no_views(a)
+
+
+@pytest.mark.slow
+async def test_a_shutdown_of_the_host_does_not_wait_for_a_view(thick, power_button):
+    await filled(thick)
+    async with stalled_backup(thick) as outcome:
+        await test_claim_rows.shut_down(thick, thick.inventory.find_vm("db").id)
+        power_button.assert_called_once()
+    assert outcome[0].state == "cancelled"
+    await assert_no_views(thick)
 
 
 @pytest.mark.slow

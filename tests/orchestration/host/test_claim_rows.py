@@ -156,8 +156,11 @@ async def reading(uses, reader, results):
             stall.released.set()
 
 
+# Views exist only in pools whose overlays are not thin: see backups/test_views.py.
 @pytest.mark.slow
-@pytest.mark.parametrize("reader", READERS, ids=lambda reader: reader.value)
+@pytest.mark.parametrize(
+    "reader", [one for one in READERS if one is not Use.VIEW], ids=lambda reader: reader.value
+)
 async def test_a_merge_a_shutdown_and_a_failover_meet_each_reader(uses, reader, power_button):
     parts, found, results = uses.here, {}, []
     id, driver = parts.inventory.find_vm("db").id, driver_for(parts.pools, "local")
