@@ -147,7 +147,7 @@ bool group_create(const struct launch *launch)
            write_cgroup_file(name, "cpu.max", launch->cpu_max != NULL ? launch->cpu_max : "max");
 }
 
-/* Write `limit` to a control file that begins with a lower number. A missing file limits nothing. */
+/* Write `limit` to a control file that begins with a lower number. A missing file is no limit. */
 static bool raise_limit(const char *group, const char *control, const char *limit)
 {
     char path[NAME_SIZE + 32], text[64] = "";
