@@ -34,7 +34,8 @@ def assert_limits(host: Host, cpus: int, memory_mib: int) -> None:
 def migrate(source: Host, destination: Host) -> None:
     """The guest keeps its size, its data and its writes."""
     before = boot_id(source, "db"), guest_size(source, "db")
-    pages = source.json(f"vm migrate db --to {destination.name}")["pages"]
+    [task] = source.json(f"vm migrate db --to {destination.name}")["tasks"]
+    pages = task["result"]["pages"]
     wait_for(lambda: not source.qemu_pids(), "the source's QEMU to end")
     assert (boot_id(destination, "db"), guest_size(destination, "db")) == before
     assert in_guest(destination, "db", "memory check").startswith("good")
@@ -86,7 +87,8 @@ def test_the_guest_gains_a_vcpu_and_memory(hosts: list[Host], booted: GuestSize)
     assert first.qemu_pids() == pids
     assert_limits(first, 2, 1280)
     # The new vCPU runs the writer.
-    in_guest(first, "db", f"taskset -c 1 memory fill {DATA_MIB} random && memory dirty 2000 8")
+    in_guest(first, "db", "taskset -c 1 memory serve")
+    in_guest(first, "db", f"memory fill {DATA_MIB} random && memory dirty 2000 8")
 
 
 def test_it_migrates_while_it_writes_to_the_new_memory(hosts: list[Host]) -> None:
