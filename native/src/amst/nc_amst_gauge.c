@@ -20,7 +20,11 @@
  * wait with its acknowledgement of so many bytes. */
 #define PATH_ROUND_TRIPS 2
 #define DELAYED_ACK_BYTES (64 * 1024)
-#define PROBE_NS UINT64_C(20000000)
+/* A probe lasts long enough for every stream of a full link to get a turn. */
+#define PROBE_BYTES 512e3
+#define MIN_PROBE_NS 20e6
+#define MAX_PROBE_NS 250e6
+#define MIN_RATE_BYTES 256e3
 /* A link with this share of its best rate is full, and a stream with less than this share of its
  * bytes is slow for a reason of its own. */
 #define FULL_LINK_SHARE 0.5
@@ -251,22 +255,33 @@ bool nc_probe_is_link_bound(const struct nc_link_probe *probe, uint64_t holder_b
                               (double)holder_bytes > SLOW_STREAM_SHARE * bytes);
 }
 
+/* Return the highest rate that the link is known to reach, in bytes per nanosecond, or 0. TCP's own
+ * estimate for a stream that sent little is that of a shaper's burst. */
+static double best_rate(const struct nc_amst_link *link, const struct tcp_info *stream)
+{
+    double busy_ns = fmax((double)stream->tcpi_busy_time * 1e3, 1e6);
+    double bytes = (double)stream->tcpi_bytes_acked;
+
+    return fmax(link->chooser.link, bytes >= MIN_RATE_BYTES ? bytes / busy_ns : 0);
+}
+
 bool nc_gauge_is_link_bound(const struct nc_stream *holder, struct nc_stream *idle, uint64_t now_ns,
                             uint64_t *ret_wake_ns)
 {
     struct nc_amst_link *link = idle->link;
     struct tcp_info info;
-    int queued = 0;
+    uint64_t probe_ns;
+    double rate;
 
-    if (holder->channel != NULL || ioctl(holder->fd, SIOCOUTQ, &queued) != 0 || queued == 0 ||
-        !read_tcp_info(idle, &info))
+    if (holder->channel != NULL || !read_tcp_info(idle, &info))
         return false;
-    if (now_ns >= link->probe.ended_ns + PROBE_NS)
+    rate = best_rate(link, &info);
+    probe_ns = (uint64_t)fmax(PROBE_BYTES / fmax(rate, PROBE_BYTES / MAX_PROBE_NS), MIN_PROBE_NS);
+    if (now_ns >= link->probe.ended_ns + probe_ns)
         end_probe(link, now_ns);
-    if (!nc_probe_is_link_bound(&link->probe, holder->probed_bytes,
-                                fmax(link->chooser.link, (double)info.tcpi_delivery_rate * 1e-9)))
+    if (!nc_probe_is_link_bound(&link->probe, holder->probed_bytes, rate))
         return false;
-    *ret_wake_ns = link->probe.ended_ns + PROBE_NS;
+    *ret_wake_ns = link->probe.ended_ns + probe_ns;
     return true;
 }
 
