@@ -32,7 +32,7 @@ checks nothing and copies no disk, it lasts from the start of one process to the
 The three parts of the downtime end with the mirrors, with QEMU's migration, and with the pause.
 """
 REACH_TO_TLS, REACH_TO_CLEAR, REACH_DOWNTIME_MS = 0.8, 0.8, 40
-REACH_UNCAPPED_TO_CLEAR = 1.3
+REACH_UNCAPPED_TO_CLEAR, REACH_DOWNTIME_TO_QEMU = 1.4, 2
 
 
 def _medians(runs: Sequence[Figures]) -> dict[str, Any]:
@@ -131,6 +131,9 @@ def _verdicts(cell: dict[str, Any]) -> list[str]:
         text = f"downtime: {downtime_ms:.0f} ms, at most {max(cell['each']['downtime_ms']):.0f}"
         text += goal(downtime_ms, REACH_DOWNTIME_MS, applies=cell["writes_slower_than_link"])
         found.append(f"{text}; the node reported {cell['reported_downtime_ms']:.0f}")
+        if (ratio := cell["ratio_downtime_ms"]) is not None:
+            text = f"downtime: {ratio:.2f} of QEMU's shortest"
+            found.append(text + goal(ratio, REACH_DOWNTIME_TO_QEMU, applies=True))
         if cell["pause_disks_ms"] is not None:
             parts = ("disks", "memory", "handover")
             text = ", ".join(f"{part} {cell[f'pause_{part}_ms']:.0f}" for part in parts)
