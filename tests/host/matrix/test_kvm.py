@@ -70,6 +70,24 @@ def test_the_doctor_finds_kvm(host: EmulatedHost) -> None:
     assert {"kvm", "cgroups", "vm"} <= host.passed_checks("--timeout 5m")
 
 
+def test_the_limits_follow_a_vm_that_grows(host: EmulatedHost) -> None:
+    size = "--cpus 1 --memory 64M --max-cpus 4 --max-memory 4G"
+    host.novacron(f"vm create big --image counter {size} --on {host.name}")
+    guests.wait_for_counting(host, "big")
+    assert_limits(host, "big", 1, 64)
+    said = host.novacron("vm edit big --cpus 2 --memory 576M")
+    assert "added 1 vCPU and 512 MiB of memory" in said
+    assert "no guest agent is running" in said
+    assert_limits(host, "big", 2, 576)
+    pid = host.json("vm show big")["pid"]
+    assert host.run(f"sudo ls -l /proc/{pid}/fd | grep -c 'kvm-vcpu:'") == "2"
+    guests.wait_for_counting(host, "big")
+    host.novacron("vm stop big --force")
+    host.novacron("vm start big")
+    assert_limits(host, "big", 2, 576)
+    host.novacron("vm delete big --force")
+
+
 def test_it_is_restored_from_a_memory_snapshot(host: EmulatedHost) -> None:
     host.novacron("vm snapshot web first")
     host.novacron("vm restore web first")
@@ -114,20 +132,3 @@ def test_the_launcher_is_reloaded_and_restarted_under_cgroup_controllers(
     el = create("el", "--cpu-model host")
     assert has_memory_limit(host, el)
     assert host.qemu_pids() == {web, db, el}
-
-
-def test_the_limits_follow_a_vm_that_grows(host: EmulatedHost) -> None:
-    size = "--cpus 1 --memory 64M --max-cpus 4 --max-memory 4G"
-    host.novacron(f"vm create big --image counter {size} --on {host.name}")
-    guests.wait_for_counting(host, "big")
-    assert_limits(host, "big", 1, 64)
-    said = host.novacron("vm edit big --cpus 2 --memory 576M")
-    assert "added 1 vCPU and 512 MiB of memory" in said
-    assert "no guest agent is running" in said
-    assert_limits(host, "big", 2, 576)
-    pid = host.json("vm show big")["pid"]
-    assert host.run(f"sudo ls -l /proc/{pid}/fd | grep -c 'kvm-vcpu:'") == "2"
-    guests.wait_for_counting(host, "big")
-    host.novacron("vm stop big --force")
-    host.novacron("vm start big")
-    assert_limits(host, "big", 2, 576)
