@@ -44,15 +44,16 @@ def test_nothing_is_lost_to_and_from_an_earlier_release(commit: str, tmp_path: P
     python.write_text(f'#!/bin/sh\nPYTHONPATH={release} exec {sys.executable} "$@"\n')
     python.chmod(0o755)
     with open_hosts(SETTINGS, second_checkout=tmp_path) as hosts:
-        migrate_repeatedly(hosts, 2 * len(LINKS_GBPS))
+        # The nodes have not met yet, so the first would give the VM what the second lacks.
+        migrate_repeatedly(hosts, 2 * len(LINKS_GBPS), vmgenid=False)
         mapped = [Path(f"/proc/{node.pid}/maps").read_text() for node in hosts.nodes]
         assert [str(release) in one for one in mapped] == [False, True]
 
 
-def migrate_repeatedly(hosts: Hosts, count: int) -> None:
+def migrate_repeatedly(hosts: Hosts, count: int, **settings: object) -> None:
     boot_files = hosts.boot_files[0], build_initrd(hosts.folder / "initrd")
     spec = {"name": "web", "memory_bytes": MEMORY_MIB * MIB, "disk_bytes": DISK_MIB * MIB}
-    vm = NodeVm(dataclasses.replace(hosts, boot_files=boot_files), spec)
+    vm = NodeVm(dataclasses.replace(hosts, boot_files=boot_files), spec | settings)
     vm.wait_booted()
     guest = WritingGuest(vm.run_shell)
     runs = []
