@@ -121,6 +121,9 @@ func planVM(config, state object, memo *memo) object {
 		}
 		return planned
 	})
+	for _, name := range []string{"disk", "nic"} {
+		respellMoved(as[[]any](plan[name]), as[[]any](config[name]), as[[]any](state[name]))
+	}
 	plan["firewall"] = config["firewall"]
 	if firewall, isThere := config["firewall"].(object); isThere {
 		earlier := as[object](state["firewall"])
@@ -131,6 +134,22 @@ func planVM(config, state object, memo *memo) object {
 		plan["firewall"] = planned
 	}
 	return plan
+}
+
+// respellMoved gives blocks that have changed their position the configuration's spelling. OpenTofu
+// accepts another one only if the state has it at the same position.
+func respellMoved(plan, config, state []any) {
+	for i, block := range plan {
+		planned, earlier := as[object](block), object(nil)
+		if i < len(state) {
+			earlier = as[object](state[i])
+		}
+		for name, written := range as[object](config[i]) {
+			if written != nil && !equal(planned[name], earlier[name]) {
+				planned[name] = written
+			}
+		}
+	}
 }
 
 func planBlocks(config any, planOne func(int, object) object) any {

@@ -164,3 +164,14 @@ func TestARunningGuestGetsNoNICBeforeItsRules(t *testing.T) {
 		}
 	}
 }
+
+func TestABlockKeepsItsSpellingOnlyAtItsPosition(t *testing.T) {
+	state := created(with(web, object{"disk": []any{object{"name": "root", "size": "1M"}}}))
+	root, data := object{"name": "root", "size": "1024K"}, object{"name": "data", "size": "2M"}
+	for size, disks := range map[string][]any{"1M": {root, data}, "1024K": {data, root}} {
+		plan := planVM(with(web, object{"disk": disks}), state, &memo{})
+		if planned := findDisk(plan["disk"], "root")["size"]; planned != size {
+			t.Errorf("%v: the size of root is %v, not %s", disks, planned, size)
+		}
+	}
+}
