@@ -42,7 +42,7 @@ class Balancing(SharedRecord):
     """The id of the only node that may order migrations."""
     node_name: str = ""
     turn: int = 0
-    """Rises with each write. Another node takes over if it stands still."""
+    """Rises with each write. Another node takes over if it stops rising."""
     checked_at: float | None = None
     outcome: str = ""
     overloaded: dict[str, str] = {}  # noqa: RUF012
