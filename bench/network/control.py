@@ -21,7 +21,7 @@ from guest.archive import Archive
 from guest.build import APPEND
 from novacron.units import KIB
 from novacron.vm.qemu.accelerator import parse_probe_output
-from novacron.vm.qemu.command_line import CPU_MODEL, TCG_PADDING_BYTES
+from novacron.vm.qemu.command_line import CPU_MODEL, TCG_OPTIONS, TCG_PADDING_BYTES
 from novacron.vm.qemu.launcher import PROGRAM
 
 _GUEST = "198.51.100.2"
@@ -37,7 +37,7 @@ udp-echo &
 def _accelerator() -> str:
     """Choose as a node does: /dev/kvm may open and yet not run a guest."""
     probe = subprocess.run([PROGRAM, "kvm"], capture_output=True, text=True)
-    return "kvm" if parse_probe_output(probe.stdout).name == "kvm" else "tcg,thread=multi"
+    return "kvm" if parse_probe_output(probe.stdout).name == "kvm" else TCG_OPTIONS
 
 
 class _Qemu:

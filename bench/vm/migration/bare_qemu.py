@@ -14,6 +14,7 @@ from bench.harness import BenchError
 from bench.lab.netns import Namespace
 from guest.build import APPEND
 from novacron.units import KIB
+from novacron.vm.qemu.command_line import TCG_OPTIONS
 
 TIMEOUT_SECONDS = 300.0
 MEMORY_PADDING_BYTES = 8 * KIB
@@ -36,7 +37,7 @@ class BareQemu:
         self.console = folder / "console"
         kernel, initrd = files
         size = (memory_bytes + MEMORY_PADDING_BYTES) // KIB
-        command = ["qemu-system-x86_64", "-M", "pc-i440fx-7.2", "-accel", "tcg,thread=multi"]
+        command = ["qemu-system-x86_64", "-M", "pc-i440fx-7.2", "-accel", TCG_OPTIONS]
         command += ["-cpu", "Westmere", "-m", f"{size}K", "-nodefaults", "-display", "none"]
         command += ["-name", "bare,debug-threads=on"]
         command += ["-kernel", str(kernel), "-initrd", str(initrd)]

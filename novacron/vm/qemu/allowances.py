@@ -8,7 +8,8 @@ from novacron.record import Record
 from novacron.units import GIB, MIB
 from novacron.vm.storage import table_cache
 
-QEMU_BYTES = 512 * MIB  # for QEMU itself; emulation keeps translated code
+QEMU_BYTES = 512 * MIB  # for QEMU itself
+TRANSLATED_CODE_BYTES = QEMU_BYTES // 2  # emulation's share of that; QEMU's default is 1 GiB
 DISK_IO_BYTES = 256 * MIB  # for writes in flight, and a backup's buffers
 DISK_BYTES = 96 * MIB  # for a disk's block jobs, and librbd's cache or that of its base image
 FILE_BYTES = MIB  # for an open qcow2 file's first-level table and reference counts

@@ -13,6 +13,7 @@ from typing import Any
 from novacron.record import Record
 from novacron.units import KIB, MIB
 from novacron.vm.qemu import address_space
+from novacron.vm.qemu.allowances import TRANSLATED_CODE_BYTES
 from novacron.vm.spec import MEMORY_SLOTS, Vm
 
 CONSOLE, AGENT, MONITOR, OPERATORS_MONITOR, SCREEN = "console", "agent", "qmp", "monitor", "screen"
@@ -30,6 +31,7 @@ CPU_MODEL = "Westmere"
 depend on any feature that it has seen, so a newer model is the operator's choice."""
 
 SANDBOX = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
+TCG_OPTIONS = f"tcg,thread=multi,tb-size={TRANSLATED_CODE_BYTES // MIB}"
 TCG_PADDING_BYTES = 8 * KIB
 
 
@@ -82,7 +84,7 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
         ("name", f"guest={vm.name},debug-threads=on"),
         ("uuid", vm.id),
         ("machine", ",".join(machine)),
-        ("accel", qemu.accelerator + (",thread=multi" if qemu.accelerator == "tcg" else "")),
+        ("accel", TCG_OPTIONS if qemu.accelerator == "tcg" else qemu.accelerator),
         ("cpu", (vm.cpu_model or CPU_MODEL) + address_space.cpu_properties(vm)),
         ("smp", _vcpu_layout(vm)),
         ("m", _memory_layout(vm, size)),

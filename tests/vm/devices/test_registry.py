@@ -20,8 +20,9 @@ VM = Vm.model_validate(RELEASED["vm"])
 def test_an_existing_vm_keeps_its_devices_their_order_and_their_addresses(monkeypatch):
     monkeypatch.setattr(firmware, "find_uefi_files", lambda **_: ("/code.fd", "/variables.fd"))
     validate_devices(VM)
-    # The guest does not see the size of a table cache.
-    found = [re.sub(r',"l2-cache-size":\d+', "", word) for word in line(VM, shared_ram=True)]
+    # The guest does not see the size of a table cache, or of the cache of translated code.
+    cache_size = re.compile(r',"l2-cache-size":\d+|,tb-size=\d+')
+    found = [cache_size.sub("", word) for word in line(VM, shared_ram=True)]
     assert found == RELEASED["line"]
     assert required_images(VM) == {"k", "i", "c"}
 

@@ -1,10 +1,12 @@
 """The command line is made from the description alone."""
 
 import json
+import re
 import subprocess
 
 import pytest
 
+from novacron.vm.qemu.allowances import QEMU_BYTES
 from novacron.vm.qemu.command_line import memory_bytes
 from novacron.vm.qemu.installation import PROGRAM
 from novacron.vm.spec import Disk, Nic, Publish, Vm
@@ -130,3 +132,13 @@ def test_qemu_6_2_gets_the_same_disks_without_json():
         return ask_qemu(words, "query-pci"), [one["qdev"] for one in ask_qemu(words, "query-block")]
 
     assert seen_by_qemu(old) == seen_by_qemu(new)
+
+
+def test_emulation_keeps_less_translated_code_than_qemus_share_of_the_memory_limit():
+    [accelerator] = values(line(machine()), "accel")
+    command = [PROGRAM, "-accel", accelerator, "-S", "-nodefaults", "-display", "none"]
+    answer = subprocess.check_output(
+        [*command, "-monitor", "stdio"], input="info jit\nquit\n", text=True
+    )
+    [size] = re.findall(r"gen code size +\d+/(\d+)", answer)
+    assert int(size) <= QEMU_BYTES // 2
