@@ -49,6 +49,8 @@ def hosts(site: Site) -> list[Host]:
         host.install()
         # An emulated guest on a busy machine can take longer than an edit waits for its report.
         host.run("echo NOVACRON_TIMEOUT_FACTOR=5 | sudo tee -a /etc/novacron/environment")
+        # The commands must then wait as long as the node.
+        host.run("echo Defaults env_file=/etc/novacron/environment | sudo tee /etc/sudoers.d/slow")
         host.run("sudo systemctl restart novacron")
 
     with ThreadPoolExecutor() as pool:
