@@ -28,6 +28,7 @@ from novacron.security import Security
 from tests.api import vm_layer
 from tests.api.nodes import Node, _dial_members_only
 from tests.cluster.state.sealing.site import Member
+from tests.vm.launching import end_processes
 from tests.waiting import DEADLINE, until
 
 GENEROUS = {"storage_bytes": 1 << 40, "may_start": True, "min_history_seconds": 0}
@@ -97,6 +98,9 @@ async def site_nodes(root, *names, settings=()):
         failure = None
         async with trio.open_nursery() as nursery:
             nodes = [SiteNode(nursery, root, name, settings) for name in names]
+            for node in nodes:
+                # Once it has stopped: until then it restarts a VM whose QEMU is killed.
+                patches.callback(end_processes, node.directory)
             try:
                 yield nodes
             except Exception as exc:
