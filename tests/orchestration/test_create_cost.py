@@ -31,6 +31,8 @@ WORK_BY_THE_CLOCK = {
     "delete leftover temporary snapshots",
     "purge expired trash entries",
     "watch the storage and links of VMs",
+    "run backup schedules",
+    "verify backups by schedule",
 }
 """Each of these looks at every VM, once after the start or at intervals."""
 
