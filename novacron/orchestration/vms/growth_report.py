@@ -13,6 +13,11 @@ from novacron.vm.spec import Hardware, Vm
 if TYPE_CHECKING:
     from novacron import responses
 
+MISSED_VCPUS = (
+    "the guest has not detected all new vCPUs; unless `lscpu` lists them soon, restart the VM "
+    "(recent Linux kernels detect them only under KVM)"
+)
+
 
 def growth_view(running: Hardware, spec: Hardware) -> responses.GrowthView:
     return {
@@ -44,8 +49,11 @@ def growth_result(
 
 def _advice(running: Hardware, online: Online) -> str:
     """Say what is unknown or offline of the hot-plugged parts, and what to do in the guest."""
-    parts, commands = {}, []
-    if running.plugged_cpus and online.cpus != running.cpus:
+    parts, commands, closing = {}, [], []
+    # Windows lists only the vCPUs that are online.
+    if running.plugged_cpus and online.has_missed_vcpus and running.os != "windows":
+        closing.append(MISSED_VCPUS)
+    elif running.plugged_cpus and online.cpus != running.cpus:
         parts["vCPUs"] = online.cpus
         last = f"-{running.cpus - 1}" if running.plugged_cpus > 1 else ""
         commands.append(f"`chcpu -e {running.boot_cpus}{last}`")
@@ -54,7 +62,7 @@ def _advice(running: Hardware, online: Online) -> str:
         offline_bytes = running.memory_bytes - (online.memory_bytes or running.boot_memory_bytes)
         commands.append(f"`chmem -e {offline_bytes // MIB}M`")
     if not parts:
-        return ""
+        return "".join(closing)
     sentences = []
     if offline := " and ".join(part for part, seen in parts.items() if seen is not None):
         sentences.append(f"the guest has not brought all of its {offline} online")
@@ -66,4 +74,4 @@ def _advice(running: Hardware, online: Online) -> str:
         remedy = "once it is resumed, its guest agent is asked to bring them online"
     else:
         remedy = f"in the guest, check with `lscpu` and `lsmem`, and run {' and '.join(commands)}"
-    return "; ".join([*sentences, remedy])
+    return "; ".join([*sentences, remedy, *closing])

@@ -33,6 +33,8 @@ class Online(Record):
     """What kept the agent from telling, or from bringing something online."""
     was_asked: bool = False
     is_paused: bool = False
+    has_missed_vcpus: bool = False
+    """Whether the guest lists fewer vCPUs than it has, even counting those that are offline."""
 
 
 async def bring_online(guest: Guest, hardware: Hardware, timeout_seconds: float) -> Online:
@@ -41,6 +43,13 @@ async def bring_online(guest: Guest, hardware: Hardware, timeout_seconds: float)
         return Online(why=f"the VM is {guest.state}", is_paused=guest.state == "paused")
     seen: dict[str, int] = {}
     errors: list[VmError] = []
+    has_missed_vcpus = False
+
+    async def count_vcpus() -> int:
+        nonlocal has_missed_vcpus
+        listed, online = await _online_vcpus(guest, hardware)
+        has_missed_vcpus = listed < hardware.cpus
+        return online
 
     async def follow(name: str, step: Callable[[], Awaitable[int]], total: int) -> None:
         try:
@@ -58,27 +67,27 @@ async def bring_online(guest: Guest, hardware: Hardware, timeout_seconds: float)
         except VmError as exc:
             return Online(why=exc.what)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(
-                follow, "cpus", lambda: _online_vcpus(guest, hardware), hardware.cpus
-            )
+            nursery.start_soon(follow, "cpus", count_vcpus, hardware.cpus)
             nursery.start_soon(
                 follow, "memory", lambda: _online_memory(guest, hardware), hardware.memory_bytes
             )
     why = f"{errors[0].what}: {errors[0].why}" if errors else ""
     if not why and len(seen) < 2:
         why = f"the guest agent did not respond within {timeout_seconds:g} s"
-    return Online(seen.get("cpus"), seen.get("memory"), why, was_asked=True)
+    return Online(
+        seen.get("cpus"), seen.get("memory"), why, was_asked=True, has_missed_vcpus=has_missed_vcpus
+    )
 
 
-async def _online_vcpus(guest: Guest, hardware: Hardware) -> int:
-    """Bring the hot-plugged vCPUs online that the guest has noticed; return how many are online."""
+async def _online_vcpus(guest: Guest, hardware: Hardware) -> tuple[int, int]:
+    """Bring hot-plugged vCPUs online; return how many the guest lists, and how many are online."""
     vcpus = await _ask(guest, "guest-get-vcpus", VCPUS)
     plugged = range(hardware.boot_cpus, hardware.cpus)
     if offline := [one.id for one in vcpus if not one.online and one.id in plugged]:
         wanted = [{"logical-id": id, "online": True} for id in offline]
         await _request(guest, "guest-set-vcpus", {"vcpus": wanted})
         vcpus = await _ask(guest, "guest-get-vcpus", VCPUS)
-    return min(hardware.cpus, sum(one.online for one in vcpus))
+    return len(vcpus), min(hardware.cpus, sum(one.online for one in vcpus))
 
 
 async def _online_memory(guest: Guest, hardware: Hardware) -> int:

@@ -60,10 +60,11 @@ def hosts(site: Site) -> list[Host]:
 
 
 @pytest.fixture(scope="module")
-def booted(site: Site, hosts: list[Host]) -> GuestSize:
+def booted(hosts: list[Host]) -> GuestSize:
     """The size with which db has booted on the first host. It has the small guest's `memory`."""
     first = hosts[0]
-    first.put(builds.debian_guest(site.suite), "debian.qcow2")
+    # Debian 13 detects new vCPUs only under KVM, as in test_kvm_hardware.py.
+    first.put(builds.debian_guest("bookworm"), "debian.qcow2")
     first.novacron("image import debian.qcow2")
     size = f"--cpus 1 --memory {BOOT_MIB}M --max-cpus 4 --max-memory 4G"
     first.novacron(f"vm create db --image debian {size} --on {first.name}")

@@ -7,10 +7,11 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from novacron.orchestration.vms.growth_report import growth_result
 from novacron.units import GIB, MIB
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.qemu.onlining import bring_online
-from novacron.vm.spec import Hardware
+from novacron.vm.spec import Hardware, Vm
 from tests.vm.qemu.test_guest_agent import Agent
 
 GROWN = Hardware(memory_bytes=128 * MIB).with_plugged(1, 256 * MIB)
@@ -25,16 +26,7 @@ HALF_ONLINE = {
 }
 
 
-@pytest.mark.parametrize(
-    ("answers", "memory_bytes", "why"),
-    [
-        (HALF_ONLINE, 256 * MIB, ""),
-        ({"guest-get-memory-block-info": REFUSAL}, None, "not supported"),
-        ({"guest-get-memory-block-info": {"return": {"size": 0}}}, None, "invalid response"),
-    ],
-)
-async def test_only_what_the_agent_has_told_is_reported(tmp_path, answers, memory_bytes, why):
-    answers = answers | {"guest-get-vcpus": VCPUS}
+async def ask(tmp_path, answers):
     agent = Agent(set(), {name: json.dumps(one).encode() for name, one in answers.items()})
     guest = SimpleNamespace(
         name="web",
@@ -47,5 +39,31 @@ async def test_only_what_the_agent_has_told_is_reported(tmp_path, answers, memor
         await nursery.start(agent.serve, tmp_path / "agent")
         online = await bring_online(guest, GROWN, 2.0)
         nursery.cancel_scope.cancel()
+    return online
+
+
+@pytest.mark.parametrize(
+    ("answers", "memory_bytes", "why"),
+    [
+        (HALF_ONLINE, 256 * MIB, ""),
+        ({"guest-get-memory-block-info": REFUSAL}, None, "not supported"),
+        ({"guest-get-memory-block-info": {"return": {"size": 0}}}, None, "invalid response"),
+    ],
+)
+async def test_only_what_the_agent_has_told_is_reported(tmp_path, answers, memory_bytes, why):
+    online = await ask(tmp_path, answers | {"guest-get-vcpus": VCPUS})
     assert (online.cpus, online.memory_bytes) == (2, memory_bytes)
     assert why in online.why
+
+
+@pytest.mark.parametrize(("states", "is_missed"), [([True], True), ([True, False], False)])
+async def test_chcpu_is_advised_only_for_a_vcpu_that_the_guest_lists(tmp_path, states, is_missed):
+    vcpus = [{"logical-id": id, "online": state} for id, state in enumerate(states)]
+    answers = {"guest-get-vcpus": {"return": vcpus}, "guest-set-vcpus": REFUSAL}
+    online = await ask(tmp_path, HALF_ONLINE | answers)
+    vm = Vm(name="web", memory_bytes=GROWN.memory_bytes)
+    advice = growth_result(vm, GROWN, GROWN, online, ())["guest_advice"]
+    assert online.cpus == 1
+    assert "`chmem -e 128M`" in advice
+    assert ("has not detected all new vCPUs" in advice) == is_missed
+    assert ("`chcpu -e 1`" in advice) != is_missed
