@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from novacron import responses
 
 MISSED_VCPUS = (
-    "the guest has not detected all new vCPUs; unless `lscpu` lists them soon, restart the VM "
-    "(recent Linux kernels detect them only under KVM)"
+    "the guest has not detected all new vCPUs yet; if `lscpu` still lacks them in a minute, "
+    "restart the VM (recent Linux kernels miss them without KVM)"
 )
 
 

@@ -13,7 +13,7 @@ METRIC_STEP = 100
 
 
 def network_config(hardware: Hardware) -> dict[str, Any] | None:
-    """Return the configuration; None if cloud-init's default, DHCP on the first NIC, is right."""
+    """Return the configuration; None leaves one NIC to cloud-init's default, DHCP."""
     if len(hardware.nics) <= 1 and not any(nic.network for nic in hardware.nics):
         return None
     # Of several NICs with a router, the first is preferred.

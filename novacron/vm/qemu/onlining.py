@@ -34,7 +34,7 @@ class Online(Record):
     was_asked: bool = False
     is_paused: bool = False
     has_missed_vcpus: bool = False
-    """Whether the guest lists fewer vCPUs than it has, even counting those that are offline."""
+    """Whether the guest last listed fewer vCPUs than it has, even with those that are offline."""
 
 
 async def bring_online(guest: Guest, hardware: Hardware, timeout_seconds: float) -> Online:
@@ -45,11 +45,18 @@ async def bring_online(guest: Guest, hardware: Hardware, timeout_seconds: float)
     errors: list[VmError] = []
     has_missed_vcpus = False
 
-    async def count_vcpus() -> int:
+    async def online_vcpus() -> int:
+        """Bring the new vCPUs online that the guest has noticed; return how many are online."""
         nonlocal has_missed_vcpus
-        listed, online = await _online_vcpus(guest, hardware)
-        has_missed_vcpus = listed < hardware.cpus
-        return online
+        vcpus = await _ask(guest, "guest-get-vcpus", VCPUS)
+        # Noted now: bringing them online can outlast the wait.
+        has_missed_vcpus = len(vcpus) < hardware.cpus
+        plugged = range(hardware.boot_cpus, hardware.cpus)
+        if offline := [one.id for one in vcpus if not one.online and one.id in plugged]:
+            wanted = [{"logical-id": id, "online": True} for id in offline]
+            await _request(guest, "guest-set-vcpus", {"vcpus": wanted})
+            vcpus = await _ask(guest, "guest-get-vcpus", VCPUS)
+        return min(hardware.cpus, sum(one.online for one in vcpus))
 
     async def follow(name: str, step: Callable[[], Awaitable[int]], total: int) -> None:
         try:
@@ -67,7 +74,7 @@ async def bring_online(guest: Guest, hardware: Hardware, timeout_seconds: float)
         except VmError as exc:
             return Online(why=exc.what)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(follow, "cpus", count_vcpus, hardware.cpus)
+            nursery.start_soon(follow, "cpus", online_vcpus, hardware.cpus)
             nursery.start_soon(
                 follow, "memory", lambda: _online_memory(guest, hardware), hardware.memory_bytes
             )
@@ -77,17 +84,6 @@ async def bring_online(guest: Guest, hardware: Hardware, timeout_seconds: float)
     return Online(
         seen.get("cpus"), seen.get("memory"), why, was_asked=True, has_missed_vcpus=has_missed_vcpus
     )
-
-
-async def _online_vcpus(guest: Guest, hardware: Hardware) -> tuple[int, int]:
-    """Bring hot-plugged vCPUs online; return how many the guest lists, and how many are online."""
-    vcpus = await _ask(guest, "guest-get-vcpus", VCPUS)
-    plugged = range(hardware.boot_cpus, hardware.cpus)
-    if offline := [one.id for one in vcpus if not one.online and one.id in plugged]:
-        wanted = [{"logical-id": id, "online": True} for id in offline]
-        await _request(guest, "guest-set-vcpus", {"vcpus": wanted})
-        vcpus = await _ask(guest, "guest-get-vcpus", VCPUS)
-    return len(vcpus), min(hardware.cpus, sum(one.online for one in vcpus))
 
 
 async def _online_memory(guest: Guest, hardware: Hardware) -> int:

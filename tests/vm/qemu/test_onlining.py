@@ -10,7 +10,7 @@ import trio
 from novacron.orchestration.vms.growth_report import growth_result
 from novacron.units import GIB, MIB
 from novacron.vm.qemu.guest_agent import GuestAgent
-from novacron.vm.qemu.onlining import bring_online
+from novacron.vm.qemu.onlining import Online, bring_online
 from novacron.vm.spec import Hardware, Vm
 from tests.vm.qemu.test_guest_agent import Agent
 
@@ -67,3 +67,14 @@ async def test_chcpu_is_advised_only_for_a_vcpu_that_the_guest_lists(tmp_path, s
     assert "`chmem -e 128M`" in advice
     assert ("has not detected all new vCPUs" in advice) == is_missed
     assert ("`chcpu -e 1`" in advice) != is_missed
+
+
+@pytest.mark.parametrize(
+    ("os", "start"), [("linux", "has not detected"), ("windows", "has not brought")]
+)
+def test_only_linux_is_said_to_have_missed_a_vcpu(os, start):
+    online = Online(1, GROWN.memory_bytes, was_asked=True, has_missed_vcpus=True)
+    running = GROWN.model_copy(update={"os": os})
+    result = growth_result(Vm(name="web", memory_bytes=MIB), running, running, online, ())
+    assert result["guest_advice"].startswith(f"the guest {start}")
+    assert "restart the VM" in result["guest_advice"]
