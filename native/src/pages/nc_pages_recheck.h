@@ -1,7 +1,7 @@
 /* Finds the writes to DIMMs that QEMU's dirty log has missed.
  *
- * Under TCG, QEMU before 9.0 misses writes to a RAM block whose size is a multiple of 256 KiB. The
- * main block is padded against that, but a guest refuses a padded DIMM. So the sender keeps a
+ * Under TCG, QEMU misses writes to a RAM block whose size is a multiple of 256 KiB; 9.0 fixed that
+ * only for the main block. A guest refuses a DIMM that is padded against it. So the sender keeps a
  * checksum of each page of a DIMM as it was sent, and compares it once the guest has stopped. */
 #ifndef NC_PAGES_RECHECK_H
 #define NC_PAGES_RECHECK_H

@@ -22,7 +22,7 @@ class SendPlan(Record):
     recheck: bool = False
     """Whether the sender must look for writes that QEMU has missed."""
     pause: bool = False
-    """Whether the guest must be paused throughout, because nobody could find such writes."""
+    """Whether the guest must be paused throughout: such writes would be lost, or abort QEMU."""
 
 
 def lay_out(sizes: Mapping[str, int]) -> list[RamBlock]:
@@ -68,7 +68,19 @@ async def misses_writes(guest: Guest) -> bool:
     return (
         bool(await guest.execute("query-memory-devices"))
         and not (await guest.execute("query-kvm"))["enabled"]
-        and (await guest.execute("query-version"))["qemu"]["major"] < 9
+    )
+
+
+async def _aborts_at_writes(guest: Guest, blocks: Iterable[RamBlock]) -> bool:
+    """Return whether an emulating QEMU would abort if the guest wrote during a migration.
+
+    A QEMU that is newer than 7.2 may reset its TLBs for a range as long as the DIMM, but at
+    the start of the main block, and assert that the range ends there too.
+    """
+    sizes = {block.name: block.size_bytes for block in blocks}
+    return (
+        max(sizes.values()) > sizes[RAM_ID]
+        and (await guest.execute("query-version"))["qemu"]["major"] >= 8
     )
 
 
@@ -84,4 +96,5 @@ async def plan_sending(guest: Guest, opened: GuestRam | None, *, takes_dimms: bo
         return SendPlan(None, pause=unreliable)
     if opened is None or not opened.blocks:
         return SendPlan(GuestRam(-1, end_bytes(blocks), blocks=blocks), pause=unreliable)
-    return SendPlan(opened, recheck=unreliable)
+    aborts = unreliable and await _aborts_at_writes(guest, blocks)
+    return SendPlan(opened, recheck=unreliable, pause=aborts)

@@ -26,20 +26,22 @@ async def test_a_writing_guest_grows_migrates_grows_again_and_loses_nothing(host
         # Programs get movable memory first, so the data lies in the DIMMs.
         append = f"{APPEND} memhp_default_state=online_movable"
         await boot(a, memory_bytes=128 * MIB, append=append, **MAXIMA)
-        await grow(a, 1, 384)
-        await shell(a, AWAIT_MEMORY % (256 * 1024))
+        await grow(a, 1, 256)
+        await shell(a, AWAIT_MEMORY % (128 * 1024))
         await shell(a, "memory fill 16 random; memory dirty 2000 8")
         pages = (await move(a, "b"))["pages"]
         assert pages["changed_pages"] > 0
         assert pages["passed_bytes"] < 4 * MIB
         assert (await shell(b, "memory check")).startswith("good")
 
+        # A DIMM that is larger than the main block, and that the guest writes to, aborts QEMU 10.
         await grow(b, 2, 512)
         await shell(b, AWAIT_MEMORY % (384 * 1024))
+        await shell(b, "memory fill 160 random; memory dirty 2000 8")
         hosts[0].peers.lanes = False
         await move(b, "a")
         assert (await shell(a, "memory check")).startswith("good")
-        assert await real_size(a) == Size(2, 128, (256, 128))
+        assert await real_size(a) == Size(2, 128, (128, 256))
 
 
 async def test_dimms_are_estimated_stay_sparse_and_are_built_in_after_a_restart(hosts):
