@@ -28,6 +28,7 @@ from novacron.orchestration.migration.routes import ClusterRoute, Route
 from novacron.orchestration.peers import Node
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu import ram_blocks
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage import bitmaps
 from novacron.vm.storage.drivers import driver_for
@@ -91,7 +92,8 @@ async def dry_run(
     part = peers.pba.expected_share(node.id, claim, link) if peers.pba is not None else 1.0
     rate = Band(*(part * one for one in link))
     runs = guest is not None and (await guest.execute("query-status"))["running"]
-    written = await measure_dirty_rate(guest) if guest is not None and runs else 0.0
+    pauses = guest is not None and runs and await ram_blocks.aborts_at_writes(guest)
+    written = await measure_dirty_rate(guest) if guest is not None and runs and not pauses else 0.0
     backlog = (
         peers.pba.in_flight_bytes(node.id)
         if peers.pba is not None and part < FULL_LINK_SHARE
@@ -102,10 +104,11 @@ async def dry_run(
     _, likely, high = estimate_duration(behind, rate, written=written, limit=params.limit_bps)
     # At best, concurrent transfers finish immediately.
     low = estimate_duration(load, link, written=written, limit=params.limit_bps)[0]
+    per_second = min(rate.median, params.limit_bps or rate.median)
     expected = forecast(
         load.memory,
         load.files,
-        min(rate.median, params.limit_bps or rate.median),
+        per_second,
         written,
         params.max_downtime if runs else 0.0,
         await estimate_switchover(route, pools, node, offer, guest) if guest else 0.0,
@@ -118,7 +121,7 @@ async def dry_run(
         "seconds": likely,
         "seconds_low": low,
         "seconds_high": high,
-        "downtime_seconds": expected.downtime_seconds,
+        "downtime_seconds": expected.downtime_seconds + (load.memory / per_second if pauses else 0),
         "promised": in_time and math.ceil(rate.low) >= claim.floor
         if claim.has_floor_or_deadline
         else None,

@@ -71,17 +71,20 @@ async def misses_writes(guest: Guest) -> bool:
     )
 
 
-async def _aborts_at_writes(guest: Guest, blocks: Iterable[RamBlock]) -> bool:
-    """Return whether an emulating QEMU would abort if the guest wrote during a migration.
+async def aborts_at_writes(guest: Guest) -> bool:
+    """Return whether QEMU would abort if the guest wrote during a migration.
 
-    A QEMU that is newer than 7.2 may reset its TLBs for a range as long as the DIMM, but at
-    the start of the main block, and assert that the range ends there too.
+    The fix of 9.0, which 8.2 may have too, resets the TLBs for a range as long as the DIMM but at
+    the start of the main block, and asserts that the range ends there too.
     """
-    sizes = {block.name: block.size_bytes for block in blocks}
-    return (
-        max(sizes.values()) > sizes[RAM_ID]
-        and (await guest.execute("query-version"))["qemu"]["major"] >= 8
-    )
+    if not await misses_writes(guest) or await _major_version(guest) < 8:
+        return False
+    sizes = {block.name: block.size_bytes for block in await query(guest)}
+    return max(sizes.values()) > sizes[RAM_ID]
+
+
+async def _major_version(guest: Guest) -> int:
+    return int((await guest.execute("query-version"))["qemu"]["major"])
 
 
 async def plan_sending(guest: Guest, opened: GuestRam | None, *, takes_dimms: bool) -> SendPlan:
@@ -96,5 +99,4 @@ async def plan_sending(guest: Guest, opened: GuestRam | None, *, takes_dimms: bo
         return SendPlan(None, pause=unreliable)
     if opened is None or not opened.blocks:
         return SendPlan(GuestRam(-1, end_bytes(blocks), blocks=blocks), pause=unreliable)
-    aborts = unreliable and await _aborts_at_writes(guest, blocks)
-    return SendPlan(opened, recheck=unreliable, pause=aborts)
+    return SendPlan(opened, recheck=unreliable, pause=await aborts_at_writes(guest))

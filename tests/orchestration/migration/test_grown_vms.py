@@ -1,13 +1,16 @@
 """A VM that has grown while it ran migrates, and the pages of its DIMMs travel like all others."""
 
 import os
+from unittest.mock import AsyncMock
 
 import pytest
 
 from guest.build import APPEND
 from novacron.orchestration import spec_versions
 from novacron.orchestration.migration.forecast import compressed_size
-from novacron.vm.errors import VmUnavailableError
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import OfVm
+from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.live import migration
 from novacron.vm.qemu import ram_blocks
 from novacron.vm.qemu.launcher import Launcher
@@ -82,6 +85,32 @@ async def test_a_write_that_qemu_misses_arrives_nevertheless(hosts, monkeypatch)
         await grow(a, 1, 64 + 128)
         await move(a, "b")
         assert await read_dimm(b, 0, 5000) == DATA[:5000]
+
+
+async def test_a_guest_whose_writes_would_abort_qemu_stays_paused_until_it_arrives(
+    hosts, monkeypatch
+):
+    send, was_running = migration.send, []
+
+    async def try_to_resume_and_send(*arguments):
+        was_running.append(await runs(a))
+        with pytest.raises(VmConflictError, match="cannot resume"):
+            await a.vms.resume(OfVm(vm="web"))
+        await send(*arguments)
+
+    async def predicted_downtime():
+        request = MigrateVm(vm="web", to="b", limit_bps=MIB)
+        return (await a.migration.dry_run(request))["downtime_seconds"]
+
+    monkeypatch.setattr(ram_blocks, "_major_version", AsyncMock(return_value=10))
+    monkeypatch.setattr(migration, "send", try_to_resume_and_send)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await create(a, "web", **MAXIMA)
+        await grow(a, 1, 64 + 128)
+        await write_dimm(a, 0, DATA)
+        assert await predicted_downtime() > len(DATA) / MIB / 2
+        await move(a, "b")
+        assert (was_running, await runs(b)) == ([False], True)
 
 
 async def test_dimms_migrate_to_and_from_a_host_that_forbids_access_to_qemu(hosts, monkeypatch):
