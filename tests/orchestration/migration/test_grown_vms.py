@@ -32,7 +32,8 @@ async def test_a_writing_guest_grows_migrates_grows_again_and_loses_nothing(host
         await grow(a, 1, 256)
         await shell(a, AWAIT_MEMORY % (128 * 1024))
         await shell(a, "memory fill 16 random; memory dirty 2000 8")
-        pages = (await move(a, "b"))["pages"]
+        # Only on a slow link is every page cached for a delta.
+        pages = (await move(a, "b", limit_bps=10 * MIB))["pages"]
         assert pages["changed_pages"] > 0
         assert pages["passed_bytes"] < 4 * MIB
         assert (await shell(b, "memory check")).startswith("good")
