@@ -461,7 +461,7 @@ class MovePlan(TypedDict):
     link_bytes_per_second: float | None
     """Current rate to the destination. This and the following fields are null if `fits` is false."""
     written_bytes_per_second: float | None
-    """The rate at which the guest dirties its memory."""
+    """The rate at which the guest dirties its memory. Also null if it is paused for the whole transfer."""
     seconds: float | None
     """Expected duration. Also null if the guest dirties memory faster than the link can send it."""
     downtime_seconds: Annotated[float | None, "Expected VM downtime in the migration."]

@@ -147,8 +147,11 @@ def _format_migration_plan(plan: responses.MovePlan) -> str:
         link = f"{format_size(plan['link_bytes_per_second'])}/s"
         if "link_predicted" in plan:
             link += ", predicted" if plan["link_predicted"] else ", briefly measured"
-        if plan["live"]:
-            link += f"; the guest writes {format_size(plan['written_bytes_per_second'] or 0)}/s to its memory"
+        written = plan["written_bytes_per_second"]
+        if plan["live"] and written is None:
+            link += "; without KVM, this grown VM is paused for the whole transfer of its memory"
+        elif plan["live"]:
+            link += f"; the guest writes {format_size(written or 0)}/s to its memory"
             if plan["seconds"] is None:
                 link += ": the guest will be throttled until the migration converges, or stay here"
         rows.append(("link", link))

@@ -18,6 +18,7 @@ from novacron.orchestration.migration.forecast import (
     forecast,
     link_band,
     measure_dirty_rate,
+    paused_transfer_seconds,
     switchover_seconds,
 )
 from novacron.orchestration.migration.messages import CheckResult, OfferResponse, Refusal
@@ -92,7 +93,8 @@ async def dry_run(
     part = peers.pba.expected_share(node.id, claim, link) if peers.pba is not None else 1.0
     rate = Band(*(part * one for one in link))
     runs = guest is not None and (await guest.execute("query-status"))["running"]
-    pauses = guest is not None and runs and await ram_blocks.aborts_at_writes(guest)
+    pauses = guest is not None and runs and await _pauses_throughout(hypervisor, guest)
+    # QEMU measures with the same dirty log, which is what makes the pause necessary.
     written = await measure_dirty_rate(guest) if guest is not None and runs and not pauses else 0.0
     backlog = (
         peers.pba.in_flight_bytes(node.id)
@@ -113,19 +115,30 @@ async def dry_run(
         params.max_downtime if runs else 0.0,
         await estimate_switchover(route, pools, node, offer, guest) if guest else 0.0,
     )
+    downtime_seconds = expected.downtime_seconds
+    if pauses:
+        downtime_seconds += paused_transfer_seconds(load, per_second)
     in_time = claim.seconds is None or (high is not None and high <= claim.seconds)
     return found | {
         "link_bytes_per_second": link.median,
         "link_predicted": predicted,
-        "written_bytes_per_second": written,
+        "written_bytes_per_second": None if pauses else written,
         "seconds": likely,
         "seconds_low": low,
         "seconds_high": high,
-        "downtime_seconds": expected.downtime_seconds + (load.memory / per_second if pauses else 0),
+        "downtime_seconds": downtime_seconds,
         "promised": in_time and math.ceil(rate.low) >= claim.floor
         if claim.has_floor_or_deadline
         else None,
     }
+
+
+async def _pauses_throughout(hypervisor: Hypervisor, guest: Guest) -> bool:
+    """Return whether this host would pause the guest. A destination's reasons are not known yet."""
+    if not await ram_blocks.misses_writes(guest):
+        return False
+    async with hypervisor.sample_memory(guest) as ram:
+        return (await ram_blocks.plan_sending(guest, ram, takes_dimms=True)).pause
 
 
 async def estimate_switchover(

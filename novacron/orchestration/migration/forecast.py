@@ -154,6 +154,12 @@ def estimate_duration(
     return tuple(found)
 
 
+def paused_transfer_seconds(load: MigrationLoad, bytes_per_second: float) -> float:
+    """Return the likely time to send all memory of a paused guest."""
+    _, likely, _ = SCENARIOS
+    return max(load.packed / bytes_per_second, load.memory / likely.max_bytes_per_second)
+
+
 def _scenarios(disk_rate: float | None) -> tuple[Scenario, ...]:
     """A measured rate of the disks replaces the likely one, and can only widen the range."""
     if disk_rate is None:

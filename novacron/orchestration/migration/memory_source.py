@@ -116,10 +116,11 @@ class MemorySource:
                     guest_memory.send_memory(stream, page_lanes, sending, indexes, wait_for_reads)
                 )
                 try:
-                    if plan.pause:
-                        await guest.execute("stop", within=migration.STALL_SECONDS)
-                    await migration.send(guest, memory_stream, terms, report_progress)
-                    await switch_over()
+                    with ram_blocks.forbidding_resume(guest, forbidden=plan.pause):
+                        if plan.pause:
+                            await guest.execute("stop", within=migration.STALL_SECONDS)
+                        await migration.send(guest, memory_stream, terms, report_progress)
+                        await switch_over()
                 finally:
                     metrics.BYTES.inc("memory", by=memory_stream.page_counts().wire_bytes)
                 counts = memory_stream.page_counts()

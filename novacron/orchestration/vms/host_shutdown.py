@@ -198,6 +198,7 @@ async def _press_power_button(guest: Guest, *, may_resume: bool) -> str:
             return "the VM is paused and has no record, so it may be running on another node"
         # A migration or snapshot interrupted by the node's stop blocks the guest from resuming.
         await guest.execute("migrate_cancel")
+        guest.must_stay_paused = False
         await guest.resume()
     await guest.request_shutdown()
     return ""

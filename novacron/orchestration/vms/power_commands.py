@@ -14,11 +14,10 @@ from novacron.files.stored import Stored
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
-from novacron.orchestration.vms.disk_guard import RUN_STATE_TASKS, DiskGuard
+from novacron.orchestration.vms.disk_guard import DiskGuard
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmNotFoundError
-from novacron.vm.qemu import ram_blocks
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.guest import MAX_START_SECONDS
 from novacron.vm.spec import Vm
@@ -112,17 +111,6 @@ class VmPowerCommands:
                 remedy="wait for the migration: novacron task list",
             )
         self._disk_guard.check_may_resume(vm)
-        task = self._tasks.busy(vm.id)
-        if (
-            task in RUN_STATE_TASKS
-            and guest.state == "paused"
-            and await ram_blocks.misses_writes(guest)
-        ):
-            raise VmConflictError(
-                f"cannot resume {vm.name}",
-                why=f"without KVM, a VM with hot-plugged memory must stay paused during {task}",
-                remedy="wait for that task, or cancel it: novacron task list",
-            )
         await guest.resume()
 
     async def _enqueue_power_task(

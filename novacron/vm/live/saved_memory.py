@@ -97,10 +97,12 @@ async def save(
         async with memory_file.copying(guest, FD_NAME, memory_file.to_file, file) as copy:
             try:
                 await _configure_qemu_memory_save(guest, stop_between=True)
-                if was_running and await ram_blocks.misses_writes(guest):
-                    await limits.pause()
-                await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
-                await _wait_for_memory_save_status(guest, "pre-switchover", limits, progress)
+                misses_writes = await ram_blocks.misses_writes(guest)
+                with ram_blocks.forbidding_resume(guest, forbidden=misses_writes):
+                    if was_running and misses_writes:
+                        await limits.pause()
+                    await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
+                    await _wait_for_memory_save_status(guest, "pre-switchover", limits, progress)
                 await while_paused()
                 await guest.execute(
                     "migrate-continue", {"state": "pre-switchover"}, within=IO_TIMEOUT_SECONDS

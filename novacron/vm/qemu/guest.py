@@ -108,6 +108,8 @@ class Guest:
         self.full_since = 0.0
         self.paused_for_space = ""
         """Why the node has paused the VM for a full disk, until anyone resumes or pauses it."""
+        self.must_stay_paused = False
+        """Whether its memory is being copied by a QEMU that would miss the guest's writes."""
         self.shutdown_requested_at = -math.inf  # by Trio's clock
         self.bridged = bridged
         """Whether a NIC is on a bridge, where other machines reach the guest's :attr:`addresses`."""
@@ -481,6 +483,12 @@ class Guest:
         """Resume a paused VM, or wake a suspended one. Raises VmConflictError if QEMU refuses."""
         try:
             before = await self._query_qemu_run_state()
+            if self.must_stay_paused:
+                raise VmConflictError(
+                    f"cannot resume {self.name}",
+                    why="without KVM, a VM with hot-plugged memory stays paused while that is copied",
+                    remedy="wait for the migration or snapshot, or cancel it: novacron task list",
+                )
             await self.execute("cont")
             self.paused_for_space = ""
             # From QEMU 9.0 on, a guest can be paused while it is suspended.

@@ -5,7 +5,8 @@ A migration numbers the pages of all blocks in one sequence, so that each gets l
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import contextlib
+from collections.abc import Iterable, Iterator, Mapping
 
 from novacron.record import Record
 from novacron.system.guest_ram import GuestRam, RamBlock
@@ -69,6 +70,16 @@ async def misses_writes(guest: Guest) -> bool:
         bool(await guest.execute("query-memory-devices"))
         and not (await guest.execute("query-kvm"))["enabled"]
     )
+
+
+@contextlib.contextmanager
+def forbidding_resume(guest: Guest, *, forbidden: bool) -> Iterator[None]:
+    """Keep the operator and the controllers from resuming the guest during the block."""
+    guest.must_stay_paused = forbidden
+    try:
+        yield
+    finally:
+        guest.must_stay_paused = False
 
 
 async def aborts_at_writes(guest: Guest) -> bool:

@@ -63,6 +63,14 @@ def test_a_plan_says_what_there_is_and_what_to_expect(
     assert json.loads(run(*command, "--json")[1]) == {"plans": [plan()]}
 
 
+def test_a_plan_explains_a_pause_for_the_whole_transfer(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    rest.by_path[PLAN] = (200, plan(written_bytes_per_second=None, downtime_seconds=7.0))
+    _, out, _ = run("vm", "migrate", "web", "--to", "node-b", "--dry-run", *at(node))
+    assert "110 MiB/s; without KVM, this grown VM is paused for the whole transfer" in out
+
+
 def test_what_does_not_fit_is_named_and_fails_the_command(
     run: Run, node: DataDirectory, rest: Answers
 ) -> None:

@@ -97,11 +97,10 @@ async def test_a_guest_whose_writes_would_abort_qemu_stays_paused_until_it_arriv
         was_running.append(await runs(a))
         with pytest.raises(VmConflictError, match="cannot resume"):
             await a.vms.resume(OfVm(vm="web"))
+        # As a controller does once a full pool has space again.
+        with pytest.raises(VmConflictError, match="cannot resume"):
+            await guest_of(a).resume()
         await send(*arguments)
-
-    async def predicted_downtime():
-        request = MigrateVm(vm="web", to="b", limit_bps=MIB)
-        return (await a.migration.dry_run(request))["downtime_seconds"]
 
     monkeypatch.setattr(ram_blocks, "_major_version", AsyncMock(return_value=10))
     monkeypatch.setattr(migration, "send", try_to_resume_and_send)
@@ -109,9 +108,27 @@ async def test_a_guest_whose_writes_would_abort_qemu_stays_paused_until_it_arriv
         await create(a, "web", **MAXIMA)
         await grow(a, 1, 64 + 128)
         await write_dimm(a, 0, DATA)
-        assert await predicted_downtime() > len(DATA) / MIB / 2
+        plan = await a.migration.dry_run(MigrateVm(vm="web", to="b", limit_bps=MIB))
+        assert len(DATA) / MIB / 2 < plan["downtime_seconds"] <= plan["seconds"]
+        assert plan["written_bytes_per_second"] is None
         await move(a, "b")
         assert (was_running, await runs(b)) == ([False], True)
+
+
+async def test_a_guest_can_be_resumed_after_a_failed_migration_that_kept_it_paused(
+    hosts, monkeypatch
+):
+    monkeypatch.setattr(ram_blocks, "_major_version", AsyncMock(return_value=10))
+    monkeypatch.setattr(migration, "send", AsyncMock(side_effect=VmUnavailableError("link lost")))
+    async with hosts[0].running() as a, hosts[1].running():
+        await create(a, "web", **MAXIMA)
+        await grow(a, 1, 64 + 128)
+        await a.vms.pause(OfVm(vm="web"))
+        with pytest.raises(Exception, match="link lost"):
+            await move(a, "b")
+        assert not await runs(a)
+        await a.vms.resume(OfVm(vm="web"))
+        assert await runs(a)
 
 
 async def test_dimms_migrate_to_and_from_a_host_that_forbids_access_to_qemu(hosts, monkeypatch):
@@ -124,6 +141,9 @@ async def test_dimms_migrate_to_and_from_a_host_that_forbids_access_to_qemu(host
         await write_dimm(a, 0, DATA)
         with monkeypatch.context() as patched:
             patched.setattr(Launcher, "open_proc_file", refuse)
+            plan = await a.migration.dry_run(MigrateVm(vm="web", to="b"))
+            is_paused = plan["written_bytes_per_second"] is None
+            assert is_paused == await ram_blocks.misses_writes(guest_of(a))
             assert (await move(a, "b"))["pages"]["passed_bytes"] > len(DATA)
         assert await runs(b)
         assert (await move(b, "a"))["pages"]["passed_bytes"] < len(DATA)
