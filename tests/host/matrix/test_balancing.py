@@ -94,6 +94,8 @@ def test_the_guests_spread_out_and_stay(hosts: list[Host], boot_ids: dict[str, s
 
 
 def test_they_stay_when_the_node_that_balances_is_killed(hosts: list[Host]) -> None:
+    # On a slow machine the node's restart outlasts its lease, and a fail-over would empty its host.
+    hosts[0].novacron("vm edit db --on-node-loss wait")
     before, pids = balancing.state(hosts[0]), [host.qemu_pids() for host in hosts]
     [balancer] = (host for host in hosts if host.name == before["node"])
     other = next(host for host in hosts if host is not balancer)
