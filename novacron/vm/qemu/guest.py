@@ -6,7 +6,6 @@ import contextlib
 import logging
 import math
 import os
-import re
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -250,6 +249,7 @@ class Guest:
             raise VmError(f"the QMP socket of {self.name} belongs to another VM, {found['UUID']}")
 
     async def _poll_qemu_run_state(self, monitor: QmpMonitor) -> None:
+        last_events = self.stopped_at, self.resumed_at
         try:
             status = await monitor.execute("query-status", within=HEARTBEAT_TIMEOUT_SECONDS)
             if status["status"] == "io-error" and self.full_disk is None:
@@ -259,6 +259,8 @@ class Guest:
             if not monitor.closed:
                 self._set_state_and_notify("unresponsive", exc.why)
             return
+        if last_events != (self.stopped_at, self.resumed_at):
+            return  # The event that came meanwhile may be newer than the answer.
         self._set_state_from_qemu_status(status["status"])
         if self._status == "internal-error":
             self.internal_error = True
@@ -296,13 +298,13 @@ class Guest:
         """Return the name of the VM disk whose host storage is full, if any."""
         for block in await monitor.execute("query-block"):
             if block.get("io-status") == "nospace":
-                return _disk_name(block)
+                return block_nodes.disk_name(block)
         return None
 
     async def refresh_disks(self) -> None:
         """Reload the mapping from block nodes to disks. Call after disks or overlays change."""
         self._disks = {
-            block["node-name"]: _disk_name(block)
+            block["node-name"]: block_nodes.disk_name(block)
             # query-block takes seconds after many live snapshots.
             for block in await self.execute("query-blockstats")
             if "node-name" in block
@@ -585,12 +587,6 @@ class Guest:
                     await self._kill(self.id, number)
             finally:
                 os.close(descriptor)
-
-
-def _disk_name(block: JsonObject) -> str:
-    """Return a block entry's disk name, from its path ``/machine/peripheral/device-NAME``."""
-    found = re.search(r"device-([^/]+)", block.get("qdev", ""))
-    return found[1] if found else "a disk"
 
 
 async def _cancel_scope_on_event(event: trio.Event, scope: trio.CancelScope) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 from typing import Any, Protocol
@@ -186,3 +187,9 @@ async def query_version(guest: RunningVm) -> tuple[int, int, int]:
 
 async def has_lossy_mirror_start(guest: RunningVm) -> bool:
     return misses_early_writes(await query_version(guest))
+
+
+def disk_name(block: Mapping[str, Any]) -> str:
+    """Return a block entry's disk name, from its path ``/machine/peripheral/device-NAME``."""
+    found = re.search(r"device-([^/]+)", block.get("qdev", ""))
+    return found[1] if found else "a disk"
