@@ -53,6 +53,9 @@ ExecStart=/lab/shell
 _FACTOR = "NOVACRON_TIMEOUT_FACTOR=20"
 SLOW_HOST_FILES = {
     "etc/systemd/system.conf.d/slow.conf": f"[Manager]\nDefaultEnvironment={_FACTOR}\n",
+    "etc/systemd/system/novacron.service.d/slow.conf": (
+        "[Service]\nTimeoutStartSec=1800\nTimeoutStopSec=1200\nWatchdogSec=600\n"
+    ),
     "etc/sudoers.d/slow": "Defaults env_file=/lab/environment\n",
     "lab/environment": f"{_FACTOR}\n",
 }
