@@ -94,6 +94,13 @@ class EmulatedHost(Shell):
         site.cleanup.callback(qemu.wait)
         site.cleanup.callback(qemu.kill)
         self._connect(site, port)
+        if real_time:
+            # While the node loads its features, a TLS handshake can outlast the API's fixed limit.
+            wait_for(
+                lambda: self.attempt("sudo novacron vm list").returncode == 0,
+                "the node to answer",
+                within=DEADLINE_SECONDS,
+            )
 
     def _connect(self, site: Site, port: Path) -> None:
         connection = site.cleanup.enter_context(socket.socket(socket.AF_UNIX))
