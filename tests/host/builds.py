@@ -135,6 +135,7 @@ def shell_on(system: Path, checkout: Path) -> Callable[..., str]:
         return run(
             *("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--as-pid2"),
             *("--console=pipe", "--resolv-conf=copy-host", "--bind-ro=/etc/hosts"),
+            "--timezone=off",  # Or /etc/localtime may be a mount, which tzdata cannot replace.
             f"--bind-ro={CA_BUNDLE}:/run/ca.crt",
             *(f"--setenv={name}=/run/ca.crt" for name in trust),
             *(() if network else ("--private-network",)),
