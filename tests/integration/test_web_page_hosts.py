@@ -158,10 +158,13 @@ def test_logs_and_doctor_of_another_node(cluster: Trio, page: Browser) -> None:
     page.wait_for_text("No matches.")
 
     page.click("Doctor", ".tabs")
-    page.wait_for_text(" failed, ", "main [role=status]")
+    # Read at once: the report leaves the page while node-b misses a query, as under the command's load.
+    shown = page.wait("""document.querySelector('main [role=status]').innerText.includes(' failed, ')
+        && document.querySelector('main').innerText""")
     for finding in json.loads(run_doctor(b))["findings"]:
-        assert finding["check"] in page.text("main")
+        assert finding["check"] in shown
     assert len(doctor_runs(b)) == 2  # The page's and the command's, however often the page polls.
+    page.wait_for_text(" failed, ", "main [role=status]")
     look(page, "host-doctor")
 
     go(page, "/components/node-c")
@@ -314,6 +317,20 @@ def test_the_page_judges_the_quorum_and_the_voters_as_cluster_maintain_does(page
     assert failures("votersCheck", [(whole, nodes, nodes[0]) for nodes in lists]) == expected
 
 
+def confirm_drain(browser: Browser) -> bool:
+    """False while a node is not up, which it is for a moment if it misses one query of 1 s."""
+    verb = browser.text("dialog button.primary")
+    if verb == "Check":
+        assert "Not up: " in browser.text("dialog")
+    browser.click(verb)
+    shown = browser.wait("""{
+        const button = document.querySelector('dialog[open] button.primary');
+        button ? !button.disabled && button.closest('dialog').innerText : 'closed'
+    }""")
+    assert shown == "closed" or verb == "Check" or "Not up: " in shown, shown
+    return bool(shown == "closed")
+
+
 def test_a_host_is_maintained_lost_and_removed_and_the_rest_shut_down(
     cluster: Trio, page: Browser, tmp_path: Path
 ) -> None:
@@ -343,7 +360,7 @@ def test_a_host_is_maintained_lost_and_removed_and_the_rest_shut_down(
     page.click("Drain for maintenance")
     submit(page, "Check")
     page.wait_for_text("web node-", "dialog")
-    submit(page, "Drain")
+    wait_until(lambda: confirm_drain(page), "the page to accept the drain")
     page.wait_for_text("node-c is safe to reboot")
     done(page, "Drain node-c for maintenance")
     assert c.ask("vms")["vms"] == []
