@@ -17,6 +17,7 @@ enum {
     CKR_MECHANISM_INVALID = 0x70,
     CKR_PIN_EXPIRED = 0xA3,
     CKR_PIN_LOCKED = 0xA4,
+    CKR_USER_PIN_NOT_INITIALIZED = 0x102,
     CKF_USER_PIN_FINAL_TRY = 0x20000,
     CKF_USER_PIN_LOCKED = 0x40000,
 };
@@ -85,7 +86,9 @@ static rv_t get_token_info(unsigned long slot, struct token_info *info)
 
 static rv_t login(unsigned long session, unsigned long user, unsigned char *pin, unsigned long size)
 {
-    first_time();
+    int first = first_time();
+    if (fault("token-rewritten-once") && first)
+        return CKR_USER_PIN_NOT_INITIALIZED;
     if (fault("pin-locks-now"))
         return CKR_PIN_LOCKED;
     if (fault("pin-expired"))

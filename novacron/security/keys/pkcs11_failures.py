@@ -21,9 +21,11 @@ _RETRYABLE_ERRORS = frozenset(
         "SessionHandleInvalid",
         "TokenNotPresent",
         "UserNotLoggedIn",
+        # SoftHSM rewrites its token file at each login, and another process may read it empty.
+        "UserPinNotInitialized",
     }
 )
-"""Errors that a module returns after its HSM restarts or reconnects."""
+"""Errors that a module returns after its HSM restarts or reconnects, or while it is busy."""
 
 
 def is_retryable(response: Response) -> bool:

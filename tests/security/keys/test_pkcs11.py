@@ -242,6 +242,13 @@ def test_hardware_that_was_restarted_meanwhile_is_asked_once_more(scene: Bench) 
     assert "DeviceRemoved" in error.why
 
 
+def test_a_login_that_met_the_login_of_another_process_is_retried(scene: Bench) -> None:
+    scene.break_it("token-rewritten-once")
+    sealed = scene.key().encrypt(b"x", "c")
+    assert scene.times() == 2
+    assert scene.key().decrypt([sealed], "c") == [b"x"]
+
+
 def test_what_a_module_prints_is_no_answer(scene: Bench) -> None:
     scene.break_it("prints")
     assert scene.key().decrypt([scene.key().encrypt(b"x", "c")], "c") == [b"x"]
