@@ -27,6 +27,13 @@ def keeps_newer(old_initiator: str, new_initiator: str) -> bool:
     return new_initiator <= old_initiator
 
 
+def replaces(new: PeerSession, old: PeerSession) -> bool:
+    """Return whether *new* takes the place of *old*, a session with the same process."""
+    # After a Goodbye, a session takes no requests, yet lasts as long as its slowest one.
+    is_ending = old.outcome is not None or old.protocol.state is not State.OPEN
+    return is_ending or keeps_newer(old.initiator_id, new.initiator_id)
+
+
 class SessionRegistry:
     """Tracks all running sessions and selects one per node."""
 
@@ -94,7 +101,7 @@ class SessionRegistry:
         old = processes.get(session.boot_id)
         if old is not None:
             duplicate = "duplicate session between the two nodes"
-            if not keeps_newer(old.initiator_id, session.initiator_id):
+            if not replaces(session, old):
                 session.leave(GoodbyeReason.DUPLICATE, duplicate)
                 return
             old.leave(GoodbyeReason.DUPLICATE, duplicate)

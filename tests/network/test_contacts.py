@@ -24,6 +24,7 @@ from novacron.network.members import Member, Members
 from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import SelfDialledError
 from novacron.network.session import PeerSession
+from novacron.protocol.codes import GoodbyeReason
 from novacron.protocol.states import State
 from tests.network.conftest import MakeNode
 from tests.waiting import DEADLINE, until
@@ -412,6 +413,43 @@ async def test_both_sides_that_reach_for_each_other_end_with_one_session(
             kept = await first.network.reach(second.id)
             other = await second.network.reach(first.id)
             assert kept.initiator_id == other.initiator_id
+            nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("smaller_id_leaves", [True, False])
+async def test_a_session_that_waits_for_its_last_request_does_not_displace_a_new_one(
+    make_node: MakeNode, smaller_id_leaves: bool
+) -> None:
+    arrived, release = trio.Event(), trio.Event()
+
+    async def answer(session: PeerSession, body: bytes) -> bytes:
+        if body == b"slow":
+            arrived.set()
+            await release.wait()
+        return body
+
+    async def meanwhile(old: PeerSession, theirs: PeerSession) -> None:
+        await arrived.wait()
+        (old if smaller_id_leaves else theirs).leave(GoodbyeReason.DUPLICATE, "")
+        await until(lambda: State.OPEN not in (old.protocol.state, theirs.protocol.state))
+        new = await second.network.reach(first.id)
+        assert await new.request("cache.changed", b"quick", within=DEADLINE) == b"quick"
+        assert first.network.session(second.id).initiator_id == second.id
+        release.set()
+        await theirs.ended.wait()
+        assert await second.network.reach(first.id) is new
+
+    with trio.fail_after(DEADLINE):
+        async with trio.open_nursery() as nursery:
+            first = await make_node(1).start(nursery)
+            second = await make_node(2).start(nursery)
+            for node in (first, second):
+                node.network.register_handler("cache.changed", answer)
+            old = await first.network.reach(second.address)
+            await second.wait_sessions(1)
+            async with trio.open_nursery() as both:
+                both.start_soon(meanwhile, old, await second.network.reach(first.id))
+                assert await old.request("cache.changed", b"slow", within=DEADLINE) == b"slow"
             nursery.cancel_scope.cancel()
 
 

@@ -16,7 +16,7 @@ from novacron.dwcp.amst.site_transport import SiteTransport
 from novacron.dwcp.amst.transfers.messages import OpenLane
 from novacron.errors import NovaCronError
 from novacron.network.fragments import Fragments, announced_bytes
-from novacron.network.registry import keeps_newer
+from novacron.network.registry import replaces
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.orchestration.peer_calls import Empty, PeerMessage
 from novacron.orchestration.peers import MAX_SILENT_PINGS
@@ -324,7 +324,7 @@ class Channel:
             del self._last_seen[next(one for one in self._last_seen if one not in self._sessions)]
         old = self._sessions.get(node.id)
         is_duplicate = old is not None and old.boot_id == session.boot_id
-        if old and is_duplicate and not keeps_newer(old.initiator_id, session.initiator_id):
+        if old and is_duplicate and not replaces(session, old):
             session.leave(GoodbyeReason.DUPLICATE, "")
         else:
             self._sessions[node.id] = session
