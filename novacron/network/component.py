@@ -139,7 +139,11 @@ class Network(ObservableComponent, ReloadableComponent):
 
     def session(self, node_id: str) -> PeerSession | None:
         """Return the session with a node, or None if there is none or its id is duplicated."""
-        return self._registry.find(node_id)
+        session = self._registry.find(node_id)
+        if session and session.goodbye and session.goodbye.reason == GoodbyeReason.DUPLICATE:
+            # The peer has replaced it with one that is missing here, so the caller must dial.
+            return None
+        return session
 
     def sessions(self) -> list[PeerSession]:
         """Return the current session with each connected peer."""

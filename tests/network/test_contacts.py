@@ -431,13 +431,15 @@ async def test_a_session_that_waits_for_its_last_request_does_not_displace_a_new
     async def meanwhile(old: PeerSession, theirs: PeerSession) -> None:
         await arrived.wait()
         (old if smaller_id_leaves else theirs).leave(GoodbyeReason.DUPLICATE, "")
-        await until(lambda: State.OPEN not in (old.protocol.state, theirs.protocol.state))
+        await until(lambda: old.goodbye and theirs.goodbye)
+        told, leaver = (second, first) if smaller_id_leaves else (first, second)
+        assert told.network.session(leaver.id) is None, "callers that find a session do not dial"
         new = await second.network.reach(first.id)
         assert await new.request("cache.changed", b"quick", within=DEADLINE) == b"quick"
         assert first.network.session(second.id).initiator_id == second.id
         release.set()
-        await theirs.ended.wait()
-        assert await second.network.reach(first.id) is new
+        await second.wait_sessions(1)
+        assert second.network.session(first.id) is new
 
     with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
