@@ -82,6 +82,19 @@ class Move:
     def ask(self, line: str) -> str:
         return in_guest(self.node, self.name, line)
 
+    def ask_once_resumed(self, line: str) -> str:
+        """A read that the node's death has stalled may pause the guest after the node is back."""
+
+        def answers() -> list[str]:
+            try:
+                return [self.ask(line)]
+            except AssertionError as error:
+                if f"novacron: {self.name} is paused" not in str(error):
+                    raise
+                return []
+
+        return wait_for_guest(answers, f"{self.name} to be resumed")[0]
+
     def disk_digests(self) -> list[str]:
         found = []
         for disk in self.original.disks:
@@ -96,7 +109,8 @@ class Move:
             return self.shown()["live_import"]["copied_bytes"]
 
         def records() -> int:
-            return int(self.ask("systemctl -q is-active writer && { cat /run/count || echo 0; }"))
+            count = "systemctl -q is-active writer && { cat /run/count || echo 0; }"
+            return int(self.ask_once_resumed(count))
 
         def is_served() -> bool:
             shown = self.shown()
