@@ -8,6 +8,7 @@ directly into the destination guest's memory. Without lanes, for older nodes, on
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -20,6 +21,7 @@ import trio
 from novacron._native.pages import MAX_IMAGES, PageCounts, PageStream, SendTerms
 from novacron._native.pages import build_index as _index
 from novacron.errors import NativeError, NovaCronError
+from novacron.files.reads import open_in_thread
 from novacron.system.guest_ram import GuestRam
 
 if TYPE_CHECKING:
@@ -94,7 +96,7 @@ async def send_memory(
     """
     async with contextlib.AsyncExitStack() as stack:
         opened = [
-            await stack.enter_async_context(await trio.open_file(path, "rb")) for path in indexes
+            stack.enter_context(await open_in_thread(partial(io.FileIO, path))) for path in indexes
         ]
         pages = PageStream(_wires(wire, lanes), [file.fileno() for file in opened])
 

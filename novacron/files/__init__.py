@@ -1,1 +1,1 @@
-"""The node's own files: their formats, their lock, and what a full disk leaves of them."""
+"""Files: the formats of the node's own, their lock, and what a full disk or a hung mount does to them."""

@@ -16,6 +16,7 @@ from typing import Any
 
 import trio
 
+from novacron.files.reads import read_in_thread
 from novacron.parsing.project_names import short_name
 from novacron.vm.cloud_init.conflicts import repaired_keys
 from novacron.vm.cloud_init.guest_scripts import INSTALL_AGENT_SCRIPT, RENEW_MACHINE_ID_SCRIPT
@@ -79,7 +80,7 @@ async def write_seed(pool: Pool, vm: Vm) -> tuple[str, int]:
 async def refresh_seed(pool: Pool, vm: Vm) -> None:
     """Rewrite the VM's seed ISO if it describes other NICs than the VM has."""
     try:
-        image = await trio.to_thread.run_sync(pool.path_of(_seed_file(vm)).read_bytes)
+        image = await read_in_thread(pool.path_of(_seed_file(vm)).read_bytes)
     except FileNotFoundError:
         return  # QEMU reports it
     network = network_config(vm)

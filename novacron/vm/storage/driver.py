@@ -20,6 +20,7 @@ from typing import Any, BinaryIO, ClassVar, Literal, Protocol
 import trio
 
 from novacron.durable import fsync_directory
+from novacron.files.reads import open_in_thread
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
@@ -574,7 +575,8 @@ class PoolDriver(PoolStorage, ABC):
             await self._pools.check(self.pool)
         try:
             with files.translate_pool_os_errors(self.pool):
-                return await trio.to_thread.run_sync(open_unbuffered_file)
+                in_thread = trio.to_thread.run_sync if create else open_in_thread
+                return await in_thread(open_unbuffered_file)
         except VmUnavailableError:
             # The file itself, even where exists() looks elsewhere.
             if create or await PoolDriver.exists(self, name):

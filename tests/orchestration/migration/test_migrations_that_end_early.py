@@ -13,8 +13,11 @@ from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import StopVm
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring
+from novacron.vm.storage.images.store import index_file
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
-from tests.orchestration.qemu_host import create, ended, state, until
+from tests.orchestration.qemu_host import bring, create, ended, state, until
+from tests.vm.disk_files import raw_disk
+from tests.vm.hung_files import hanging
 from tests.waiting import DEADLINE
 
 
@@ -55,6 +58,23 @@ async def test_one_that_is_cancelled_at_any_step_leaves_nothing(hosts, step):
         here, name, other = (b, "a", a) if there else (a, "b", b)
         await until(lambda: nothing_is_left(other), "the end of what was prepared")
         await move(here, name)
+
+
+async def test_one_that_reads_from_a_hung_mount_can_be_cancelled(hosts, tmp_path):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        await bring(a, "base", raw_disk(tmp_path / "base.raw"), kind="disk")
+        await create(a, "web", image="base", disk_bytes=None)
+        await until(lambda: not a.tasks.list("active"), "the end of the import's tasks")
+        [image] = a.inventory.images.values()
+        with hanging(a.pools.get("local").path_of(index_file(image.id))) as reached:
+            task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
+            await until(lambda: a.tasks.view(task.id)["progress"]["text"] == "preparing b")
+            await until(reached.is_set, "the read of the page index")
+            assert (await a.tasks.cancel(task.id))["state"] == "cancelled"
+            assert not a.tasks.busy(a.inventory.find_vm("web").id)
+            await until(lambda: not b.tasks.list("active"), "the end of the arrival")
+        assert await runs(a)
+        await move(a, "b")
 
 
 async def fails_and_leaves_nothing(a, b):

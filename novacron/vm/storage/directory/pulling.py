@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import trio
 
+from novacron.files.reads import read_in_thread
 from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.system.unix_sockets import connect
@@ -65,18 +66,18 @@ async def plan(
 ) -> Plan | None:
     """Return how to merge *lower* into the active overlay *upper*, or None if a job must do it."""
     path = paths.path_of(upper)
-    ours = await trio.to_thread.run_sync(qcow2.read_header, path)
+    ours = await read_in_thread(qcow2.read_header, path)
     # QEMU cannot reopen a node that it has named itself.
     if ours.size_bytes <= SMALL_DISK_BYTES or nodes[upper].startswith("#"):
         return None
-    theirs = await trio.to_thread.run_sync(qcow2.read_header, paths.path_of(lower))
+    theirs = await read_in_thread(qcow2.read_header, paths.path_of(lower))
     if ours.cluster_bytes != CLUSTER_BYTES or theirs.size_bytes > ours.size_bytes:
         return None
     if base := chains.resolve_backing(lower, theirs.backing) if theirs.backing else "":
         # change-backing-file always writes the format qcow2.
         if theirs.backing_format != "qcow2" or base not in nodes:
             return None
-        below = await trio.to_thread.run_sync(qcow2.read_header, paths.path_of(base))
+        below = await read_in_thread(qcow2.read_header, paths.path_of(base))
         if below.size_bytes > theirs.size_bytes:  # The end of *lower* hides data.
             return None
     backing = await block_nodes.backing_nodes(guest)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import trio
 
+from novacron.files.reads import read_in_thread
 from novacron.units import GIB, MIB
 from novacron.vm.storage import disk_ranges, nbd, qcow2, qemu_img, whole_tables
 from novacron.vm.storage.pool import sync
@@ -36,7 +37,7 @@ async def drop_backing_files(
     *backing* names the file that comes next in the chain, or is empty if none does. The disk's
     content is the same at every moment, so this may be interrupted.
     """
-    header = await trio.to_thread.run_sync(qcow2.read_header, path)
+    header = await read_in_thread(qcow2.read_header, path)
     files = [(header.backing, header.backing_format or "qcow2")]
     files += [(backing, format)] if backing else []
 
