@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from novacron.api.operations import response_models
-from novacron.orchestration.backups import core, creation, runner
+from novacron.orchestration.backups import core, creation, runner, verification_runner
 from novacron.orchestration.backups.records import SCHEDULES, STATUS, Schedule
 from novacron.orchestration.backups.requests import RestoreBackup, SetBackupSchedule
 from novacron.orchestration.catalog.records import VMS
@@ -27,6 +27,9 @@ pytestmark = pytest.mark.slow
 def calendar(monkeypatch):
     found = SimpleNamespace(days=0, time=lambda: time.time() + found.days * 86400)
     monkeypatch.setattr(runner, "time", found)
+    # verification_runner copies both constants on import, so it is imported above, before the
+    # patches. Otherwise later tests would inherit the patched values.
+    assert verification_runner.POLL_INTERVAL_SECONDS == runner.POLL_INTERVAL_SECONDS
     monkeypatch.setattr(runner, "POLL_INTERVAL_SECONDS", 0.05)
     monkeypatch.setattr(runner, "RETRY_SECONDS", 0.5)
     return found
