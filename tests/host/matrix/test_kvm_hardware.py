@@ -12,7 +12,7 @@ from guest.build import APPEND, BUILD_DIR, build
 from tests.guest.hardware_report import SCRIPT, assert_guest_matches
 from tests.host import builds, guests
 from tests.host.hosts import Site, wait_for
-from tests.host.matrix.emulated_host import EmulatedHost
+from tests.host.matrix.emulated_host import DEADLINE_SECONDS, EmulatedHost
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -35,6 +35,21 @@ def onlining_initrd() -> bytes:
     archive.add_file("bin/busybox", busybox.read_bytes(), executable=True)
     archive.add_file("init", ONLINING_INIT.encode(), executable=True)
     return archive.finish()
+
+
+def wait_for_nested_agent(host: EmulatedHost, vm: str) -> None:
+    """Booting takes minutes, and each poll competes for the one emulated CPU."""
+    try:
+        wait_for(
+            lambda: host.succeeds(f"sudo novacron vm exec {vm} -- true"),
+            f"the agent of {vm}",
+            within=DEADLINE_SECONDS,
+            every=20,
+        )
+    except AssertionError as error:
+        console = host.attempt(f"sudo novacron vm console {vm} --log")
+        error.add_note(console.stdout[-3000:] + console.stderr)
+        raise
 
 
 @pytest.fixture(scope="module")
@@ -64,7 +79,7 @@ def test_a_guest_finds_the_hardware_that_is_shown(host: EmulatedHost, options: s
     boot = f"--kernel kernel --initrd initrd --append {shlex.quote(APPEND)}"
     host.novacron(f"vm create asked {boot} --memory 256M {options}")
     try:
-        guests.wait_for_agent(host, "asked")
+        wait_for_nested_agent(host, "asked")
         shown = host.json("vm show asked")
         assert shown["accelerator"] == "kvm"
         # The emulated host lacks Westmere's vme, so its KVM cannot pass that on.
