@@ -29,7 +29,8 @@ from tests.trials.site import Host, Site, boot, open_site
 pytestmark = [needs_lab, pytest.mark.slow]
 
 RELEASE = "ca96932b"
-WITHOUT_SHARED_STATE = "79f74ad0ec0044fd5ca9bb31c61535b24bd64a77"
+# Never released. It migrates VMs with their files, but cannot prove that it shares a pool.
+WITHOUT_SHARED_STATE = "87561d21e3d1db72da5102829a8697067d596a13"
 
 PROTECTED = ("--on-node-loss", "restart")
 
@@ -282,6 +283,7 @@ def test_a_cluster_without_a_shared_state_upgrades_and_migrates_both_ways() -> N
         for host, name, pool in ((first, "old", "local"), (second, "shared", "team")):
             host.run("image", "import", str(site.image), "--kind", "disk", "--pool", pool)
             site.create(host, name, "--pool", pool)
+        site.create(first, "visitor", "--pool", "team")
         site.until_whole()
 
         upgrade(site, second)
@@ -289,12 +291,20 @@ def test_a_cluster_without_a_shared_state_upgrades_and_migrates_both_ways() -> N
         site.until(lambda: second.run("nodes").count("older") >= 2, "the older nodes to be known")
         site.create(second, "new")
         site.until_whole()
-        for name, home in site.places().items():
-            move(site, name, second if home is first else first)
+        for name, home, away in (("old", first, second), ("new", second, first)):
+            move(site, name, away)
             move(site, name, home)
+        move(site, "visitor", second)
+        # The older node lacks vm.found, so no probe can prove that it shares the pool.
+        refusal = second.run("vm", "migrate", "shared", "--to", first.name, fails=1)
+        assert "older release" in refusal
+        assert "upgrade" in refusal
+        site.until_whole()
+        assert site.places()["shared"] is second
 
         upgrade(site, first)
         site.until_whole()
+        move(site, "shared", first)
         move(site, "new", third)
         upgrade(site, third)
         site.until_whole()
