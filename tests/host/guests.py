@@ -51,8 +51,9 @@ def start_linux(host: Host, vm: str, options: str) -> None:
     host.novacron(f"vm create {vm} {boot} --memory 192M {options}")
 
 
-def wait_for_agent(host: Shell, vm: str) -> None:
-    wait_for(lambda: host.succeeds(f"sudo novacron vm exec {vm} -- true"), f"the agent of {vm}")
+def wait_for_agent(host: Shell, vm: str, **timing: float) -> None:
+    probe = f"sudo novacron vm exec {vm} -- true"
+    wait_for(lambda: host.succeeds(probe), f"the agent of {vm}", **timing)
 
 
 def in_guest(host: Shell, vm: str, line: str) -> str:

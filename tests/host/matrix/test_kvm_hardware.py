@@ -40,12 +40,7 @@ def onlining_initrd() -> bytes:
 def wait_for_nested_agent(host: EmulatedHost, vm: str) -> None:
     """Booting takes minutes, and each poll competes for the one emulated CPU."""
     try:
-        wait_for(
-            lambda: host.succeeds(f"sudo novacron vm exec {vm} -- true"),
-            f"the agent of {vm}",
-            within=DEADLINE_SECONDS,
-            every=20,
-        )
+        guests.wait_for_agent(host, vm, within=DEADLINE_SECONDS, every=20)
     except AssertionError as error:
         console = host.attempt(f"sudo novacron vm console {vm} --log")
         error.add_note(console.stdout[-3000:] + console.stderr)
