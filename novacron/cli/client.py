@@ -347,8 +347,9 @@ class NodeClient(ApiEndpoint):
             ):
                 connection.request(method, self.target(path), content, headers)
                 sent = True
-            response = connection.getresponse()
-            body = response.read(MAX_RESPONSE_BYTES + 1)
+            # Otherwise a finalizer may close the response, and would swallow a Ctrl-C meanwhile.
+            with connection.getresponse() as response:
+                body = response.read(MAX_RESPONSE_BYTES + 1)
             if len(body) > MAX_RESPONSE_BYTES:
                 raise NodeResponseError(
                     f"cannot read the response from {self.address}",

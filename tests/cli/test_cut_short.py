@@ -5,9 +5,11 @@ from __future__ import annotations
 import argparse
 import errno
 import hashlib
+import http.client
 import io
 import os
 import re
+import signal
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -472,3 +474,19 @@ def test_a_bundle_fails_when_the_node_goes_away_midway(
     rest.otherwise = (200, HANG_UP)
     assert command(f"support bundle --output {tmp_path}/bundle")[0] == 1
     assert (tmp_path / "bundle").exists()
+
+
+def test_ctrl_c_is_not_lost_while_a_response_is_closed(
+    run: Run, node: DataDirectory, rest: Answers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The stand-in ends each connection, as a gateway may, so that does not close the response."""
+    close = http.client.HTTPResponse.close
+
+    def close_and_interrupt(response: http.client.HTTPResponse) -> None:
+        close(response)
+        signal.raise_signal(signal.SIGINT)
+
+    rest.by_path[f"{API}/sources"] = (200, {"sources": []})
+    assert run("--data-dir", str(node.root), "source", "list")[0] == 0
+    monkeypatch.setattr(http.client.HTTPResponse, "close", close_and_interrupt)
+    assert run("--data-dir", str(node.root), "source", "list")[0] == 130
