@@ -5,11 +5,9 @@ from __future__ import annotations
 import argparse
 import errno
 import hashlib
-import http.client
 import io
 import os
 import re
-import signal
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -31,6 +29,7 @@ from novacron.system.standard_streams import run_with_output
 from tests.cli.conftest import HANG_UP, TRUNCATED, Answers
 from tests.cli.streams import Peer
 from tests.cli.vm.stand_in import TASK, VM, ends, task_view, vm_view
+from tests.interrupts import ctrl_c_while_closing_a_response
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -477,16 +476,10 @@ def test_a_bundle_fails_when_the_node_goes_away_midway(
 
 
 def test_ctrl_c_is_not_lost_while_a_response_is_closed(
-    run: Run, node: DataDirectory, rest: Answers, monkeypatch: pytest.MonkeyPatch
+    run: Run, node: DataDirectory, rest: Answers
 ) -> None:
-    """The stand-in ends each connection, as a gateway may, so that does not close the response."""
-    close = http.client.HTTPResponse.close
-
-    def close_and_interrupt(response: http.client.HTTPResponse) -> None:
-        close(response)
-        signal.raise_signal(signal.SIGINT)
-
+    """The stand-in ends each connection, as a gateway may, which leaves the response to its caller."""
     rest.by_path[f"{API}/sources"] = (200, {"sources": []})
     assert run("--data-dir", str(node.root), "source", "list")[0] == 0
-    monkeypatch.setattr(http.client.HTTPResponse, "close", close_and_interrupt)
-    assert run("--data-dir", str(node.root), "source", "list")[0] == 130
+    with ctrl_c_while_closing_a_response():
+        assert run("--data-dir", str(node.root), "source", "list")[0] == 130

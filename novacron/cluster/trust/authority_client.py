@@ -265,8 +265,9 @@ def _post_join_request(
                 "Connection": "close",
             },
         )
-        response = connection.getresponse()
-        status, body = response.status, response.read(MAX_RESPONSE_BYTES + 1)
+        # Otherwise a finalizer closes the response, and would swallow a Ctrl-C meanwhile.
+        with connection.getresponse() as response:
+            status, body = response.status, response.read(MAX_RESPONSE_BYTES + 1)
     except (OSError, http.client.HTTPException) as exc:
         raise AuthorityUnreachableError(
             f"{address} did not respond to the join request",

@@ -28,6 +28,7 @@ from novacron.security.pki.inspection import key_hash
 from novacron.security.pki.join_tokens import JoinTokenText
 from tests.cluster.trust.test_issuer import Holder
 from tests.cluster.trust.test_joining import grant_to, opened, prepared
+from tests.interrupts import ctrl_c_while_closing_a_response
 from tests.security.stand_ins import OTHER_ID
 from tests.security.tls import SECONDS_A_DAY
 from tests.waiting import DEADLINE
@@ -137,6 +138,14 @@ def test_the_authority_of_the_token_is_told_the_secret_and_the_request(
     assert f"Authorization: Bearer {SECRET}\r\n".encode() in listener.reports
     assert token.authority.encode() not in listener.reports
     assert json.loads(listener.reports.partition(b"\r\n\r\n")[2]) == {"csr": REQUEST.decode()}
+
+
+def test_ctrl_c_is_not_lost_while_the_response_is_closed(
+    listen: Callable[..., Listener], holder: Holder
+) -> None:
+    listener = listen(rest(holder))
+    with ctrl_c_while_closing_a_response(), pytest.raises(KeyboardInterrupt):
+        contact(listener, token_of(holder))
 
 
 def test_another_authority_is_told_nothing(
