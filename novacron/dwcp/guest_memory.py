@@ -21,7 +21,7 @@ import trio
 from novacron._native.pages import MAX_IMAGES, PageCounts, PageStream, SendTerms
 from novacron._native.pages import build_index as _index
 from novacron.errors import NativeError, NovaCronError
-from novacron.files.reads import open_in_thread
+from novacron.files.hung_mounts import open_in_thread
 from novacron.system.guest_ram import GuestRam
 
 if TYPE_CHECKING:

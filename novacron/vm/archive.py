@@ -23,7 +23,7 @@ from typing import Any, BinaryIO, Literal
 import trio
 from pydantic import ValidationError
 
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.files.stored import Stored
 from novacron.record import Record
 from novacron.units import MIB
@@ -116,7 +116,7 @@ async def media_paths(
         if (image := images.get(getattr(vm, part))) is not None:
             found[part] = await pools.local_file(image.pool, store.image_file(image))
     for member in media_member_names(vm):
-        if member not in found or not await read_in_thread(found[member].exists):
+        if member not in found or not await run_or_abandon(found[member].exists):
             raise VmNotFoundError(
                 f"cannot {action} {vm.name}",
                 why=f"the image for its {member} is missing",

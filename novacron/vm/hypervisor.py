@@ -20,7 +20,7 @@ import trio
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
@@ -251,7 +251,7 @@ class Hypervisor:
             )
         confining = await self._launcher.ensure_confining()
         await self.pool_access.prepare_start(vm, context.images, fence=not context.disks_only)
-        if not await read_in_thread((self._pools.get(vm.pool).vms / vm.id).is_dir):
+        if not await run_or_abandon((self._pools.get(vm.pool).vms / vm.id).is_dir):
             # A clone or an import whose disks are all in other pools has no file in its own.
             await driver_for(self._pools, vm.pool).create_vm(vm.id)
         for disk in registry.writable_disks(vm):

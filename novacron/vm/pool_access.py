@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from novacron.durable import write_atomically
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.pacing import stalls
 from novacron.vm.cloud_init.seed import write_seed
 from novacron.vm.devices import registry
@@ -86,7 +86,7 @@ class PoolAccess:
             count = len(disk.restoring.files if isinstance(disk.restoring, BackupChain) else files)
             disks.append(OpenDisk(disk.size_bytes, 1, count))
         # Of a missing file, QEMU says what it is needed for.
-        present = [path for path in sorted(paths) if await read_in_thread(Path(path).exists)]
+        present = [path for path in sorted(paths) if await run_or_abandon(Path(path).exists)]
         return tuple(present), disks
 
     async def before_open(self, vm: Vm, run_directory: Path, pools: Collection[str]) -> None:

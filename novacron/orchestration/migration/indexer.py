@@ -8,7 +8,7 @@ from functools import partial
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.peers import Peers
@@ -61,7 +61,7 @@ class ImageIndexer:
         """Index an image's pages, so that migrations need not send RAM that matches them."""
         if not pool.capabilities.qcow2_files:
             return  # QEMU has no block node for the image below such a disk.
-        if not await read_in_thread(page_index.exists, pool, image):
+        if not await run_or_abandon(page_index.exists, pool, image):
             await page_index.build(pool_driver(self._pools, pool), image)
         if image.id not in self._inventory.images:
             # The image was deleted during indexing, which leaves this index behind.

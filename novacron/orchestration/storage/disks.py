@@ -214,11 +214,12 @@ class Disks:
         disk: Disk,
         change: Callable[[Vm], Vm],
     ) -> None:
+        if guest is not None:
+            await self._hypervisor.grant_volume_access(disk.pool, disk.file)
         await trio.lowlevel.checkpoint()
         # Too late to cancel: once the guest has the disk, it may refuse to release it.
         with trio.CancelScope(shield=True):
             if guest is not None:
-                await self._hypervisor.grant_volume_access(disk.pool, disk.file)
                 await hot_plug.plug(self._hypervisor, guest, vm, disk)
             await self._save_disk_change(context, vm, disk, change)
 

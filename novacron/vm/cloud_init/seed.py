@@ -16,7 +16,7 @@ from typing import Any
 
 import trio
 
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.parsing.project_names import short_name
 from novacron.vm.cloud_init.conflicts import repaired_keys
 from novacron.vm.cloud_init.guest_scripts import INSTALL_AGENT_SCRIPT, RENEW_MACHINE_ID_SCRIPT
@@ -73,14 +73,14 @@ async def write_seed(pool: Pool, vm: Vm) -> tuple[str, int]:
     file = _seed_file(vm)
     image = seed_image(vm)
     async with creating(pool, file, replace=True) as path:
-        await trio.to_thread.run_sync(path.write_bytes, image)
+        await run_or_abandon(path.write_bytes, image)
     return file, len(image)
 
 
 async def refresh_seed(pool: Pool, vm: Vm) -> None:
     """Rewrite the VM's seed ISO if it describes other NICs than the VM has."""
     try:
-        image = await read_in_thread(pool.path_of(_seed_file(vm)).read_bytes)
+        image = await run_or_abandon(pool.path_of(_seed_file(vm)).read_bytes)
     except FileNotFoundError:
         return  # QEMU reports it
     network = network_config(vm)

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import trio
 
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.record import Record
 from novacron.system.unix_sockets import connect
 from novacron.vm.devices.registry import writable_disks
@@ -73,7 +73,7 @@ async def fingerprint(pools: Pools, vm: Vm, epoch: str = "") -> str:
         if epoch:
             found.append((disk.id, disk.file, epoch))
         else:
-            status = await read_in_thread(pools.get(disk.pool).path_of(disk.file).stat)
+            status = await run_or_abandon(pools.get(disk.pool).path_of(disk.file).stat)
             found.append((disk.id, disk.file, status.st_ino, status.st_size, status.st_ctime_ns))
         names |= await driver_for(pools, disk.pool).bitmaps(disk.file)
     digest = hashlib.sha256(repr(found).encode()).hexdigest()[:32]

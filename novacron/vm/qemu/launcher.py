@@ -22,6 +22,7 @@ import trio
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
@@ -182,7 +183,8 @@ class Launcher:
         user, group = int(response[2]), QemuGroup(int(response[3]), self._data.root, closed)
         if user != os.geteuid():
             for path in paths:
-                await trio.to_thread.run_sync(partial(group.grant_access, path, write=write))
+                # Harmless after a fail-over too: hosts that share a pool have the same group.
+                await run_or_abandon(partial(group.grant_access, path, write=write))
 
     async def close_run_root(self) -> None:
         """Close what an earlier release has left open, if the launcher can do without it."""

@@ -6,12 +6,14 @@ import errno
 import json
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import trio
 
 from novacron.durable import write_atomically
+from novacron.files.hung_mounts import closing_in_thread, open_in_thread
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu import run_records
 
@@ -40,10 +42,10 @@ class PassedFiles:
     async def read_only_options(self, path: str) -> dict[str, Any]:
         """Pass *path*, which never changes, and return the options with which QEMU reads it."""
         try:
-            file = await trio.open_file(path, "rb")
+            file = await open_in_thread(partial(_open, path, os.O_RDONLY))
         except OSError as exc:
             raise _open_error(path, exc) from exc
-        async with file:
+        async with closing_in_thread(file):
             added = await self._execute("add-fd", {"opaque": path}, descriptor=file.fileno())
         # The cache mode of the descriptor, and not the one inherited from an overlay.
         cached = {"locking": "off", "cache": {"direct": False}}
@@ -58,21 +60,23 @@ class PassedFiles:
         for direct in (0, os.O_DIRECT):
             flags = os.O_RDWR | os.O_NOFOLLOW | direct
             try:
-                descriptor = await trio.to_thread.run_sync(os.open, path, flags)
+                file = await open_in_thread(partial(_open, path, flags))
             except OSError as exc:
                 if direct and exc.errno == errno.EINVAL:
                     break
                 raise _open_error(path, exc) from exc
-            try:
+            async with closing_in_thread(file):
                 added = await self._execute(
-                    "add-fd", {"opaque": path, **fdset}, descriptor=descriptor
+                    "add-fd", {"opaque": path, **fdset}, descriptor=file.fileno()
                 )
-            finally:
-                os.close(descriptor)
             fdset = {"fdset-id": added["fdset-id"]}
         # Reopened read-only, the file would keep its write lock through the descriptor in the set.
         writable = {"read-only": False, "auto-read-only": False}
         return {"filename": f"/dev/fdset/{fdset['fdset-id']}", **writable}
+
+
+def _open(path: str, flags: int) -> BinaryIO:
+    return open(path, "rb", buffering=0, opener=lambda name, _: os.open(name, flags))
 
 
 def _open_error(path: str, error: OSError) -> VmUnavailableError:

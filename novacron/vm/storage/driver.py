@@ -20,7 +20,7 @@ from typing import Any, BinaryIO, ClassVar, Literal, Protocol
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.files.reads import open_in_thread
+from novacron.files.hung_mounts import open_in_thread
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Image, Vm

@@ -14,9 +14,14 @@ from pathlib import Path
 import trio
 
 from novacron.durable import remove_durably
+from novacron.files.hung_mounts import run_or_abandon
+from novacron.pacing import stalls
 from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError
-from novacron.vm.storage.pool import Pool, publish
+from novacron.vm.storage.pool import Pool, finish_file, move_into_place
 from novacron.vm.storage.pools import Pools
+
+REMOVE_SECONDS = 10.0
+"""The wait for the deletion of a temporary directory. The next start deletes what it has left."""
 
 
 @contextlib.asynccontextmanager
@@ -63,15 +68,15 @@ async def creating(pool: Pool, name: str, *, replace: bool = False) -> AsyncIter
     Raises VmConflictError if the name exists and *replace* is false.
     """
     temp_dir = pool.new_temp_path()
-    await trio.to_thread.run_sync(temp_dir.mkdir, 0o700)
     try:
+        await run_or_abandon(temp_dir.mkdir, 0o700)
         path = temp_dir / os.path.basename(name)
         yield path
-        await trio.to_thread.run_sync(
-            partial(publish, pool, path, name, written=True, replace=replace)
-        )
+        await run_or_abandon(partial(finish_file, path, written=True))
+        await trio.to_thread.run_sync(partial(move_into_place, pool, path, name, replace=replace))
     finally:
-        await remove_directory_tree(temp_dir)
+        with stalls.move_on_after(REMOVE_SECONDS, shield=True):
+            await run_or_abandon(partial(shutil.rmtree, temp_dir, ignore_errors=True))
 
 
 async def remove_directory_tree(path: Path) -> None:

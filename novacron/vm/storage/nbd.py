@@ -30,6 +30,7 @@ MAX_RANGE_BYTES: Final = GIB  # for a request without a payload
 REQUEST_TIMEOUT_SECONDS: Final = 120.0
 FLUSH_TIMEOUT_SECONDS: Final = 3600.0  # the page cache may hold tens of GiB of the disk
 OPEN_TIMEOUT_SECONDS: Final = 150.0  # to start, open a long chain and load its bitmaps
+KILL_SECONDS: Final = 5.0
 EXIT_SECONDS: Final = 0.2
 MAX_COMPLAINT_BYTES: Final = 400
 MIN_WINDOW_BYTES: Final = 3 * GIB  # Only a pass over a whole disk asks about so much at once.
@@ -344,7 +345,13 @@ async def serve_file(
         finally:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
-            with trio.CancelScope(shield=True):
+            # It cannot exit while its mount hangs. One that may still write is waited for.
+            only_reads = "--read-only" in options
+            with (
+                stalls.move_on_after(KILL_SECONDS, shield=True)
+                if only_reads
+                else trio.CancelScope(shield=True)
+            ):
                 await process.wait()
 
 

@@ -125,10 +125,20 @@ def publish(pool: Pool, path: Path, file: str, *, written: bool, replace: bool =
 
     *written* means that QEMU writes to it. Raises VmConflictError if it exists, unless *replace*.
     """
-    target = pool.path_of(file)
+    finish_file(path, written=written)
+    move_into_place(pool, path, file, replace=replace)
+
+
+def finish_file(path: Path, *, written: bool) -> None:
+    """Do the part of :func:`publish` that touches only the file at *path*. Blocks."""
     # QEMU may run as another user; its group is assigned to the file when the VM starts.
     os.chmod(path, 0o660 if written else 0o644)
     sync(path)
+
+
+def move_into_place(pool: Pool, path: Path, file: str, *, replace: bool) -> None:
+    """Do the rest of :func:`publish`. Blocks."""
+    target = pool.path_of(file)
     if not target.parent.is_dir():
         _create_directory(target.parent)
         fsync_directory(target.parent.parent)

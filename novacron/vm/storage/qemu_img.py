@@ -20,7 +20,7 @@ from typing import Literal
 
 import trio
 
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.pacing import stalls
 from novacron.parsing.text import format_count, format_size
 from novacron.record import Record
@@ -100,7 +100,7 @@ async def _limits_to_walk(path: Path) -> ResourceLimits:
     """
     used_gib = 0
     with contextlib.suppress(OSError):  # qemu-img says why
-        used_gib = (await read_in_thread(path.stat)).st_blocks * 512 // GIB
+        used_gib = (await run_or_abandon(path.stat)).st_blocks * 512 // GIB
     return ResourceLimits(
         UNTRUSTED_LIMITS.memory_bytes + used_gib * MIB, UNTRUSTED_LIMITS.cpu_seconds + used_gib
     )

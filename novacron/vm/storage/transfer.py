@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.files.stored import Stored
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Disk, Image, Vm
@@ -122,7 +122,7 @@ def allocated_bytes(pools: Pools, vm: Vm, pool: str, *, with_snapshots: bool) ->
 async def page_index(pools: Pools, image: Image) -> Path | None:
     """Return the path of the image's page index, if it has one."""
     pool = pools.get(image.pool)
-    exists = await read_in_thread(image_index.exists, pool, image)
+    exists = await run_or_abandon(image_index.exists, pool, image)
     return pool.path_of(index_file(image.id)) if exists else None
 
 

@@ -12,7 +12,7 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage import qcow2
 from novacron.vm.storage.table_cache import DEFAULT_CACHE_DISK_BYTES
@@ -33,7 +33,7 @@ async def options_of(path: Path) -> dict[str, Any]:
 
     They name no file, so QEMU opens what it would without them, and reports what is unreadable.
     """
-    return await read_in_thread(_chain_options, path, MAX_FILES)
+    return await run_or_abandon(_chain_options, path, MAX_FILES)
 
 
 def _chain_options(path: Path, most_files: int) -> dict[str, Any]:

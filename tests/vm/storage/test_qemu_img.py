@@ -140,7 +140,7 @@ async def test_the_limits_of_a_check_grow_with_the_space_that_the_file_takes(
     await qemu_img.find_corruption(path, what="check")
     assert run.call_args.kwargs["limits"] == qemu_img.UNTRUSTED_LIMITS
     monkeypatch.setattr(
-        qemu_img, "read_in_thread", AsyncMock(return_value=Mock(st_blocks=2**46 // 512))
+        qemu_img, "run_or_abandon", AsyncMock(return_value=Mock(st_blocks=2**46 // 512))
     )
     await qemu_img.find_corruption(path, what="check")
     limits = run.call_args.kwargs["limits"]

@@ -14,7 +14,7 @@ from pathlib import Path
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import (
@@ -138,7 +138,7 @@ class DirectoryDriver(PoolDriver):
             return size
         # A file must not depend on another pool, which may be unavailable.
         source = await self._image_file_path(image)
-        needed = await read_in_thread(extents.data_bytes, source)
+        needed = await run_or_abandon(extents.data_bytes, source)
         async with self._creating_volume_file(
             name, needed, f"a copy of image {image.name}"
         ) as path:
@@ -157,7 +157,7 @@ class DirectoryDriver(PoolDriver):
 
     async def create_overlay(self, name: str, backing: str, size_bytes: int = 0) -> None:
         async with self._creating_volume_file(name, EMPTY_VOLUME_BYTES, "a new overlay") as path:
-            links = await read_in_thread(chains.read_chain, self.pool, backing)
+            links = await run_or_abandon(chains.read_chain, self.pool, backing)
             if len(links) >= (limit := self.capabilities.max_chain_length):
                 raise VmConflictError(
                     f"cannot create another overlay of {backing}",
@@ -268,7 +268,7 @@ class DirectoryDriver(PoolDriver):
         return bool(await self.committed_overlays(vm_id) or merging.plan_merges(tree, needed))
 
     async def committed_overlays(self, vm_id: str) -> set[str]:
-        return await read_in_thread(merging.marked_overlays, self.pool, directory_of(vm_id))
+        return await run_or_abandon(merging.marked_overlays, self.pool, directory_of(vm_id))
 
     async def info(self, name: str) -> VolumeInfo:
         def read_volume_info() -> VolumeInfo:
@@ -283,7 +283,7 @@ class DirectoryDriver(PoolDriver):
             )
 
         try:
-            return await read_in_thread(read_volume_info)
+            return await run_or_abandon(read_volume_info)
         except FileNotFoundError:
             raise files.missing_volume_error(self.pool.name, name) from None
 
@@ -300,7 +300,7 @@ class DirectoryDriver(PoolDriver):
             await trio.to_thread.run_sync(replace)
 
     async def list_vm_volumes(self, vm_id: str) -> dict[str, str]:
-        return await read_in_thread(chains.read_tree, self.pool, directory_of(vm_id))
+        return await run_or_abandon(chains.read_tree, self.pool, directory_of(vm_id))
 
     async def vms_using_image(self, name: str) -> list[str]:
         def is_backed_by_image(path: Path) -> bool:
@@ -318,14 +318,14 @@ class DirectoryDriver(PoolDriver):
                         found.add(directory.name)
             return sorted(found)
 
-        return await read_in_thread(find_vms_backed_by_image)
+        return await run_or_abandon(find_vms_backed_by_image)
 
     async def create_vm(self, vm_id: str) -> None:
         async with self._changing():
             await trio.Path(self._vm_directory_path(vm_id)).mkdir(mode=0o770, exist_ok=True)
 
     async def has_vm_directory(self, vm_id: str) -> bool:
-        return await read_in_thread(self._vm_directory_path(vm_id).is_dir)
+        return await run_or_abandon(self._vm_directory_path(vm_id).is_dir)
 
     async def delete_empty_vm_directory(self, vm_id: str) -> None:
         def remove_directory_if_empty() -> None:
@@ -361,7 +361,7 @@ class DirectoryDriver(PoolDriver):
             async with self._changing():
                 await merging.prepare_chain(self.pool, name)
             return
-        links = await read_in_thread(chains.read_chain, self.pool, name)
+        links = await run_or_abandon(chains.read_chain, self.pool, name)
         for link in chains.links_to_shorten(self.pool, links):
             arguments = {
                 "device": await self.require_node(guest, name),
@@ -381,7 +381,7 @@ class DirectoryDriver(PoolDriver):
         return [str(self.pool.path_of(name))]
 
     async def backing_files(self, name: str) -> list[BackingFile]:
-        links = await read_in_thread(chains.read_chain, self.pool, name)
+        links = await run_or_abandon(chains.read_chain, self.pool, name)
         found = [BackingFile(str(self.pool.path_of(one.name)), "qcow2", False) for one in links[1:]]
         last = links[-1]
         if image := chains.resolve_backing(last.name, last.header.backing):
@@ -452,7 +452,7 @@ class DirectoryDriver(PoolDriver):
 
     async def data_bytes(self, name: str) -> int:
         with files.translate_pool_os_errors(self.pool):
-            return await read_in_thread(extents.data_bytes, self.pool.path_of(name))
+            return await run_or_abandon(extents.data_bytes, self.pool.path_of(name))
 
     async def stage(
         self,
@@ -493,7 +493,7 @@ class DirectoryDriver(PoolDriver):
     ) -> None:
         """Replace the backing file name in an overlay from another node with a local one."""
         what = "receive a snapshot's overlay"
-        if (await read_in_thread(qcow2.read_header, path)).has_external_data_file:
+        if (await run_or_abandon(qcow2.read_header, path)).has_external_data_file:
             raise VmInvalidError(f"cannot {what}", why="the overlay uses an external data file")
         sandbox = Sandbox.around(self.pool, path)
         rename = partial(qemu_img.rebase, path, what=what, sandbox=sandbox)
@@ -504,17 +504,17 @@ class DirectoryDriver(PoolDriver):
         else:
             source = await self._image_file_path(image)
             await rename(str(source), format=image.format)
-            needed = await read_in_thread(extents.data_bytes, source)
+            needed = await run_or_abandon(extents.data_bytes, source)
             await self._pools.require_space(self.pool, needed, f"a copy of image {image.name}")
             sandbox = Sandbox([source], [path.parent])
             await rebasing.drop_backing_files(path, 1, "", format="", what=what, sandbox=sandbox)
 
     async def read_file(self, name: str) -> bytes:
         try:
-            return await read_in_thread(self.pool.path_of(name).read_bytes)
+            return await run_or_abandon(self.pool.path_of(name).read_bytes)
         except FileNotFoundError:
             raise files.missing_volume_error(self.pool.name, name) from None
 
     async def write_file(self, name: str, content: bytes) -> None:
         async with self._changing(), files.creating(self.pool, name, replace=True) as path:
-            await trio.Path(path).write_bytes(content)
+            await run_or_abandon(path.write_bytes, content)

@@ -16,7 +16,7 @@ from pathlib import Path
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.parsing.text import format_size
 from novacron.record import Record
 from novacron.units import MIB
@@ -146,12 +146,12 @@ class OverlayMerger:
         self._tree = await self._read_tree()
         guest = self._owner.guest
         opened = await block_nodes.open_files(guest) if guest is not None else {}
-        names = {*self._tree, *await read_in_thread(self._base_image_files)}
+        names = {*self._tree, *await run_or_abandon(self._base_image_files)}
         paths = {name: block_nodes.file_key(self._paths.path_of(name)) for name in names}
         self._nodes = {name: opened[path] for name, path in paths.items() if path in opened}
 
     async def _read_tree(self) -> dict[str, str]:
-        return await read_in_thread(chains.read_tree, self._pool, self._directory)
+        return await run_or_abandon(chains.read_tree, self._pool, self._directory)
 
     async def _remove(self, *names: str) -> None:
         for name in names:
@@ -172,7 +172,7 @@ class OverlayMerger:
 
     async def _delete_unneeded_overlays(self, discarded: Collection[str]) -> None:
         await self._load_backing_file_tree()
-        committed = await read_in_thread(marked_overlays, self._pool, self._directory)
+        committed = await run_or_abandon(marked_overlays, self._pool, self._directory)
         deletions = plan_deletions(
             self._tree, self._owner.needed(), {*discarded, *committed, *self._committed}
         )
@@ -240,10 +240,10 @@ class OverlayMerger:
         lower, upper = (self._paths.path_of(name) for name in merge)
         if merge.lower.endswith(qcow2.LINKED_SUFFIX):
             return False
-        return await read_in_thread(qcow2.changes_nothing, upper, lower)
+        return await run_or_abandon(qcow2.changes_nothing, upper, lower)
 
     async def _walk_bytes(self, name: str) -> int:
-        header = await read_in_thread(qcow2.read_header, self._paths.path_of(name))
+        header = await run_or_abandon(qcow2.read_header, self._paths.path_of(name))
         return header.size_bytes // WALK_RATIO
 
     async def _should_commit(
@@ -261,8 +261,8 @@ class OverlayMerger:
         if 2 * (upper_bytes if commit else lower_bytes) <= free_bytes:
             return commit
         growth = qcow2.growth_bytes
-        by_commit = await read_in_thread(partial(growth, upper, lower, overwrite=True))
-        by_stream = await read_in_thread(partial(growth, lower, upper, overwrite=False))
+        by_commit = await run_or_abandon(partial(growth, upper, lower, overwrite=True))
+        by_stream = await run_or_abandon(partial(growth, lower, upper, overwrite=False))
         by_commit = by_commit if may_commit else by_stream + 1
         if min(by_commit, by_stream) > free_bytes:
             raise _NoSpaceError(
@@ -279,7 +279,7 @@ class OverlayMerger:
 
     async def _backing_of(self, name: str) -> tuple[str, str]:
         """Return the pool-relative path and the format of the backing file of *name*."""
-        header = await read_in_thread(qcow2.read_header, self._paths.path_of(name))
+        header = await run_or_abandon(qcow2.read_header, self._paths.path_of(name))
         return chains.resolve_backing(name, header.backing), header.backing_format or "qcow2"
 
     async def _commit_offline(self, merge: Merge) -> None:
@@ -305,10 +305,10 @@ class OverlayMerger:
         lower, upper = (self._pool.path_of(name) for name in merge)
 
         def rename_merged_over_overlay() -> None:
-            sync(lower)
             os.rename(lower, upper)
             fsync_directory(upper.parent)
 
+        await run_or_abandon(sync, lower)
         await trio.to_thread.run_sync(rename_merged_over_overlay)
 
     async def _stream_offline(self, merge: Merge) -> None:
@@ -339,14 +339,14 @@ class OverlayMerger:
         await self._write_back(merge.upper)
         await block_jobs.flush(guest, self._nodes[merge.upper])
         await block_jobs.finalize(guest, self._nodes[merge.lower])
-        await trio.to_thread.run_sync(sync, self._paths.path_of(merge.upper))
+        await run_or_abandon(sync, self._paths.path_of(merge.upper))
         await self._remove(merge.lower)
 
     async def _commit_active(self, guest: RunningVm, merge: Merge) -> None:
         """Commit the active overlay, pausing the guest while the record switches files."""
         lower, upper = (self._nodes[name] for name in merge)
         target, overlay = (self._paths.path_of(name) for name in merge)
-        plan = await read_in_thread(paced_commit.plan, overlay, target)
+        plan = await run_or_abandon(paced_commit.plan, overlay, target)
         arguments = {"device": upper, "base-node": lower}
         options = arguments | (paced_commit.JOB_OPTIONS if plan else {})
         may_miss_writes = False
@@ -401,7 +401,7 @@ class OverlayMerger:
 
     async def _bypass_committed_overlays(self, guest: RunningVm) -> None:
         """Take the committed overlays that QEMU no longer reads out of the open files' headers."""
-        marked = await read_in_thread(marked_overlays, self._pool, self._directory)
+        marked = await run_or_abandon(marked_overlays, self._pool, self._directory)
         overlays = overlays_of(self._tree)
         for committed in sorted((marked | self._committed) & self._tree.keys()):
             opened = self._nodes.keys() & overlays[committed]
@@ -422,12 +422,12 @@ class OverlayMerger:
                 "backing-file": chains.backing_reference(name, self._tree[committed]),
             }
             await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
-            await trio.to_thread.run_sync(sync, self._paths.path_of(name))
+            await run_or_abandon(sync, self._paths.path_of(name))
 
     async def _write_back(self, *names: str) -> None:
         """Empty the host's page cache of these files, so that QEMU's flush stalls no guest."""
         for name in names:
-            await trio.to_thread.run_sync(sync, self._paths.path_of(name))
+            await run_or_abandon(sync, self._paths.path_of(name))
 
     async def _record_commit(self, merge: Merge) -> None:
         """Point the record at the lower file, and mark the committed overlay for deletion."""
@@ -450,7 +450,7 @@ class _NoSpaceError(VmCapacityError):
 
 async def prepare_chain(pool: Pool, name: str) -> list[chains.ChainLink]:
     """Check and return a volume's backing chain, shortening long backing names where unlocked."""
-    links = await read_in_thread(chains.read_chain, pool, name)
+    links = await run_or_abandon(chains.read_chain, pool, name)
     for link in chains.links_to_shorten(pool, links):
         path, prefix = pool.path_of(link.name), chains.long_prefix(link.name)
         await trio.to_thread.run_sync(qcow2.strip_backing_prefix, path, prefix)

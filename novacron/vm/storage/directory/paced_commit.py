@@ -9,8 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-import trio
-
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.storage import block_jobs, disk_ranges, job_exports, qcow2
@@ -68,7 +67,7 @@ async def settle(guest: RunningVm, plan: Plan) -> None:
         done_bytes, _ = await block_jobs.wait_advanced(guest, 1, None)
         if done_bytes == synced_bytes:
             return
-        await trio.to_thread.run_sync(sync, plan.target)
+        await run_or_abandon(sync, plan.target)
         synced_bytes = done_bytes
 
 

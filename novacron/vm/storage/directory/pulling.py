@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import trio
 
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.system.unix_sockets import connect
@@ -66,18 +66,18 @@ async def plan(
 ) -> Plan | None:
     """Return how to merge *lower* into the active overlay *upper*, or None if a job must do it."""
     path = paths.path_of(upper)
-    ours = await read_in_thread(qcow2.read_header, path)
+    ours = await run_or_abandon(qcow2.read_header, path)
     # QEMU cannot reopen a node that it has named itself.
     if ours.size_bytes <= SMALL_DISK_BYTES or nodes[upper].startswith("#"):
         return None
-    theirs = await read_in_thread(qcow2.read_header, paths.path_of(lower))
+    theirs = await run_or_abandon(qcow2.read_header, paths.path_of(lower))
     if ours.cluster_bytes != CLUSTER_BYTES or theirs.size_bytes > ours.size_bytes:
         return None
     if base := chains.resolve_backing(lower, theirs.backing) if theirs.backing else "":
         # change-backing-file always writes the format qcow2.
         if theirs.backing_format != "qcow2" or base not in nodes:
             return None
-        below = await read_in_thread(qcow2.read_header, paths.path_of(base))
+        below = await run_or_abandon(qcow2.read_header, paths.path_of(base))
         if below.size_bytes > theirs.size_bytes:  # The end of *lower* hides data.
             return None
     backing = await block_nodes.backing_nodes(guest)
@@ -169,14 +169,14 @@ async def _copy_up(guest: RunningVm, plan: Plan, progress: Progress | None) -> N
 
 async def _flush(top: nbd.Export, path: Path) -> None:
     # QEMU's flush holds the file's lock, so the page cache is emptied before it.
-    await trio.to_thread.run_sync(sync, path)
+    await run_or_abandon(sync, path)
     await top.flush()
 
 
 async def _name_backing_file(guest: RunningVm, node: str, path: Path, reference: str) -> None:
     arguments = {"device": node, "image-node-name": node, "backing-file": reference}
     await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
-    await trio.to_thread.run_sync(sync, path)
+    await run_or_abandon(sync, path)
 
 
 async def _reopen_options(guest: RunningVm, plan: Plan) -> dict[str, Any]:

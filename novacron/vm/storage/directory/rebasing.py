@@ -12,7 +12,7 @@ from pathlib import Path
 
 import trio
 
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.units import GIB, MIB
 from novacron.vm.storage import disk_ranges, nbd, qcow2, qemu_img, whole_tables
 from novacron.vm.storage.pool import sync
@@ -37,7 +37,7 @@ async def drop_backing_files(
     *backing* names the file that comes next in the chain, or is empty if none does. The disk's
     content is the same at every moment, so this may be interrupted.
     """
-    header = await read_in_thread(qcow2.read_header, path)
+    header = await run_or_abandon(qcow2.read_header, path)
     files = [(header.backing, header.backing_format or "qcow2")]
     files += [(backing, format)] if backing else []
 
@@ -48,7 +48,7 @@ async def drop_backing_files(
     top = await name_of(path, "qcow2")
     await copy_backing_data(top, count, below, what=what, progress=progress, sandbox=sandbox)
     await qemu_img.rebase(path, backing, format=format, what=what, sandbox=sandbox)
-    await trio.to_thread.run_sync(sync, path)
+    await run_or_abandon(sync, path)
 
 
 async def copy_backing_data(

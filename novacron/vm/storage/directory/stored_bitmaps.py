@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from novacron.files.reads import read_in_thread
+from novacron.files.hung_mounts import run_or_abandon
 from novacron.vm.errors import VmError
 from novacron.vm.storage import device_chains, qcow2, qemu_img
 from novacron.vm.storage.bitmaps import PREFIXES
@@ -28,7 +28,7 @@ async def _run(pool: Pool, path: Path, *arguments: str | Path) -> str:
 
 async def _list(path: Path) -> dict[str, bool]:
     """Return whether each bitmap is usable. A QEMU that was killed leaves them marked in-use."""
-    found = await read_in_thread(qcow2.stored_bitmaps, path)
+    found = await run_or_abandon(qcow2.stored_bitmaps, path)
     return {name: is_usable for name, is_usable in found.items() if name.startswith(PREFIXES)}
 
 
@@ -61,7 +61,7 @@ async def prepare_commit(pool: Pool, upper: Path, lower: Path) -> None:
     One that both have began before *upper* did, and goes on to record what the commit writes. To
     remove it and copy it back would load all bitmaps of both files once more for each.
     """
-    sizes = {(await read_in_thread(qcow2.read_header, one)).size_bytes for one in (upper, lower)}
+    sizes = {(await run_or_abandon(qcow2.read_header, one)).size_bytes for one in (upper, lower)}
     kept = await usable(upper) if len(sizes) == 1 else set()
     for name, is_usable in (await _list(lower)).items():
         if not (is_usable and name in kept):
