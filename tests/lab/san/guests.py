@@ -4,29 +4,19 @@ from __future__ import annotations
 
 import json
 import os
-import re
 from pathlib import Path
 
 from bench.lab.netns import run
 from novacron.units import MIB
-from novacron.vm.qemu.command_line import CONSOLE_LOG
-from tests.lab.san.hosts import DATA, DEVICE, Host, Hosts, wait_until
-from tests.trials.counters import Counters, build_image
+from tests.lab.cluster.consoles import Consoles
+from tests.lab.cluster.nodes import wait_until
+from tests.lab.san.hosts import DEVICE, Host, Hosts
+from tests.trials.counters import build_image
 from tests.trials.mounted_pools import STRIDE_BYTES
 
 GUEST_GROUP = "of_the_guest"
 DISK_BYTES = 128 * MIB
 """Room for 7,900 numbers, of which a guest writes at most one a second."""
-# A node removes the console of a VM that it gives up, so each gets a second link.
-_READ_CONSOLES = f"""
-    cd {DATA}; [ -d kept ] || mkdir kept
-    for console in vm/run/*/{CONSOLE_LOG}; do
-      [ -e "$console" ] || continue
-      for kept in kept/*; do [ "$kept" -ef "$console" ] && continue 2; done
-      id=${{console%/*}}; ln "$console" "kept/${{id##*/}}.$$" || true
-    done
-    tail -v -n +1 kept/* || true
-"""
 _SEGMENTS = (
     f"lvs --readonly --foreign --devices {DEVICE} --reportformat json --units b --nosuffix "
     "--segments -o lv_name,lv_tags,seg_pe_ranges,vg_extent_size"
@@ -39,13 +29,11 @@ _FIRST_EXTENT = (
 class Guests:
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
-        self._consoles = hosts.root / "consoles"
-        self._consoles.mkdir(exist_ok=True)
-        self._counters = Counters(self._consoles)
+        self._consoles = Consoles(hosts.root / "consoles")
         self._ids: dict[str, str] = {}
 
     def close(self) -> None:
-        self._counters.close()
+        self._consoles.close()
 
     def build_image(self) -> Path:
         """The boot sector is followed by a volume group, as on the disks of many real guests."""
@@ -79,14 +67,8 @@ class Guests:
 
         Fails if a number was said twice: two copies have written, or a confirmed write was lost.
         """
-        for host in hosts:
-            parts = re.split(r"==> kept/([\w-]+)\.\d+ <==", host.shell(_READ_CONSOLES))
-            for id in set(parts[1::2]):
-                copy = self._consoles / host.name / "vm/run" / id / CONSOLE_LOG
-                copy.parent.mkdir(parents=True, exist_ok=True)
-                texts = zip(parts[1::2], parts[2::2], strict=True)
-                copy.write_text("".join(text for owner, text in texts if owner == id))
-        return self._counters.latest().get(self.id_of(vm), (0, ""))
+        self._consoles.fetch(*hosts)
+        return self._consoles.latest().get(self.id_of(vm), (0, ""))
 
     def wait_writing(self, vm: str, host: Host) -> None:
         """Wait until the guest has filled new clusters of its disk on *host*."""

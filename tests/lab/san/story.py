@@ -16,10 +16,10 @@ import pytest
 from bench.lab.netns import run
 from novacron.units import GIB, MIB
 from tests.host.manual import CHECKOUT
+from tests.lab.cluster.kernels import FABRICS, LAN
 from tests.lab.machine.command import find
 from tests.lab.san.guests import GUEST_GROUP, Guests
 from tests.lab.san.hosts import DEVICE, LUN_BYTES, Host, Hosts, open_hosts, side_by_side, wait_until
-from tests.lab.san.kernels import FABRICS, LAN
 
 pytestmark = pytest.mark.timeout(3600)
 

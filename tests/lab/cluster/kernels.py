@@ -1,7 +1,7 @@
 """Lab kernels as whole hosts, with systemd, and the switches between them.
 
-Each has four NICs: one to the test, one on the LAN, and one on each fabric of the SAN. All switches
-are in one network namespace, from which nothing leads out.
+Each has four NICs: one to the test, one on the LAN, and one on each of two storage fabrics. All
+switches are in one network namespace, from which nothing leads out.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from bench.lab.netns import Lab, LabError, Namespace, run
@@ -22,12 +23,13 @@ _SUBNETS = {CONTROL: "198.18.0", LAN: "192.0.2", FABRICS[0]: "198.18.1", FABRICS
 """In the order of the NICs, to which the script ``install`` gives these addresses."""
 _SHELL_PORT = 23
 _BOOT_MODULES = ("virtio_pci", "9pnet_virtio", "9p", "overlay")
+_EXPORT = "local,security_model=none,multidevs=remap"
 COMMAND_SECONDS = 900.0
 """Only against what hangs."""
 
 
 def build_switches(lab: Lab) -> Namespace:
-    switches = lab.namespace("san")
+    switches = lab.namespace("switches")
     switches.configure(
         *(f"link add {name} up type bridge" for name in _SUBNETS),
         f"address add {_SUBNETS[CONTROL]}.1/24 dev {CONTROL}",
@@ -56,6 +58,11 @@ def compile_bytecode(laboratory: Laboratory) -> None:
     run([sys.executable, "-m", "compileall", "-q", str(laboratory.checkout / "novacron")])
 
 
+def shared_folder(folder: Path) -> list[str]:
+    """Hardware through which a host can mount *folder*, by the 9p tag "share"."""
+    return ["-virtfs", f"{_EXPORT},path={folder},mount_tag=share"]
+
+
 class Kernel:
     """A host whose addresses all end in *number*."""
 
@@ -68,22 +75,23 @@ class Kernel:
     def _port(self, network: str) -> str:
         return f"{network}-{self._number}"
 
-    def boot(self, laboratory: Laboratory, initrd: Path, console: Path, share: Path | None) -> None:
-        """Do not wait. The host may mount the directory *share* by the 9p tag "share"."""
+    def boot(
+        self, laboratory: Laboratory, initrd: Path, console: Path, hardware: Sequence[str]
+    ) -> None:
+        """Do not wait. *hardware* is further options of QEMU."""
         append = (
             f"console=ttyS0 quiet oops=panic panic=-1 mitigations=off cryptomgr.notests "
             f"norandmaps net.ifnames=0 ipv6.disable_ipv6=1 {SLOW_CLOCK} "
             f"lab_checkout={laboratory.checkout} lab_name={self.name} lab_number={self._number}"
         )
-        export = "local,security_model=none,multidevs=remap"
         # With one vCPU, the emulator needs no memory barriers.
         command = [
             *("qemu-system-x86_64", "-nodefaults", "-no-reboot", "-display", "none"),
             *("-accel", "tcg", "-cpu", CPU_MODEL, "-smp", "1", "-m", "2G"),
             *("-kernel", str(laboratory.image), "-initrd", str(initrd), "-append", append),
             *("-serial", f"file:{console}", "-device", "virtio-rng-pci"),
-            *("-virtfs", f"{export},path=/,mount_tag=host,readonly=on"),
-            *(("-virtfs", f"{export},path={share},mount_tag=share") if share else ()),
+            *("-virtfs", f"{_EXPORT},path=/,mount_tag=host,readonly=on"),
+            *hardware,
         ]
         for index, network in enumerate(_SUBNETS):
             port, mac = self._port(network), f"02:00:00:00:{index:02}:{self._number:02}"
