@@ -126,13 +126,51 @@ static void die_with_parent(pid_t parent)
         (void)raise(SIGKILL);
 }
 
+static bool enter_identity(void)
+{
+    const struct identity *identity = &launcher.identity;
+
+    return !identity->change || (setgroups((size_t)identity->groups_count, identity->groups) == 0 &&
+                                 setresgid(identity->gid, identity->gid, identity->gid) == 0 &&
+                                 setresuid(identity->uid, identity->uid, identity->uid) == 0);
+}
+
+static void close_from(int first)
+{
+    long limit = sysconf(_SC_OPEN_MAX);
+
+#ifdef SYS_close_range
+    if (syscall(SYS_close_range, (unsigned)first, ~0U, 0U) == 0)
+        return;
+#endif
+    for (int descriptor = first; descriptor < limit; descriptor++)
+        (void)close(descriptor);
+}
+
+pid_t helper_fork(const char *name, int passed)
+{
+    pid_t parent = getpid(), pid = fork();
+
+    if (pid != 0)
+        return pid;
+    if (passed >= 0 && dup2(passed, HELPER_FD) != HELPER_FD)
+        _exit(EXIT_FAILURE);
+    close_from(passed >= 0 ? HELPER_FD + 1 : HELPER_FD);
+    for (int descriptor = 0; descriptor < HELPER_FD; descriptor++)
+        (void)close(descriptor);
+    (void)prctl(PR_SET_NAME, name);
+    if (!enter_identity())
+        _exit(EXIT_FAILURE);
+    die_with_parent(parent);
+    return 0;
+}
+
 static noreturn void exec_child(const struct launch *launch, pid_t parent, int memory, int report)
 {
     static char path[] = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     static char language[] = "LANG=C.UTF-8";
     char preload[64];
     char *const environment[] = {path, language, launch->preload ? preload : NULL, NULL};
-    const struct identity *identity = &launcher.identity;
     const char *failed_path;
     int ruleset;
 
@@ -146,9 +184,7 @@ static noreturn void exec_child(const struct launch *launch, pid_t parent, int m
     ruleset = confine_prepare(launch, &failed_path);
     if (failed_path != NULL)
         report_and_exit(report, "allow access to", failed_path);
-    if (identity->change && (setgroups((size_t)identity->groups_count, identity->groups) != 0 ||
-                             setresgid(identity->gid, identity->gid, identity->gid) != 0 ||
-                             setresuid(identity->uid, identity->uid, identity->uid) != 0))
+    if (!enter_identity())
         report_and_exit(report, "switch to", "the user given by --user");
     if (!confine(ruleset) || !filter_vm_calls())
         report_and_exit(report, "sandbox", launch->argv[0]);
@@ -204,6 +240,7 @@ struct child *child_start(const struct launch *launch, char text[static MAX_TEXT
         .client = -1,
         .bound = launch->bound,
         .deadline = launch->deadline,
+        .guard = launch->guard,
     };
     (void)snprintf(child->id, sizeof child->id, "%s", launch->id);
     watchdog_check();
@@ -299,7 +336,8 @@ void children_reap(void)
     int status;
     pid_t pid;
 
-    while ((pid = waitpid(-1, &status, WNOHANG)) > 0)
+    while ((pid = waitpid(-1, &status, WNOHANG)) > 0) {
+        notices_reap(pid);
         for (size_t i = 0; i < launcher.children_count; i++) {
             struct child *child = &launcher.children[i];
 
@@ -311,6 +349,7 @@ void children_reap(void)
             child_forget_output(child);
             break;
         }
+    }
 }
 
 size_t children_count_bound(void)

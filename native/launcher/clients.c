@@ -96,18 +96,16 @@ void client_close(int client)
         }
 }
 
-/* Handle pending signals; returns false if the launcher should exit. */
-static bool handle_signals(void)
+static void handle_signals(void)
 {
     struct signalfd_siginfo signal;
 
     while (read(launcher.signals, &signal, sizeof signal) == (ssize_t)sizeof signal)
         if (signal.ssi_signo == SIGTERM || signal.ssi_signo == SIGINT)
-            return false;
+            launcher.terminating = true;
         else if (signal.ssi_signo == SIGHUP)
             (void)upgrade(launcher.program, -1);
     children_reap();
-    return true;
 }
 
 static struct child *find_child_by_report(int report)
@@ -134,6 +132,7 @@ static size_t fill_poll_fds(struct pollfd *fds)
     fds[count++].fd = launcher.listener;
     /* poll ignores a negative fd. */
     fds[count++].fd = launcher.timer;
+    fds[count++].fd = launcher.notices;
     for (size_t i = 0; i < launcher.clients_count; i++)
         fds[count++].fd = launcher.clients[i];
     for (size_t i = 0; i < launcher.children_count; i++)
@@ -152,18 +151,27 @@ static bool is_idle(void)
     return launcher.clients_count == 0;
 }
 
+static bool is_done(void)
+{
+    /* The exit kills bound children at once, which a guarded one must be spared. */
+    return (launcher.retiring && children_count_bound() == 0) ||
+           (launcher.terminating && guards_count() == 0);
+}
+
 void clients_serve(const char *path, int linger)
 {
-    static struct pollfd fds[3 + MAX_CLIENTS + MAX_CHILDREN];
+    static struct pollfd fds[4 + MAX_CLIENTS + MAX_CHILDREN];
 
     children_reap();
     watchdog_check();
-    while (!launcher.retiring || children_count_bound() > 0) {
+    while (!is_done()) {
+        int timeout = guards_check();
+        bool lingering = timeout < 0 && linger >= 0 && is_idle();
         size_t count = fill_poll_fds(fds);
-        int ready = poll(fds, count, linger >= 0 && is_idle() ? linger * 1000 : -1);
+        int ready = poll(fds, count, lingering ? linger * 1000 : timeout);
 
         /* Stay to report VM exit statuses to the next node, unless the socket was removed. */
-        if (ready == 0 && (launcher.children_count == 0 || access(path, F_OK) != 0))
+        if (ready == 0 && lingering && (launcher.children_count == 0 || access(path, F_OK) != 0))
             return;
         for (size_t i = 0; i < count && ready > 0; i++) {
             struct child *child;
@@ -172,8 +180,11 @@ void clients_serve(const char *path, int linger)
                 continue;
             /* Look the fd up each time: an earlier handler may have closed it. */
             if (fds[i].fd == launcher.signals) {
-                if (!handle_signals())
+                handle_signals();
+                if (launcher.terminating && is_done())
                     return;
+            } else if (fds[i].fd == launcher.notices) {
+                notices_receive();
             } else if (fds[i].fd == launcher.timer) {
                 watchdog_check();
             } else if (fds[i].fd == launcher.listener) {

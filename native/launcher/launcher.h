@@ -16,7 +16,7 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 10
+#define LAUNCHER_VERSION 11
 
 enum {
     MAX_CHILDREN = 4096,
@@ -28,7 +28,28 @@ enum {
     MAX_TEXT_BYTES = 512,
     ID_SIZE = 65,
     LIST_PAGE_ENTRIES = 500,
+    MAX_POOLS = 64,
+    POOL_ROOT_SIZE = 3072, /* Leaves room in PATH_MAX for the files below. */
+    HELPER_FD = 3,
 };
+
+#define POOL_BIT(slot) (UINT64_C(1) << (slot))
+
+/* A shared directory to which guarded children write. */
+struct pool {
+    char root[POOL_ROOT_SIZE];
+    pid_t reader;     /* The helper that reads its notices, or 0. */
+    uint64_t read_at; /* When the latest one started. */
+};
+
+struct guard {
+    bool active;
+    uint64_t pools; /* A bit for each slot of launcher.pools. */
+    uint64_t generation;
+};
+
+/* How far the kill of a guarded child has come. An upgrade hands the numbers over. */
+enum ending { NOT_ENDING, STOPPING, KILLED };
 
 struct child {
     char id[ID_SIZE];
@@ -44,6 +65,8 @@ struct child {
     bool bound;        /* Dies with the launcher, which is its watchdog. */
     bool frozen;       /* Frozen at its deadline. */
     uint64_t deadline; /* Milliseconds of CLOCK_BOOTTIME; 0: none. */
+    struct guard guard;
+    enum ending ending;
 };
 
 /* A parsed `start` request. The strings point into the packet. */
@@ -55,6 +78,7 @@ struct launch {
     const char *cpu_max;
     uint64_t ram;
     uint64_t deadline;
+    struct guard guard;
     bool bound;
     bool preload;   /* The last passed descriptor is a library for LD_PRELOAD. */
     char **options; /* All options; confine_prepare() reads rw= and ro=. */
@@ -78,19 +102,28 @@ struct launcher {
     int lock; /* Lock on the socket path, or -1. */
     int signals;
     int timer;                /* timerfd of the next deadline; -1 until first needed. */
+    int notices;              /* Pipe from the readers of notices; likewise. */
     int clients[MAX_CLIENTS]; /* The oldest first. */
     size_t clients_count;
     struct child children[MAX_CHILDREN]; /* Sorted by number. */
     size_t children_count;
     uint64_t last_number;
+    struct pool pools[MAX_POOLS];
     struct identity identity;
-    uid_t allowed; /* Authorized in addition to root and the launcher's own user. */
-    bool retiring; /* Exit as soon as no process depends on the watchdog. */
+    uid_t allowed;    /* Authorized in addition to root and the launcher's own user. */
+    bool retiring;    /* Exit as soon as no process depends on the watchdog. */
+    bool terminating; /* Kill the guarded children, and exit once they have ended. */
     char program[4096];
     char **argv;
 };
 
 extern struct launcher launcher;
+
+/* Return the shorter of two timeouts for poll(2), where a negative one is none. */
+static inline int sooner_timeout(int first, int second)
+{
+    return first < 0 || (second >= 0 && second < first) ? second : first;
+}
 
 /* children.c */
 struct child *child_find(const char *id);
@@ -108,6 +141,27 @@ void children_reap(void);
 size_t children_count_bound(void);
 /* Signal a process started by an earlier launcher, identified by pid and start time. */
 bool orphan_signal(pid_t pid, uint64_t started, int number);
+/* Fork a process for calls that may hang, and return as fork(2) does. It runs as the children's
+ * user, dies with the launcher, and has only one descriptor: `passed` as HELPER_FD, unless -1. */
+pid_t helper_fork(const char *name, int passed);
+
+/* guards.c */
+/* Read generation= and pool= among the options; returns NULL or the unmet requirement. */
+const char *guard_parse(char *const *options, size_t count, struct guard *ret_guard);
+/* Signal a running child. A guarded one gets SIGKILL only once it has stopped, and no SIGCONT while
+ * it is frozen or ending. */
+bool guard_signal(struct child *child, int number);
+/* Count the running children that are guarded. */
+size_t guards_count(void);
+/* Do what is due for guarded children. Returns a timeout for poll(2), after which to call again. */
+int guards_check(void);
+
+/* notices.c */
+/* Start the readers that are due in these pools, and end those of others. Returns a timeout. */
+int notices_poll(uint64_t pools);
+/* Kill the frozen children for which a reader has found a notice. */
+void notices_receive(void);
+void notices_reap(pid_t pid);
 
 /* confine.c */
 /* Build the Landlock ruleset for confine(), or return -1 if unsupported. The caller has entered the
@@ -135,6 +189,8 @@ void group_enter(const char *id);
 void group_remove(const char *id);
 
 /* requests.c */
+/* Return what follows "key=" in an option, or NULL. */
+const char *option_value(const char *option, const char *key);
 void request_serve(int client);
 void request_finish_start(struct child *child);
 void request_respond(int client, const char *bytes, size_t size, int descriptor);

@@ -197,7 +197,7 @@ int main(int count, char **arguments)
         return EXIT_USAGE;
     }
     launcher.argv = arguments;
-    launcher.listener = launcher.lock = launcher.timer = -1;
+    launcher.listener = launcher.lock = launcher.timer = launcher.notices = -1;
     launcher.allowed = (uid_t)-1;
     if (readlink("/proc/self/exe", launcher.program, sizeof launcher.program - 1) < 0)
         exit_with_error("find", "the launcher executable");

@@ -167,21 +167,65 @@ static void serve_proc(const struct request *request)
 /* Signal a child. Fields: name, signal and optionally pid and start time (for orphans). */
 static void serve_kill(const struct request *request)
 {
-    const struct child *child;
+    int number = request->count > 2 ? atoi(request->fields[2]) : -1;
+    struct child *child;
 
-    if (request->count == 5 && child_find(request->fields[1]) == NULL &&
-        orphan_signal(atoi(request->fields[3]), strtoull(request->fields[4], NULL, 10),
-                      atoi(request->fields[2]))) {
-        request_respond(request->client, "ok", 2, -1);
-        return;
+    if (request->count == 5) {
+        pid_t pid = atoi(request->fields[3]);
+        uint64_t started = strtoull(request->fields[4], NULL, 10);
+
+        child = child_find(request->fields[1]);
+        if (child == NULL || child->pid != pid || child->started != started) {
+            if (orphan_signal(pid, started, number))
+                request_respond(request->client, "ok", 2, -1);
+            else
+                send_error(request->client, "unknown", "process not found");
+            return;
+        }
     }
     if ((child = require_child(request)) == NULL)
         return;
     /* An unreaped child keeps its pid, so the signal cannot hit another process. */
-    if (child->ended || request->count < 3 || kill(child->pid, atoi(request->fields[2])) != 0)
+    if (child->ended || !guard_signal(child, number))
         send_error(request->client, "unknown", "the process has exited or the signal is invalid");
     else
         request_respond(request->client, "ok", 2, -1);
+}
+
+/* Guard a bound child, or end that. Fields: name, and options as for `start`. */
+static void serve_guard(const struct request *request)
+{
+    struct child *child = require_child(request);
+    struct guard guard;
+    const char *missing;
+
+    if (child == NULL)
+        return;
+    if (child->ended || !child->bound) {
+        send_error(request->client, "unknown", "the process has exited or is not bound");
+        return;
+    }
+    if ((missing = guard_parse(&request->fields[2], request->count - 2, &guard)) != NULL) {
+        send_error(request->client, "invalid", "guard requires %s", missing);
+        return;
+    }
+    /* A kill is never called off. */
+    if (child->ending == NOT_ENDING)
+        child->guard = guard;
+    request_respond(request->client, "ok", 2, -1);
+}
+
+/* Respond whether a child's kill waits for its requests. */
+static void serve_guard_state(const struct request *request)
+{
+    const struct child *child = require_child(request);
+    char text[64];
+    int size;
+
+    if (child == NULL)
+        return;
+    size = snprintf(text, sizeof text, "ok%c%d", 0, !child->ended && child->ending == STOPPING);
+    request_respond(request->client, text, (size_t)size, -1);
 }
 
 /* Set one deadline (ms of CLOCK_BOOTTIME; 0: none) for the named children. The response lists those
@@ -296,7 +340,7 @@ static bool unpack_bundle(struct request *request)
     return size == 0;
 }
 
-static const char *option_value(const char *option, const char *key)
+const char *option_value(const char *option, const char *key)
 {
     size_t size = strlen(key);
 
@@ -307,6 +351,7 @@ static const char *option_value(const char *option, const char *key)
 static const char *parse_launch(struct request *request, struct launch *launch)
 {
     bool has_directory_fd = false, has_bundle = false;
+    const char *missing;
     size_t i;
 
     if (request->count < 2 || !id_is_valid(request->fields[1]))
@@ -340,9 +385,15 @@ static const char *parse_launch(struct request *request, struct launch *launch)
         else if ((value = option_value(request->fields[i], "bundle")) != NULL)
             has_bundle = value[0] == '1';
         else if (option_value(request->fields[i], "rw") == NULL &&
-                 option_value(request->fields[i], "ro") == NULL)
+                 option_value(request->fields[i], "ro") == NULL &&
+                 option_value(request->fields[i], "generation") == NULL &&
+                 option_value(request->fields[i], "pool") == NULL)
             return "known options";
     }
+    if ((missing = guard_parse(launch->options, i - 2, &launch->guard)) != NULL)
+        return missing;
+    if (launch->guard.active && !launch->bound)
+        return "bound=1 for a guard";
     if (has_bundle && !unpack_bundle(request))
         return "fewer descriptors, or a higher limit of open files";
     launch->passed_count = request->passed_count;
@@ -445,6 +496,10 @@ static void dispatch_request(struct request *request)
         serve_kill(request);
     else if (strcmp(name, "watch") == 0)
         serve_watch(request);
+    else if (strcmp(name, "guard") == 0)
+        serve_guard(request);
+    else if (strcmp(name, "guard_state") == 0)
+        serve_guard_state(request);
     else if (strcmp(name, "limit") == 0)
         serve_limit(request);
     else if (strcmp(name, "cpu_limit") == 0)

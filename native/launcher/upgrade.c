@@ -29,6 +29,17 @@ static void set_all_inheritable(bool inheritable)
     }
 }
 
+/* The root is in hexadecimal, since a path may contain a newline. */
+static void write_pool(FILE *file, int slot)
+{
+    const struct pool *pool = &launcher.pools[slot];
+
+    (void)fprintf(file, "pool %d %d ", slot, (int)pool->reader);
+    for (const char *letter = pool->root; *letter != '\0'; letter++)
+        (void)fprintf(file, "%02x", (unsigned char)*letter);
+    (void)fputc('\n', file);
+}
+
 static int write_state(int client)
 {
     int state = memfd_create("launcher-state", 0);
@@ -48,7 +59,15 @@ static int write_state(int client)
                       (unsigned long long)child->started, child->status, child->ended,
                       child->limited, child->memory, child->report, child->client, child->bound,
                       child->frozen, (unsigned long long)child->deadline);
+        if (child->guard.active)
+            (void)fprintf(file, "guard %llu %llu %d\n", (unsigned long long)child->guard.pools,
+                          (unsigned long long)child->guard.generation, (int)child->ending);
     }
+    for (int i = 0; i < MAX_POOLS; i++)
+        if (launcher.pools[i].root[0] != '\0')
+            write_pool(file, i);
+    if (launcher.terminating)
+        (void)fputs("terminating\n", file);
     (void)fprintf(file, "asked %d\n", client);
     if (fclose(file) != 0 || lseek(state, 0, SEEK_SET) != 0) {
         (void)close(state);
@@ -98,10 +117,41 @@ static void parse_child_line(const char *line)
     launcher.children[launcher.children_count++] = child;
 }
 
+/* This line follows that of its child. */
+static void parse_guard_line(const char *line)
+{
+    unsigned long long pools, generation;
+    struct child *child;
+    int ending;
+
+    if (launcher.children_count == 0 ||
+        sscanf(line, "guard %llu %llu %d", &pools, &generation, &ending) != 3)
+        return;
+    child = &launcher.children[launcher.children_count - 1];
+    child->guard = (struct guard){.active = true, .pools = pools, .generation = generation};
+    child->ending = (enum ending)ending;
+}
+
+static void parse_pool_line(const char *line)
+{
+    int slot, reader, offset = 0;
+    unsigned char letter;
+    struct pool *pool;
+
+    if (sscanf(line, "pool %d %d %n", &slot, &reader, &offset) != 2 || slot < 0 ||
+        slot >= MAX_POOLS)
+        return;
+    pool = &launcher.pools[slot];
+    pool->reader = reader;
+    line += offset;
+    for (size_t i = 0; i + 1 < POOL_ROOT_SIZE && sscanf(line + 2 * i, "%2hhx", &letter) == 1; i++)
+        pool->root[i] = (char)letter;
+}
+
 bool upgrade_resume(int state)
 {
     FILE *file = fdopen(state, "r");
-    char line[512];
+    char line[2 * POOL_ROOT_SIZE + 64];
     unsigned long long last = 0;
     int client = -1, number;
 
@@ -114,7 +164,10 @@ bool upgrade_resume(int state)
         (void)sscanf(line, "asked %d", &client);
         if (sscanf(line, "client %d", &number) == 1 && launcher.clients_count < MAX_CLIENTS)
             launcher.clients[launcher.clients_count++] = number;
+        launcher.terminating |= strcmp(line, "terminating\n") == 0;
         parse_child_line(line);
+        parse_guard_line(line);
+        parse_pool_line(line);
     }
     (void)fclose(file);
     launcher.last_number = last;

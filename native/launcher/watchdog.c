@@ -73,8 +73,8 @@ bool watchdog_set(struct child *child, uint64_t deadline)
         return false;
     child->deadline = deadline;
     if (child->frozen && (deadline == 0 || deadline > watchdog_now_ms())) {
-        (void)kill(child->pid, SIGCONT);
         child->frozen = false;
+        (void)guard_signal(child, SIGCONT);
     }
     return true;
 }

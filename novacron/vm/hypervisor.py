@@ -9,8 +9,7 @@ import contextlib
 import logging
 import os
 import shutil
-import signal
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -21,7 +20,6 @@ from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
 from novacron.files.hung_mounts import run_or_abandon
-from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.record import Record
 from novacron.system.guest_ram import GuestRam
@@ -30,13 +28,7 @@ from novacron.vm import companions, device_volumes
 from novacron.vm.devices import registry, tap_records
 from novacron.vm.devices.device import LaunchContext
 from novacron.vm.devices.nic import nic_of, nics_of, user_netdev_id
-from novacron.vm.errors import (
-    VmConflictError,
-    VmError,
-    VmNotFoundError,
-    VmUnavailableError,
-    VmUnresponsiveError,
-)
+from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.driver import PortOpener, TapSources
 from novacron.vm.networks.drivers import with_live_settings
@@ -47,6 +39,7 @@ from novacron.vm.qemu import (
     allowances,
     command_line,
     error_log,
+    launch_attempts,
     loopback_guard,
     processes,
     ram,
@@ -57,9 +50,12 @@ from novacron.vm.qemu.aio_probe import AioProbe
 from novacron.vm.qemu.command_line import Invocation
 from novacron.vm.qemu.cpu_probe import CpuProbe
 from novacron.vm.qemu.disk_io import DiskIo
+from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.host_watchdog import HostWatchdog
 from novacron.vm.qemu.installation import Qemu, QemuLocator
-from novacron.vm.qemu.launcher import Child, Launch, Launcher
+from novacron.vm.qemu.launch_attempts import Deadline
+from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.qemu.memory_limit import MemoryLimit
 from novacron.vm.qemu.passed_devices import InheritedDevices
 from novacron.vm.qemu.processes import Process
@@ -84,10 +80,6 @@ class Capabilities(Record):
 
     qemu: Qemu
     accelerator: Accelerator
-
-
-Deadline = Callable[[], Awaitable[float | None]]
-"""Asked just before a launch for QEMU's deadline: see :meth:`Hypervisor.set_watchdog`."""
 
 
 class Hypervisor:
@@ -121,6 +113,7 @@ class Hypervisor:
         self.cpu = CpuProbe(self._launcher)
         self.pci = PciAllocator(settings.pci_devices, self._launcher)
         self._aio = AioProbe(self._launcher, pools)
+        self.host_watchdog = HostWatchdog()
 
     async def capabilities(self) -> Capabilities:
         """Return this host's QEMU and accelerator. Raises VmUnavailableError without a usable QEMU."""
@@ -187,14 +180,16 @@ class Hypervisor:
         paused: bool = False,
         disks_only: bool = False,
         deadline: Deadline | None = None,
+        guard: Guard | None = None,
     ) -> Guest:
         """Launch QEMU for a VM: running, *paused*, or waiting for an *incoming* migration.
 
         *images* are those that the spec refers to, by id.
         Unless *disks_only*, it fences other nodes in its pools. Call ``disk_setup.finish_start`` next.
+        *guard* holds from QEMU's first instruction, wherever :meth:`set_guard` would accept it.
 
         Raises:
-          VmConflictError: the VM is already running; nothing was changed.
+          VmConflictError: the VM is running, or its QEMU has yet to end; nothing was changed.
           VmUnavailableError: QEMU is missing or failed to start.
           VmUnresponsiveError: the launch timed out.
           VmCapacityError: other VMs have the PCI devices.
@@ -217,7 +212,9 @@ class Hypervisor:
                 pci_devices=devices,
                 noreserve=ram.needs_noreserve(),
             )
-            guest = await self._start(vm, qemu, context, deadline, incoming=incoming, paused=paused)
+            guest = await self._start(
+                vm, qemu, context, deadline, guard, incoming=incoming, paused=paused
+            )
             self.pci.record(vm, guest.process, devices)
         return guest
 
@@ -227,6 +224,7 @@ class Hypervisor:
         qemu: Qemu,
         context: LaunchContext,
         deadline: Deadline | None,
+        guard: Guard | None,
         *,
         incoming: bool,
         paused: bool,
@@ -247,6 +245,7 @@ class Hypervisor:
         sandbox = registry.sandbox(vm, context)
         directory = self.directory(vm.id)
         await self._launcher.check_visible()
+        await launch_attempts.check_not_ending(self._launcher, vm.id, vm.name)
         if (running := await self.find_own(vm.id)) is not None:
             raise VmConflictError(
                 f"{vm.name} is already running",
@@ -272,6 +271,8 @@ class Hypervisor:
         if bound:
             # A launcher from an earlier release has no watchdog.
             await self._launcher.ensure()
+        if guard is not None and not (bound and await self._launcher.can_guard()):
+            guard = None
         migrating = incoming and not paused and vm.move is not None and vm.move.state == "arriving"
         if migrating:
             # Nor can it open private RAM.
@@ -302,12 +303,13 @@ class Hypervisor:
                 memory_max=allowances.memory_limit_bytes(size + sum(vm.dimms), vm.cpus, disks),
                 cpu_max=allowances.cpu_limit(vm.cpus, [nic.queues for nic in nics_of(vm)]),
                 bound=bound,
+                guard=guard,
             )
             process = await self._launch_qemu(launch, vm, context, volumes, deadline)
             # Only QEMU itself shows what Yama or a security module permits. It has run no guest yet.
             if migrating and (why := await ram.why_unreachable(self._launcher, process)):
                 log.warning("VM gets shared memory: %s", why, extra={"vm": vm.name})
-                await self._kill_and_wait(process)
+                await launch_attempts.kill_and_wait(self._launcher, vm.id)
                 argv = command_line.command_line(vm, invocation._replace(shared_ram=True), devices)
                 launch = launch._replace(argv=tuple(argv), memory_bytes=size)
                 process = await self._launch_qemu(launch, vm, context, volumes, deadline)
@@ -358,50 +360,8 @@ class Hypervisor:
             launch = launch._replace(descriptors=(*launch.descriptors, *volumes.descriptors))
             if loopback_guard.is_wanted(vm):
                 launch = await stack.enter_async_context(loopback_guard.guarded(launch, launcher))
-            child = await self._launch_with_retry(launch, deadline)
+            child = await launch_attempts.launch_with_retry(launcher, launch, deadline)
         return Process(child.id, child.pid, child.started)
-
-    async def _kill_and_wait(self, process: Process) -> None:
-        """Kill a QEMU, and wait until the launcher has reaped it and accepts its id again."""
-        with contextlib.suppress(VmNotFoundError):
-            await self._launcher.kill(process.vm_id, signal.SIGKILL)
-        with stalls.move_on_after(START_TIMEOUT_SECONDS):
-            while any(  # noqa: ASYNC110 - no event for this
-                child.id == process.vm_id and not child.ended
-                for child in await self._launcher.children()
-            ):
-                await trio.sleep(0.01)
-
-    async def _launch_with_retry(self, launch: Launch, deadline: Deadline | None) -> Child:
-        """Start QEMU through the launcher; kill a stuck earlier launch and retry once."""
-
-        async def with_deadline() -> Launch:
-            return launch._replace(deadline=await deadline()) if deadline else launch
-
-        first = await with_deadline()
-        try:
-            return await self._launcher.start(first)
-        except VmUnresponsiveError:
-            with contextlib.suppress(VmError):
-                await self._kill_stuck_launch(launch.id)
-            raise
-        except VmConflictError:
-            # Left by a start that was cancelled, or by an earlier run of the node.
-            if not await self._kill_stuck_launch(launch.id):
-                raise
-        return await self._launcher.start(await with_deadline())
-
-    async def _kill_stuck_launch(self, id: str) -> bool:
-        """Kill the VM's process if it has not yet executed QEMU; return whether there was one.
-
-        The watchdog freezes it there if the lease expires during a start. Only the leases of
-        running VMs are renewed, so it would block every later start.
-        """
-        for child in await self._launcher.children():
-            if child.id == id and child.is_before_exec():
-                await self._kill_and_wait(Process(id, child.pid, child.started))
-                return True
-        return False
 
     async def _save_hardware(self, id: str, hardware: Hardware) -> None:
         """Record the hardware of the running QEMU; the spec may be edited while it runs."""
@@ -459,6 +419,18 @@ class Hypervisor:
         that it applies to.
         """
         return await self._launcher.set_watchdog(ids, deadline)
+
+    async def set_guard(self, id: str, guard: Guard | None) -> bool:
+        """Guard the VM's running QEMU, or end that. Raises VmError if the launcher fails.
+
+        Returns False if QEMU is no bound child of this launcher, or the launcher is too old.
+        """
+        return await self._launcher.set_guard(id, guard)
+
+    async def watchdog_seconds(self, id: str) -> float:
+        """Return the time from the VM's deadline to the host's reset; 0 if nothing resets it."""
+        await trio.lowlevel.checkpoint()
+        return self.host_watchdog.seconds
 
     @contextlib.asynccontextmanager
     async def open_memory(self, guest: Guest) -> AsyncIterator[GuestRam]:

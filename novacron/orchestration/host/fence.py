@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.host.hooks import Hooks
     from novacron.orchestration.host.inventory import Inventory
     from novacron.tasks.queue import Task
-    from novacron.vm.hypervisor import Deadline
+    from novacron.vm.qemu.launch_attempts import Deadline
     from novacron.vm.spec import Vm
 
 LEASE_POLL_SECONDS: Final = 0.25

@@ -281,7 +281,7 @@ class VmPower:
         await self.claims.end_view(vm.id, "a start")
         deadline = await self._fence.deadline_at_launch(vm, saved, self._inventory)
         mode = {"incoming": incoming, "paused": paused, "disks_only": disks_only}
-        return await self._hypervisor.start(vm, self._inventory.images, deadline=deadline, **mode)
+        return await self._hypervisor.start(vm, self._inventory.images, deadline=deadline, **mode)  # type: ignore[arg-type]
 
     async def _wait_for_qemu_start(self, vm: Vm, guest: Guest) -> None:
         await disk_setup.finish_start(self._hypervisor, guest, vm)

@@ -16,7 +16,6 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.pacing import stalls
-from novacron.system.system_calls import pidfd_open, pidfd_send_signal
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu import passed_devices
 from novacron.vm.qemu.activity import wait_while_active
@@ -27,8 +26,9 @@ from novacron.vm.qemu.freeze import FilesystemFreezer
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.qemu.memory_limit import MemoryLimit
 from novacron.vm.qemu.passed_files import PassedFiles
-from novacron.vm.qemu.processes import Process, is_running, wait_for_exit
+from novacron.vm.qemu.processes import Process, wait_for_exit
 from novacron.vm.qemu.qmp import QmpError, QmpMonitor
+from novacron.vm.qemu.signals import send_signal
 from novacron.vm.storage import block_nodes
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ class Guest:
     """A running QEMU process and its monitor. :meth:`supervise` runs until it exits.
 
     *directory* holds its sockets. *on_change* is called when :attr:`state` or :attr:`why` changes.
-    *kill* sends a signal when this process lacks permission.
+    *kill* sends a signal through the launcher.
     """
 
     def __init__(
@@ -547,7 +547,7 @@ class Guest:
     async def terminate(self) -> None:
         """Terminate QEMU now, flushing its disks if it still can.
 
-        Raises VmUnresponsiveError: the process survives SIGKILL, as when its disk hangs.
+        Raises VmUnresponsiveError: the process has not ended, as when its disk hangs.
         """
         if not self.freeze_reason:
             # A process stopped by a signal can neither flush nor exit.
@@ -566,27 +566,16 @@ class Guest:
             return
         raise VmUnresponsiveError(
             f"cannot terminate {self.name}",
-            why=f"QEMU process {self.process.pid} still exists after SIGKILL",
-            remedy="check for a hung disk or network file system",
+            why=f"QEMU process {self.process.pid} runs no more, but has not ended",
+            remedy="check for a hung disk or network file system; QEMU ends once that responds",
         )
 
     async def kill(self) -> None:
-        """Send SIGKILL to QEMU, so that it cannot write anything more."""
+        """Kill QEMU, so that it begins no more writes. A guarded one ends once its requests have."""
         await self._signal_qemu_process(signal.SIGKILL)
 
     async def _signal_qemu_process(self, number: signal.Signals) -> None:
-        with contextlib.suppress(ProcessLookupError):
-            descriptor = pidfd_open(self.process.pid)
-            try:
-                # Checked while the pidfd is open, so that a reused pid is never signalled.
-                if is_running(self.process.pid, self.process.started):
-                    pidfd_send_signal(descriptor, number)
-            except PermissionError:
-                # QEMU runs as another user; the launcher has permission.
-                with contextlib.suppress(VmError):
-                    await self._kill(self.id, number)
-            finally:
-                os.close(descriptor)
+        await send_signal(self.process, number, self._kill)
 
 
 async def _cancel_scope_on_event(event: trio.Event, scope: trio.CancelScope) -> None:

@@ -38,6 +38,7 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.qemu.access import QemuGroup, choose_qemu_user
+from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.processes import Process, is_visible, wait_for_exit
 
 PROGRAM = Path(__file__).parents[1] / "novacron-launcher"
@@ -49,6 +50,8 @@ FIRST_RAISING_VERSION = 8
 """From this version on, it raises memory limits, and takes descriptors in a bundle."""
 FIRST_GROWING_VERSION = 10
 """From this version on, it raises CPU limits."""
+FIRST_GUARDING_VERSION = 11
+"""From this version on, it takes a :class:`Guard`."""
 CPU_PERIOD_MICROSECONDS = 100_000
 REQUEST_TIMEOUT_SECONDS = hang_timeout(30.0)
 KILL_TIMEOUT_SECONDS = 1.0
@@ -83,6 +86,7 @@ class Launch(Record):
     deadline: float | None = None  # see Launcher.set_watchdog
     preload: int | None = None
     """The caller's descriptor of a library to load into the program."""
+    guard: Guard | None = None  # only if bound; see Launcher.set_guard
 
 
 class Child(Record):
@@ -230,6 +234,8 @@ class Launcher:
             fields.append("bound=1")
         if launch.deadline is not None:
             fields.append(f"deadline={_deadline_ms(launch.deadline)}")
+        if launch.guard is not None:
+            fields += launch.guard.launcher_fields()
         descriptors = [log, *launch.descriptors]
         if launch.preload is not None:
             fields.append("preload=1")
@@ -285,6 +291,7 @@ class Launcher:
         """Signal a process through the launcher. Raises VmNotFoundError if it is not running.
 
         With *process*, this also reaches a process that an earlier launcher started.
+        A guarded process gets SIGKILL only once its requests have ended, which may take hours.
         """
         known = () if process is None else (str(process.pid), str(process.started))
         await self._request("kill", id, str(int(number)), *known)
@@ -325,6 +332,31 @@ class Launcher:
             response, _ = await self._request("watch", str(_deadline_ms(deadline)), *some)
             found.update(response)
         return found
+
+    async def can_guard(self) -> bool:
+        """Replace a launcher that takes no guards; return whether the running one does."""
+        if (await self.hello())[0] >= FIRST_GUARDING_VERSION:
+            return True
+        with contextlib.suppress(VmError):
+            await self._require_version(FIRST_GUARDING_VERSION)
+            return True
+        return False
+
+    async def set_guard(self, id: str, guard: Guard | None) -> bool:
+        """Guard a process, or end that; return False unless it is a running, ``bound`` child."""
+        with contextlib.suppress(VmNotFoundError):
+            if await self.can_guard():
+                await self._request("guard", id, *(guard.launcher_fields() if guard else ()))
+                return True
+        return False
+
+    async def is_ending(self, id: str) -> bool:
+        """Return whether the kill of a guarded process waits for its requests to end."""
+        # An earlier launcher calls the request invalid.
+        with contextlib.suppress(VmNotFoundError, VmInvalidError):
+            response, _ = await self._request("guard_state", id)
+            return response[0] == "1"
+        return False
 
     async def open_memory(self, id: str) -> int:
         """Return a descriptor for a VM's shared RAM, which the caller closes. Raises VmNotFoundError."""

@@ -20,6 +20,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
 )
 from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS
+from novacron.vm.qemu.launch_attempts import kill_stuck_launch
 from novacron.vm.qemu.launcher import Launch
 from novacron.vm.qemu.processes import is_frozen
 from novacron.vm.qemu.qmp import QmpMonitor
@@ -55,7 +56,7 @@ async def test_a_launch_that_the_watchdog_froze_does_not_block_the_next_start(ho
         await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         [child] = [one for one in await launcher.children() if one.id == vm.id]
         assert child.pid == state(parts, "web")["pid"]
-        assert not await parts.hypervisor._kill_stuck_launch(vm.id)
+        assert not await kill_stuck_launch(parts.hypervisor.launcher, vm.id)
 
 
 @pytest.mark.parametrize(
