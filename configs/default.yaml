@@ -655,6 +655,10 @@ vm:
   # more, the reading fails and the guest runs on.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   scratch_bytes: 34359738368
+  # The most that this node writes to an LVM pool to wipe deleted volumes, in bytes per second.
+  # It reads 4 times and unmaps 128 times as fast. 0: no limit.
+  # Accepts a whole number of bytes per second (or 10M, 800Mbit), at least 0.
+  wipe_bytes_per_second: 134217728
   # Socket of a VM launcher run by a service manager. Unset: the node starts its own launcher,
   # which outlives the node.
   # Accepts text, or null.

@@ -120,6 +120,7 @@ nav:
       - guide/shared-storage.md
       - guide/ceph.md
       - guide/san.md
+      - guide/san-space.md
       - guide/san-limits.md
       - guide/availability.md
       - guide/two-networks.md

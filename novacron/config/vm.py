@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.config.section import FilePath, Seconds, Section, Size
+from novacron.config.section import FilePath, Rate, Seconds, Section, Size
 
 
 class VmSettings(Section):
@@ -65,6 +65,10 @@ class VmSettings(Section):
         32 * 1024**3,
         ge=16 * 1024**2,
         description="The most that such a backup or replica saves of each disk, in bytes. If the guest overwrites more, the reading fails and the guest runs on.",
+    )
+    wipe_bytes_per_second: Rate = Field(
+        128 * 1024**2,
+        description="The most that this node writes to an LVM pool to wipe deleted volumes, in bytes per second. It reads 4 times and unmaps 128 times as fast. 0: no limit.",
     )
     launcher: FilePath | None = Field(
         None,

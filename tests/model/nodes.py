@@ -69,6 +69,7 @@ class Node(Machine):
 
     def use_lvm_service(self, socket: Path) -> None:
         self.settings["vm.lvm_service"] = str(socket)
+        self.settings["vm.wipe_bytes_per_second"] = "0"  # Its disks may have terabytes.
         self._module = ("tests.model.san_node", *self._module[1:])
 
     def boot(self) -> None:

@@ -144,6 +144,8 @@ class Group:
         self.unfinished: set[str] = set()
         """The names of the volumes that this run of the node is filling."""
         self.wiping = trio.Lock()
+        self.wipe_bytes_per_second = 0
+        """The limit of a wipe's load on the array; 0 for none."""
         self.last_index = Index({})
         self.devices: dict[str, Device] = {}
         """By volume, what was last read: ``blockdev`` cannot wait for the array."""

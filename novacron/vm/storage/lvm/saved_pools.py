@@ -167,6 +167,7 @@ class SavedLvmPools:
             node=self.owners.node_id,
         )
         group.no_failover = settings.refusal
+        group.wipe_bytes_per_second = self._pools.settings.wipe_bytes_per_second
         self.groups[name], self.settings[name] = group, settings
         self._pools.add(group.as_pool(name, self._root / name, f"lvm:{settings.device}"))
         for added in self.on_added:

@@ -123,7 +123,8 @@ class LvmStorage(PoolDriver):
             if not (freed_bytes := (await group.client.state(group.uuid)).freed_bytes):
                 raise
             remedy = f"try again once {format_size(freed_bytes)} of deleted volumes are wiped"
-            raise VmCapacityError(exc.what, why=exc.why, remedy=remedy) from exc
+            key = "vm.wipe_bytes_per_second"
+            raise VmCapacityError(exc.what, why=exc.why, remedy=remedy, key=key) from exc
 
     async def check(
         self, vms: Sequence[Vm], images: Sequence[Image], twins: Collection[str]

@@ -26,6 +26,8 @@ from novacron.vm.storage.lvm.service.messages import Volume as Lv
 log = logging.getLogger("novacron.vm")
 
 SILENT_SECONDS: Final = 3 * IDLE_RENEW_SECONDS
+SLICE_SECONDS: Final = 10.0
+"""The wipe of a large LV takes hours. After each slice, what was freed meanwhile gets its turn."""
 
 
 def abandoned(group: Group, index: Index) -> Iterator[Lv]:
@@ -45,36 +47,52 @@ def _without_wiper(group: Group, index: Index) -> list[Lv]:
 
 
 async def clean_up(group: Group) -> None:
-    await allocation.free(group, lambda index: abandoned(group, index))
-    if _without_wiper(group, await group.index()):
-        async with group.changing() as change:
-            await change.commit(free=_without_wiper(group, change.index)[:MAX_CHANGED_AT_ONCE])
-    await wipe(group)
+    while True:
+        await allocation.free(group, lambda index: abandoned(group, index))
+        if _without_wiper(group, await group.index()):
+            async with group.changing() as change:
+                await change.commit(free=_without_wiper(group, change.index)[:MAX_CHANGED_AT_ONCE])
+        if await _wipe_for_a_while(group):
+            return
 
 
 async def wipe(group: Group) -> None:
     """Wipe and remove the LVs that this node has freed, except those that a host has open."""
+    while not await _wipe_for_a_while(group):
+        await trio.lowlevel.checkpoint()
+
+
+async def _wipe_for_a_while(group: Group) -> bool:
+    """Return whether nothing more can be wiped now. The smallest LV goes first."""
     async with group.wiping:
         if not (own := [lv for lv in (await group.index()).freed if lv.wiper == group.node]):
-            return
+            return True
         # Only after the list: from then on, no host can map them.
         claimed = {lv for host in await group.hosts.others() for lv in host.claims}
         for lv in sorted(own, key=lambda lv: lv.size_bytes):
-            if lv.name not in claimed and await _zero(group, lv):
-                async with group.changing():
-                    await group.client.remove(group.uuid, [lv.name], group.node)
+            if lv.name in claimed or (left_bytes := await _zero(group, lv)) is None:
+                continue
+            if left_bytes:
+                return False
+            async with group.changing():
+                await group.client.remove(group.uuid, [lv.name], group.node)
+        return True
 
 
-async def _zero(group: Group, lv: Lv) -> bool:
+async def _zero(group: Group, lv: Lv) -> int | None:
+    """Return the bytes that are left after a slice of time; None if the LV is in use."""
     if lv.name in group.in_use:
-        return False
+        return None
+    end = trio.current_time() + SLICE_SECONDS
     try:
-        while await group.client.wipe(group.uuid, lv.name, group.node):
-            await trio.lowlevel.checkpoint()
+        while True:
+            rate = group.wipe_bytes_per_second
+            left_bytes = await group.client.wipe(group.uuid, lv.name, group.node, rate)
+            if not left_bytes or trio.current_time() >= end:
+                return left_bytes
     except (VmConflictError, VmNotFoundError) as exc:
         log.debug("not wiping %s of pool %s yet: %s", lv.name, group.name, exc)
-        return False
-    return True
+        return None
 
 
 async def find_held_space(group: Group) -> Caveat | None:

@@ -87,9 +87,17 @@ class LvmClient:
         """Return for each mapped volume whether it is open on this host."""
         return dict((await self.request(messages.ListMapped(group)))["mapped"])
 
-    async def wipe(self, group: str, name: str, wiper: str) -> int:
-        """Zero the next part of a freed volume; return the bytes that are left."""
-        return int((await self.request(messages.Wipe(group, name, wiper)))["left_bytes"])
+    async def wipe(self, group: str, name: str, wiper: str, bytes_per_second: int = 0) -> int:
+        """Zero the next part of a freed volume; return the bytes that are left.
+
+        With *bytes_per_second*, it then waits until the load on the array has averaged that.
+        """
+        started = trio.current_time()
+        result = await self.request(messages.Wipe(group, name, wiper))
+        if bytes_per_second:
+            # A service of release 290191266 that is still running reports no load.
+            await trio.sleep_until(started + result.get("load_bytes", 0) / bytes_per_second)
+        return int(result["left_bytes"])
 
     async def list(self, group: str) -> Listing:
         """Return the current volumes, as the same mapping while the metadata stays the same."""

@@ -82,6 +82,25 @@ class Device(Record):
         """Differs once another device has taken this one's name."""
         return f"{self.number} {self._attribute('diskseq')} {self.wwid}"
 
+    @property
+    def zeroes_by_unmapping(self) -> bool:
+        """Whether its command for zeros releases a range, and so is quick and takes no space.
+
+        Many SCSI arrays have that command, but write the zeros.
+        """
+        whole = self._whole()
+        modes = (
+            path._attribute(str(mode.relative_to(path.sysfs)))
+            for path in whole.paths()
+            for mode in path.sysfs.glob("device/scsi_disk/*/zeroing_mode")
+        )
+        has_command = int(whole._attribute("queue/write_zeroes_max_bytes") or 0) > 0
+        return has_command and self.has_discard and all(mode.endswith("_unmap") for mode in modes)
+
+    @property
+    def has_discard(self) -> bool:
+        return int(self._whole()._attribute("queue/discard_max_bytes") or 0) > 0
+
     def paths(self) -> list[Device]:
         """Return the paths of a multipath device, or else the device itself."""
         return self._linked("slaves") if self.is_multipath else [self]
@@ -101,10 +120,13 @@ class Device(Record):
 
     def multipath_above(self) -> Device | None:
         """Return the multipath device of which this is a path, or a partition of a path."""
-        whole = self
+        return next((holder for holder in self._whole().holders() if holder.is_multipath), None)
+
+    def _whole(self) -> Device:
+        """Return the device of which this is a partition, or else this one."""
         if self._attribute("partition"):
-            whole = Device(self.sysfs.with_name(self.sysfs.resolve().parent.name))
-        return next((holder for holder in whole.holders() if holder.is_multipath), None)
+            return Device(self.sysfs.with_name(self.sysfs.resolve().parent.name))
+        return self
 
     def partitions(self) -> list[str]:
         return sorted(found.parent.name for found in self.sysfs.glob(f"{self.name}*/partition"))

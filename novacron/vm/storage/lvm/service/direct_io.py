@@ -18,7 +18,7 @@ from novacron.vm.storage.lvm.service.messages import LockedOutError
 BLOCK_BYTES = 4096
 """A multiple of every supported sector size."""
 
-_BLKZEROOUT = 0x127F
+_BLKDISCARD, _BLKZEROOUT = 0x1277, 0x127F
 
 
 @contextlib.contextmanager
@@ -54,8 +54,18 @@ def zero(descriptor: int, offset: int, length: int) -> None:
             raise
         done = False
     if not done:
-        fcntl.ioctl(descriptor, _BLKZEROOUT, struct.pack("QQ", offset, length))
+        write_zeros(descriptor, offset, length)
     os.fsync(descriptor)
+
+
+def write_zeros(descriptor: int, offset: int, length: int) -> None:
+    """Write zeros, for which a thin array may allocate space. Raises OSError."""
+    fcntl.ioctl(descriptor, _BLKZEROOUT, struct.pack("QQ", offset, length))
+
+
+def discard(descriptor: int, offset: int, length: int) -> None:
+    """Let the device release a range, which may then read as anything. Raises OSError."""
+    fcntl.ioctl(descriptor, _BLKDISCARD, struct.pack("QQ", offset, length))
 
 
 def explain(exc: OSError, what: str) -> VmError:

@@ -13,6 +13,7 @@ from typing import Any
 from novacron.durable import make_directory, write_atomically
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.storage.lvm.service import direct_io, locks
+from novacron.vm.storage.lvm.service.blanking import Blanker
 from novacron.vm.storage.lvm.service.groups import freed_volume
 from novacron.vm.storage.lvm.service.host import Call
 from novacron.vm.storage.lvm.service.lvm_commands import changing
@@ -20,13 +21,14 @@ from novacron.vm.storage.lvm.service.messages import MAX_CHANGED_AT_ONCE, Remove
 
 CHUNK_BYTES = 128 * 1024**2
 STEP_SECONDS = 1.0
-"""A step begins no further chunk after this time."""
+STEP_LOAD_BYTES = 64 * 1024**2
+"""A step begins no further chunk after this time or load. The node pauses between steps."""
 _REMOVED_BY_ONE_COMMAND = 16
 
 
 def wipe(call: Call, request: Wipe) -> dict[str, Any]:
     group, mappings = call.host.group(request.group), call.host.mappings(request.group)
-    group.device()
+    lun, load_bytes = group.device(), 0
     with locks.file_held(group.wipe_lock, "step of a wipe"):
         volume = freed_volume(group.read_whole(), request.name, request.wiper)
         progress = _progress_file(call, request.group, volume.name)
@@ -34,21 +36,22 @@ def wipe(call: Call, request: Wipe) -> dict[str, Any]:
         if done < volume.size_bytes:
             deadline = time.monotonic() + STEP_SECONDS
             with mappings.opened_for_wiping(volume.name) as descriptor:
-                while True:
+                blanker = Blanker(descriptor, lun)
+                while done < volume.size_bytes and load_bytes < STEP_LOAD_BYTES:
                     call.check_client()
                     length = min(CHUNK_BYTES, volume.size_bytes - done)
                     try:
-                        direct_io.zero(descriptor, done, length)
+                        blanker.blank(done, length)
                     except OSError as exc:
                         raise direct_io.explain(exc, f"cannot wipe {volume.name}") from exc
-                    done += length
-                    if done == volume.size_bytes or time.monotonic() >= deadline:
+                    done, load_bytes = done + length, blanker.load_bytes
+                    if time.monotonic() >= deadline:
                         break
             make_directory(progress.parent)
             write_atomically(progress, str(done).encode())
         if done >= volume.size_bytes:
             mappings.unmap([volume.name])
-        return {"left_bytes": max(0, volume.size_bytes - done)}
+        return {"left_bytes": max(0, volume.size_bytes - done), "load_bytes": load_bytes}
 
 
 def remove(call: Call, request: Remove) -> dict[str, Any]:
