@@ -313,6 +313,15 @@ groups:
           description: The array refuses its writes, so its VMs in that pool are paused. It registers again once it reaches a quorum.
           runbook: docs/runbook/san.md#a-host-is-locked-out
 
+      - alert: NovaCronSanReservationsLost
+        expr: novacron_lvm_reservations_lost == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot rely on the reservations of pool {{ $labels.pool }}"
+          description: The pool's VMs run on, but cannot fail over. Enable SCSI-3 reservations on the array, or repeat `novacron pool add` for a new LUN; `novacron doctor` says which.
+          runbook: docs/runbook/san.md#the-array-has-lost-its-reservations
+
       - alert: NovaCronVolumeGroupFull
         expr: novacron_lvm_full == 1
         for: 1m

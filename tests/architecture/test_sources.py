@@ -64,6 +64,7 @@ ALLOWED_BLOCKING = {
     ("novacron/vm/storage/lvm/service/commands.py", "subprocess.Popen"): IN_THE_LVM_SERVICE,
     ("novacron/vm/storage/lvm/service/locks.py", "time.sleep"): IN_THE_LVM_SERVICE,
     ("novacron/vm/storage/lvm/service/reservation_commands.py", "time.sleep"): IN_THE_LVM_SERVICE,
+    ("novacron/vm/storage/lvm/service/reservations.py", "time.sleep"): IN_THE_LVM_SERVICE,
     ("novacron/vm/storage/lvm/service/search.py", "time.sleep"): IN_THE_LVM_SERVICE,
     ("novacron/orchestration/networks/underlay.py", "socket.getaddrinfo"): IN_A_WORKER,
     ("novacron/vm/networks/kernel/commands.py", "subprocess.run"): IN_THE_SERVICE,

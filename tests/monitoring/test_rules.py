@@ -68,6 +68,7 @@ SERIES = {
     'novacron_lvm_failed_paths{pool="san"}': gauge(0, 1),
     'novacron_lvm_unreachable{pool="san"}': gauge(0, 1),
     'novacron_lvm_locked_out{pool="san"}': gauge(0, 1),
+    'novacron_lvm_reservations_lost{pool="san"}': gauge(0, 1),
     'novacron_lvm_full{pool="san"}': gauge(0, 1),
     'novacron_pool_free_bytes{pool="local"}': gauge(500, 31),
     'novacron_pool_size_bytes{pool="local"}': gauge(900, 900),

@@ -126,6 +126,15 @@ async def _check_reservations(lvm: LvmServices, name: str) -> Finding:
             "it registers by itself once that has ended; see the runbook san",
             "novacron cluster status",
         )
+    if facts.why_unprotected:
+        why, _, remedy = facts.why_unprotected.rpartition("; ")
+        return failed(
+            "lvm.reservations_lost",
+            "; ".join(
+                [f"VMs in the pool cannot fail over: {why}", *(one.summary for one in problems)]
+            ),
+            f"{remedy}; see the runbook san",
+        )
     if settings.no_failover:
         caveat = Caveat(
             "lvm.no_failover",
@@ -134,7 +143,9 @@ async def _check_reservations(lvm: LvmServices, name: str) -> Finding:
             [f"novacron pool add {name} --lvm {shlex.quote(device)}"],
         )
         problems.append(caveat)
-    return _warn(problems) or ok("the array has passed the test, and each path is registered")
+    return _warn(problems) or ok(
+        "the array has passed the test, the LUN is reserved, and each path is registered"
+    )
 
 
 async def _check_size(lvm: LvmServices, name: str) -> Finding:

@@ -82,7 +82,7 @@ class Additions:
             **await self._service.describe_pool(pool),
             "nodes": sorted(node.name for node in (self._own, *users)),
             "notes": notes + _notes(settings, survey, users),
-            "failover": settings.is_shared and not settings.refusal,
+            "failover": settings.is_shared and not pool.why_no_failover(),
         }
 
     async def _find_or_make_group(self, request: AddLvmPool) -> GroupState:
@@ -241,7 +241,8 @@ class Additions:
         def with_verdict(old: LvmPool | None) -> LvmPool | None:
             if old is None or old.settings is None or not old.settings.is_same_pool(settings):
                 raise VmConflictError(f"cannot add pool {name}", why="it was just removed")
-            changed = old.settings.model_copy(update={"no_failover": verdict})
+            update = {"no_failover": verdict, "proved_wwid": self._parts.fencing.wwid_of(name)}
+            changed = old.settings.model_copy(update=update)
             return old.model_copy(update={"settings": changed})
 
         record = await (await self._cluster.start()).update(LVM_POOLS, name, with_verdict)

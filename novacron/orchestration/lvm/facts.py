@@ -18,6 +18,8 @@ class SanFacts(Record):
     locked_out: bool
     """Whether the array can be reached, but this host may not write to it."""
     problems: Sequence[Caveat]
+    why_unprotected: str = ""
+    """Why the array cannot lock a host out now although it has passed the proof, and the remedy."""
 
 
 def facts_of(name: str, view: ArrayView, most_paths: int, shared: SharedGroup | None) -> SanFacts:
@@ -33,15 +35,19 @@ def facts_of(name: str, view: ArrayView, most_paths: int, shared: SharedGroup | 
                 ("multipath -ll",),
             )
         )
-    if shared is None or not view.working_paths:
+    if shared is None:
         return SanFacts(len(view.paths), failed, False, problems)
+    own = shared.own
+    lost = "" if own.host.no_lock_out else own.why_unprotected
+    if not view.working_paths:
+        return SanFacts(len(view.paths), failed, False, problems, lost)
     problems += _reservation_problems(name, view, shared)
-    return SanFacts(len(view.paths), failed, bool(shared.own.why_not_writable), problems)
+    return SanFacts(len(view.paths), failed, bool(own.why_not_writable), problems, lost)
 
 
 def _reservation_problems(name: str, view: ArrayView, shared: SharedGroup) -> Iterator[Caveat]:
     own = shared.own
-    if (holder := shared.turns.blocked_by) and own.host.no_lock_out:
+    if (holder := shared.turns.blocked_by) and own.no_lock_out:
         summary = f"{own.host.name_of(holder)} was lost while it changed pool {name}, which blocks all changes"
         yield Caveat("lvm.turn_blocked", summary, unlock_hint(own.host, holder))
     if why := own.why_not_writable:
@@ -53,7 +59,8 @@ def _reservation_problems(name: str, view: ArrayView, shared: SharedGroup) -> It
     if paths := [path.name for path in view.working_paths if not key or path.key != key]:
         summary = f"{', '.join(paths)} to pool {name} is not registered with the array"
         yield Caveat("lvm.path_not_registered", summary, own.obstacle or "wait a few seconds")
-    if view.reservation_type != REGISTRANTS_ONLY:
+    # Otherwise the pool's refusal of fail-over says the same.
+    if view.reservation_type != REGISTRANTS_ONLY and (own.host.no_lock_out or not own.no_lock_out):
         yield Caveat(
             "lvm.not_reserved",
             f"pool {name} has a SCSI reservation of another program"

@@ -10,7 +10,13 @@ from collections.abc import Collection, Mapping
 from typing import Final, Literal
 
 from novacron.files.stored import Stored
-from novacron.vm.storage.lvm.service.reservation_messages import HOST_SHIFT, ArrayView
+from novacron.vm.storage.lvm.service.reservation_messages import (
+    HOST_SHIFT,
+    NO_RESERVATIONS,
+    NONE_ON_PATH,
+    REGISTRANTS_ONLY,
+    ArrayView,
+)
 
 KEY_MARK: Final = 0x4E
 """The first byte of every key of NovaCron."""
@@ -31,6 +37,11 @@ def make_key(tag: int, serial: int, *, is_probe: bool = False) -> int:
     return tag << HOST_SHIFT | serial << 1 | is_probe
 
 
+def notice_of(tag: int) -> int:
+    """Return the key that one path has while its host registers others; see :mod:`.new_paths`."""
+    return make_key(tag, 0)
+
+
 def is_foreign(key: int) -> bool:
     return key >> (HOST_SHIFT + HASH_BITS) != KEY_MARK
 
@@ -39,18 +50,47 @@ def is_probe(key: int) -> bool:
     return not is_foreign(key) and bool(key & PROBE_BIT)
 
 
+def is_lasting(key: int) -> bool:
+    """Return whether a host may register its paths with *key*: it is no test key and no notice."""
+    return bool(key) and not is_probe(key) and key != notice_of(key >> HOST_SHIFT)
+
+
 def registered_tags(view: ArrayView) -> set[int]:
     return {key >> HOST_SHIFT for key in view.keys if not is_foreign(key)}
 
 
 def held_key(view: ArrayView) -> int:
     """Return a key with which this host can write, or 0."""
-    return next((path.key for path in view.paths if path.key and not is_probe(path.key)), 0)
+    return next((path.key for path in view.paths if is_lasting(path.key)), 0)
 
 
 def is_fully_registered(view: ArrayView) -> bool:
     key = held_key(view)
     return bool(key) and all(path.key == key for path in view.working_paths)
+
+
+def why_unprotected(view: ArrayView, proved_wwid: str, refusal: str) -> str:
+    """Return why an array that once passed the proof locks nobody out now, and the remedy.
+
+    *refusal* is the array's response to this host's last attempt to register or to reserve.
+    """
+    enable = "enable reservations for this LUN and host on the array"
+    if proved_wwid and view.wwids - {proved_wwid}:
+        return (
+            "its LUN is not the one whose reservations were tested; "
+            "if all hosts use this one now, repeat `novacron pool add`"
+        )
+    if view.no_reservations:
+        return f"{view.no_reservations}; {enable}"
+    if lacking := [path.name for path in view.paths if path.fault == NONE_ON_PATH]:
+        return f"{NO_RESERVATIONS} on path {', '.join(lacking)}; {enable}"
+    if view.reservation_type not in (0, REGISTRANTS_ONLY):
+        return (
+            "another program has reserved its LUN; stop that program, and release its reservation"
+        )
+    if refusal and not view.reservation_type:
+        return f"its LUN is not reserved ({refusal}); {enable}"
+    return ""
 
 
 class Standing(Stored):
@@ -66,6 +106,10 @@ class Standing(Stored):
     """The last epoch of the cluster state in which it was idle or locked out."""
     taken: tuple[str, ...] = ()
     """The ids of the VMs whose copies must end before it registers."""
+    is_off: bool = False
+    """Whether an operator has said that the host is off."""
+    heeds_notices: bool = False
+    """Whether its lock-outs wait for the end of a notice. Those of release 290191266 preempt it."""
 
     def locking(self, taken: Collection[str], epoch: int) -> Standing:
         is_out = self.phase == "out" and self.epoch == epoch
@@ -88,7 +132,7 @@ def next_step(standing: Standing | None, view: ArrayView, epoch: int, *, registe
         return "confirm"
     if registers and not is_fully_registered(view):
         return "add paths" if held_key(view) else "join"
-    return "none" if standing.epoch == epoch else "confirm"
+    return "none" if standing.epoch == epoch and standing.heeds_notices else "confirm"
 
 
 def unconfirmed_hosts(standings: Mapping[int, Standing], view: ArrayView, epoch: int) -> set[int]:

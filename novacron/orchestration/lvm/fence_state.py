@@ -27,6 +27,8 @@ class Array(Protocol):
 
     async def register(self, key: int, replaces: list[int], path: str = "") -> None: ...
 
+    async def replace_key(self, old: int, new: int, path: str) -> bool: ...
+
     async def preempt(self, key: int, victims: list[int]) -> None: ...
 
     async def try_write(self, path: str) -> WriteResult: ...
@@ -40,7 +42,11 @@ class Surroundings(Protocol):
 
     @property
     def no_lock_out(self) -> str:
-        """Why a lock-out cannot be trusted on this array, if so."""
+        """Why the array has not passed the proof, if so."""
+
+    @property
+    def proved_wwid(self) -> str:
+        """The LUN that has passed it, if that is known."""
 
     def name_of(self, node: str) -> str: ...
 

@@ -16,9 +16,10 @@ from novacron.orchestration.controller import UNLIMITED, Controller, report_erro
 from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.lvm import proof
+from novacron.orchestration.lvm import path_watch, proof
 from novacron.orchestration.lvm.facts import SanFacts, facts_of
 from novacron.orchestration.lvm.fence_state import GroupRecords
+from novacron.orchestration.lvm.records import LVM_POOLS, LvmPool
 from novacron.orchestration.lvm.shared_group import SharedGroup
 from novacron.orchestration.lvm.stalled_guests import StalledGuests
 from novacron.orchestration.lvm.surroundings import PoolSurroundings
@@ -69,6 +70,7 @@ class _Pool:
         self.group, self.guests = group, guests
         self.array = ArrayClient(group.client, group.uuid)
         self.shared: SharedGroup | None = None
+        self.paths = path_watch.PathWatch()
         self.most_paths = 0
         self.registrations = 0
 
@@ -84,6 +86,11 @@ class SanFencing:
             self._reconcile,
             keys=lambda: saved.groups,
             workers=UNLIMITED,
+        )
+        self.path_watch = Controller(
+            "watch for new paths to the arrays of LVM pools",
+            self._watch_paths,
+            keys=lambda: saved.groups,
         )
         for name, group in saved.groups.items():
             self._add(name, group)
@@ -104,6 +111,8 @@ class SanFencing:
             group.writers = lambda vm_id: _HostWriters(shared, vm_id)
             group.has_left = lambda node: node in shared.left and node in self._removed_nodes()
             group.why_locked_out = why_locked_out
+            group.why_unprotected = lambda: shared.own.why_unprotected
+            self.path_watch.enqueue(name)
         self.controller.enqueue(name)
 
     async def _store(self) -> StateStore:
@@ -141,7 +150,9 @@ class SanFencing:
         is_stalled, shared = bool(pool.guests.find()), pool.shared
         try:
             if shared is not None:
-                await shared.reconcile(self._removed_nodes(), verify=is_stalled)
+                verify = is_stalled and shared.own.is_verification_due
+                await shared.reconcile(self._removed_nodes(), verify=verify)
+                self._tie_proof_to_lun(name)
             elif is_stalled and (await pool.array.survey()).working_paths:
                 await pool.guests.resume()
         except (VmError, StateError) as exc:
@@ -157,6 +168,33 @@ class SanFencing:
         is_awaited = shared.turns.needs_release or shared.former_writers.departed
         is_busy = is_stalled or is_awaited or shared.own.why_not_writable
         return BUSY_POLL_SECONDS if is_busy else POLL_SECONDS
+
+    async def _watch_paths(self, name: str) -> float | None:
+        if (pool := self._pools.get(name)) is None or pool.shared is None:
+            return None
+        if not (multipath := pool.shared.own.multipath):
+            return POLL_SECONDS
+        if pool.paths.has_changed(multipath):
+            pool.shared.own.note_changed_paths()
+            self.controller.enqueue(name)
+        return path_watch.POLL_SECONDS
+
+    def wwid_of(self, name: str) -> str:
+        """Return the LUN to which all paths of a shared pool led at the last look, if any."""
+        wwids = self._shared(name).own.view.wwids
+        return wwids.pop() if len(wwids) == 1 else ""
+
+    def _tie_proof_to_lun(self, name: str) -> None:
+        """Release 290191266 did not record which LUN it proved, so take the first that is seen."""
+        own = self._saved.settings.get(name)
+        if own is None or own.no_failover or own.proved_wwid or not (wwid := self.wwid_of(name)):
+            return
+        tied = own.model_copy(update={"proved_wwid": wwid})
+
+        def tie(old: LvmPool | None) -> LvmPool | None:
+            return old.model_copy(update={"settings": tied}) if old and old.settings == own else old
+
+        self._context.cluster.publish(LVM_POOLS, name, tie)
 
     def _get(self, name: str) -> _Pool:
         if name not in self._saved.groups:

@@ -37,7 +37,7 @@ class FormerWriters:
 
     def check(self, *, is_off: bool) -> None:
         """Raise VmError unless this host could lock another one out now."""
-        if (why := self._host.no_lock_out) and not is_off:
+        if (why := self._own.no_lock_out) and not is_off:
             raise VmUnavailableError(
                 f"pool {self._host.pool_name} refuses fail-over",
                 why=why,
@@ -94,15 +94,14 @@ class FormerWriters:
             if await self._has_withdrawn(id, node):
                 continue
             is_off = former.is_off and node in (former.node, *former.others)
-            if not (self._host.no_lock_out and (is_off or await self._was_unlocked(node))):
+            if not (self._own.no_lock_out and (is_off or await self._was_unlocked(node))):
                 await self._lock_outs.lock_out(node, TakenVm(id, is_still_ours), is_off=is_off)
             ended.add(node)
         return ended
 
     async def _was_unlocked(self, node: str) -> bool:
-        """Without reservations, only an operator's word takes a host's standing from it."""
         standing = (await self._records.standing(core.tag_of(node))).value
-        return standing is not None and standing.phase != "in"
+        return self._own.is_confirmed_off(standing)
 
     async def _has_withdrawn(self, id: str, node: str) -> bool:
         if self._host.is_lost(node):

@@ -17,7 +17,6 @@ from novacron.orchestration.lvm.registration import Registration
 from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.storage.lvm.service.reservation_messages import REGISTRANTS_ONLY
 
 log = logging.getLogger("novacron.failover")
 
@@ -42,6 +41,10 @@ class LockOuts:
         what = f"cannot lock {who} out of pool {self._host.pool_name}"
         return VmUnavailableError(what, why=why, remedy=remedy)
 
+    def _still_registering_error(self, node: str) -> VmUnavailableError:
+        why = "it fell silent while it registered with the array, which may yet succeed"
+        return self._error(node, why, unlock_hint(self._host, node))
+
     async def lock_out(
         self, node: str, taken: TakenVm | None = None, *, tag: int = 0, is_off: bool = False
     ) -> None:
@@ -51,13 +54,13 @@ class LockOuts:
         host that is only known by its keys has a *tag* and no *node*. With *is_off*, an operator
         has said that the host is off.
         """
-        if why := self._host.no_lock_out:
+        if why := self._own.no_lock_out:
             raise self._error(node, why, unlock_hint(self._host, node) if node else "")
         tag = tag or core.tag_of(node)
         assert tag != self._own.tag
         with stalls.move_on_after(LOCK_OUT_SECONDS):
             marked = await self._mark(node, tag, taken, is_off)
-            await self._preempt(node, tag, marked.epoch)
+            await self._preempt(node, tag, marked.epoch, is_off)
             return
         why = f"the array or the cluster state has not responded for {LOCK_OUT_SECONDS:g} s"
         raise self._error(node, why, "check `novacron doctor` and `novacron cluster status`")
@@ -74,8 +77,7 @@ class LockOuts:
             standing = seen.value or Standing(node=node)
             if standing.is_registering and not is_off:
                 if trio.current_time() > patience:
-                    why = "it fell silent while it registered with the array, which may yet succeed"
-                    raise self._error(node, why, unlock_hint(self._host, node))
+                    raise self._still_registering_error(node)
             else:
                 locking = standing.locking([taken.id] if taken else [], seen.epoch)
                 if marked := await self._records.replace(seen, locking, *only_if):
@@ -83,7 +85,8 @@ class LockOuts:
             await trio.sleep(random.uniform(0, 2 * RETRY_SECONDS))
             await self._own.read_standing()
 
-    async def _preempt(self, node: str, tag: int, epoch: int) -> None:
+    async def _preempt(self, node: str, tag: int, epoch: int, is_off: bool) -> None:
+        patience = trio.current_time() + REGISTERING_SECONDS
         while True:
             view = await self._own.array.survey()
             # After the keys: a host that has come back meanwhile has another one.
@@ -92,12 +95,16 @@ class LockOuts:
                 raise self._error(node, "the cluster state was replaced meanwhile", "try again")
             if seen.value.phase == "in":
                 return  # It has seen the mark, and has confirmed that all has ended.
-            if view.no_reservations or not view.working_paths:
-                why = view.no_reservations or "no path to the array works"
-                raise self._error(node, why, "run `novacron doctor`")
-            if view.reservation_type not in (0, REGISTRANTS_ONLY):
-                why = f"another program has reserved the device with type {view.reservation_type}"
-                raise self._error(node, why, "run `novacron doctor`")
+            why = core.why_unprotected(view, self._host.proved_wwid, "")
+            if why or not view.working_paths:
+                raise self._error(
+                    node, why or "no path to the array works", "run `novacron doctor`"
+                )
+            if core.notice_of(tag) in view.keys and not (is_off or seen.value.is_off):
+                if trio.current_time() > patience:
+                    raise self._still_registering_error(node)
+                await trio.sleep(RETRY_SECONDS)
+                continue
             if (keys := view.keys_of(tag)) or not view.reservation_type:
                 await self._own.reconcile(verify=True)
                 await self._own.require_writable()
@@ -117,6 +124,7 @@ class LockOuts:
             standing = seen.value or Standing(node=node)
             # Not "out": its keys may still be on the array.
             update = {"phase": "locking", "is_registering": False, "epoch": seen.epoch}
-            if await self._records.replace(seen, standing.model_copy(update=update)):
+            off = standing.model_copy(update=update | {"is_off": True})
+            if await self._records.replace(seen, off):
                 return
             await trio.sleep(RETRY_SECONDS)

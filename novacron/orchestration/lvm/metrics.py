@@ -32,10 +32,15 @@ _LOCKED_OUT: Final = Gauge(
     "1 while a SCSI reservation keeps this host from writing to an LVM pool.",
     ("pool",),
 )
+_UNPROTECTED: Final = Gauge(
+    "novacron_lvm_reservations_lost",
+    "1 while an LVM pool that has passed the test of its reservations cannot lock a host out.",
+    ("pool",),
+)
 _FULL: Final = Gauge(
     "novacron_lvm_full", "1 while an LVM pool has no free space beyond its reserve.", ("pool",)
 )
-_GAUGES: Final = (_PATHS, _FAILED_PATHS, _UNREACHABLE, _LOCKED_OUT, _FULL)
+_GAUGES: Final = (_PATHS, _FAILED_PATHS, _UNREACHABLE, _LOCKED_OUT, _UNPROTECTED, _FULL)
 
 
 class LvmMetrics:
@@ -77,6 +82,7 @@ class LvmMetrics:
             is_missing = any(one.code == "lvm.paths_missing" for one in facts.problems)
             _FAILED_PATHS.set(len(facts.failed_paths) + is_missing, name)
             _LOCKED_OUT.set(int(facts.locked_out), name)
+            _UNPROTECTED.set(int(bool(facts.why_unprotected)), name)
         with suppress(NovaCronError):
             if self._is_in_use(name):
                 space = await self._pools.space(pool)

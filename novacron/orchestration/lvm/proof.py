@@ -10,36 +10,64 @@ from typing import Final
 
 import trio
 
+from novacron.cluster.state.errors import StateUnknownError
 from novacron.errors import NovaCronError
 from novacron.orchestration.lvm import fence_core as core
 from novacron.orchestration.lvm.registration import Registration
 from novacron.orchestration.lvm.turns import Turns
 from novacron.pacing import stalls
 from novacron.vm.errors import VmError, VmUnavailableError
-from novacron.vm.storage.lvm.service.reservation_messages import REGISTRANTS_ONLY, ArrayView
+from novacron.vm.storage.lvm.service.reservation_messages import (
+    IN_TRANSITION,
+    REGISTRANTS_ONLY,
+    ArrayView,
+)
 
 OTHER_HOST_SECONDS: Final = 20.0
 """How long a host with one path waits for another host to preempt it."""
 POLL_SECONDS: Final = 0.25
 CONFIRM_SECONDS: Final = 5.0
+TRANSITION_SECONDS: Final = 20.0
+TRANSITION_POLL_SECONDS: Final = 1.0
+ATTEMPTS: Final = 3
 
 
 async def prove(own: Registration, turns: Turns) -> str:
-    """Return why a lock-out cannot be trusted, if so. Raises NovaCronError if it could not try."""
+    """Return why a lock-out cannot be trusted, if so. Raises NovaCronError if it could not try.
+
+    A new cluster moves its state into etcd at about this time. That begins an epoch, which fails
+    the commits that are under way, or leaves their outcome unknown.
+    """
+    for _ in range(ATTEMPTS):
+        try:
+            if (verdict := await _try_to_prove(own, turns)) is not None:
+                return verdict
+        except NovaCronError as exc:
+            if not any(isinstance(one, StateUnknownError) for one in (exc, exc.__cause__)):
+                raise
+    raise _not_tested_error(own, "the cluster state kept changing meanwhile")
+
+
+async def _try_to_prove(own: Registration, turns: Turns) -> str | None:
+    """Return None if the cluster state has changed before the test could begin."""
     await own.reconcile(verify=True)
     if own.view.no_reservations:
         return own.view.no_reservations
     async with turns.turn(), own.lock:
-        view = await own.look(verify=True)
+        view = await _look_after_transitions(own)
         if failed := [path for path in view.paths if path.fault]:
             raise _not_tested_error(own, f"path {failed[0].name} is down: {failed[0].fault}")
+        if len(view.wwids) > 1:
+            raise _not_tested_error(own, "the paths of this host lead to different LUNs")
         if not core.is_fully_registered(view):
             if own.refusal:
                 return own.refusal
             raise _not_tested_error(own, "this host is not yet registered on each path")
         seen = await own.read_standing()
-        if not (seen.value and seen.value.phase == "in" and await own.announce(seen, seen.value)):
+        if seen.value and seen.value.phase != "in":
             raise _not_tested_error(own, "this host was locked out meanwhile")
+        if not (seen.value and await own.announce(seen, seen.value)):
+            return None
         try:
             return await _test_paths(own, view)
         finally:
@@ -50,6 +78,18 @@ async def prove(own: Registration, turns: Turns) -> str:
             ):
                 await own.confirm()
                 await own.look(verify=True)
+
+
+async def _look_after_transitions(own: Registration) -> ArrayView:
+    deadline = trio.current_time() + TRANSITION_SECONDS
+    while True:
+        view = await own.look(verify=True)
+        if (
+            all(path.fault != IN_TRANSITION for path in view.paths)
+            or trio.current_time() > deadline
+        ):
+            return view
+        await trio.sleep(TRANSITION_POLL_SECONDS)
 
 
 async def _test_paths(own: Registration, view: ArrayView) -> str:

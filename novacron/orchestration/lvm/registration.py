@@ -1,11 +1,13 @@
 """Keeps this host registered with a shared group's array, for as long as the cluster allows it.
 
 SCSI has no registration on condition. So the host announces each one in the cluster state first,
-and nobody trusts a lock-out until the host has said that the registration has ended.
+and nobody trusts a lock-out until the host has said that the registration has ended. A host that has
+a key announces further paths on the array instead, if it can; see :mod:`.new_paths`.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import random
@@ -18,6 +20,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.lvm import fence_core as core
 from novacron.orchestration.lvm.fence_core import Standing
 from novacron.orchestration.lvm.fence_state import Array, GroupRecords, Seen, Surroundings
+from novacron.orchestration.lvm.new_paths import NewPaths
 from novacron.pacing import stalls
 from novacron.vm.errors import VmError
 from novacron.vm.storage.lvm.service.reservation_messages import (
@@ -29,7 +32,7 @@ from novacron.vm.storage.pool import PoolUnavailableError
 log = logging.getLogger("novacron.failover")
 
 VERIFY_SECONDS: Final = 30.0
-"""Between checks of each path's key while nothing seems to change. Arrays save each such check."""
+"""Between checks of each path's key while a guest's requests fail, and nothing seems to change."""
 RETRY_SECONDS: Final = 0.5
 REFUSED_SECONDS: Final = 15.0
 """After a failed registration. A host that dies during one cannot be locked out."""
@@ -55,6 +58,36 @@ class Registration:
         self.registrations = 0
         self.lock = trio.Lock()
         self._verified_at = self._refused_at = self._left_at = -math.inf
+        self._new_paths = NewPaths(self.tag, records, array)
+        self._last_response = self.view
+        """The last view with a working path. A host that loses its paths learns nothing by that."""
+        self._reserve_refusal = ""
+        self._state_wait = trio.CancelScope()
+
+    @property
+    def why_unprotected(self) -> str:
+        """Why the array, as it last responded, would not lock a host out despite its proof."""
+        refusal = self.refusal or self._reserve_refusal
+        return core.why_unprotected(self._last_response, self.host.proved_wwid, refusal)
+
+    @property
+    def multipath(self) -> str:
+        return self._last_response.multipath
+
+    @property
+    def no_lock_out(self) -> str:
+        """Why a lock-out cannot be trusted now, if so."""
+        return self.host.no_lock_out or self.why_unprotected
+
+    def is_confirmed_off(self, standing: Standing | None) -> bool:
+        """Return whether an operator's word has taken another host's *standing* from it.
+
+        Release 290191266 does not record that, but without the proof nothing else marks a standing.
+        With it, a mark may be all that a lock-out has achieved before the reservations were lost.
+        """
+        if standing is None or standing.phase == "in":
+            return False
+        return standing.is_off or bool(self.host.no_lock_out)
 
     @property
     def is_locked_out(self) -> bool:
@@ -116,15 +149,27 @@ class Registration:
         return self.standing
 
     async def look(self, *, verify: bool) -> ArrayView:
-        """Ask the array. The paths' keys are tried again if anything has changed."""
+        """Ask the array. The paths' keys are tried again if anything has changed.
+
+        Arrays save each such try, so like multipathd this makes none while all stays the same.
+        """
         before, now = self.view, trio.current_time()
-        if not verify and now - self._verified_at < VERIFY_SECONDS:
-            view = await self.array.survey()
-            if self._outline(view) == self._outline(before):
-                self.view = view._replace(paths=before.paths)
-                return self.view
-        self.view, self._verified_at = await self.array.survey(self.tag), now
+        view = before if verify else await self.array.survey()
+        if verify or self._outline(view) != self._outline(before):
+            self.view, self._verified_at = await self.array.survey(self.tag), now
+        else:
+            self.view = view._replace(paths=before.paths)
+        if self.view.working_paths:
+            self._last_response = self.view
         return self.view
+
+    @property
+    def is_verification_due(self) -> bool:
+        return trio.current_time() - self._verified_at >= VERIFY_SECONDS
+
+    def note_changed_paths(self) -> None:
+        """Have a pass look again at once, if it is waiting for the cluster state."""
+        self._state_wait.cancel()
 
     async def observe(self) -> ArrayView:
         """Return the array as it is now; during a pass or a proof, as that has last seen it."""
@@ -135,7 +180,7 @@ class Registration:
 
     def _outline(self, view: ArrayView) -> object:
         own = sorted(key for key in view.keys if key >> HOST_SHIFT == self.tag)
-        return own, [(path.name, path.fault) for path in view.paths]
+        return own, [path._replace(key=0) for path in view.paths]
 
     async def reconcile(self, *, verify: bool = False) -> None:
         """Take the next step towards being registered on each path. Raises NovaCronError."""
@@ -149,19 +194,24 @@ class Registration:
     async def _reconcile(self, verify: bool) -> str:
         if trio.current_time() - self._left_at < LEFT_SECONDS:
             return "the pool is being removed"
-        try:
-            view = await self.look(verify=verify)
-        except VmError:
-            # The host must still be able to say that it is idle.
-            self.view = ArrayView(())
-            await self._confirm_if_due(await self.read_standing())
-            raise
-        seen = await self.read_standing()
-        if not view.working_paths:
+        seen = None
+        while seen is None:
+            self._state_wait = trio.CancelScope()
+            try:
+                await self.look(verify=verify)
+                await self._add_paths_without_state()
+            except VmError:
+                # The host must still be able to say that it is idle.
+                self.view = ArrayView(())
+                await self._confirm_if_due(await self.read_standing())
+                raise
+            with self._state_wait:
+                await self._new_paths.learn_of_hosts(self.view)
+                seen = await self.read_standing()
+        if not (view := self.view).working_paths:
             await self._confirm_if_due(seen)
             return "no path to the array works"
-        is_due = trio.current_time() - self._refused_at >= REFUSED_SECONDS
-        registers = is_due and not view.no_reservations
+        registers = self._is_registration_due() and not view.no_reservations
         match core.next_step(seen.value, view, seen.epoch, registers=registers):
             case "confirm":
                 await self._confirm_if_due(seen)
@@ -175,6 +225,27 @@ class Registration:
         await self._serve_array()
         return self.refusal
 
+    def _is_registration_due(self) -> bool:
+        return trio.current_time() - self._refused_at >= REFUSED_SECONDS
+
+    def _note_refusal(self, error: VmError) -> None:
+        self.refusal, self._refused_at = f"{error.what}: {error.why}", trio.current_time()
+
+    async def _add_paths_without_state(self) -> None:
+        new = self._new_paths
+        if new.has_notice(self.view):
+            with contextlib.suppress(VmError):  # The next pass tries again.
+                await new.end_notice(self.view, core.held_key(self.view) or self.new_key())
+            await self.look(verify=True)
+        if new.may_add(self.view) and self._is_registration_due() and not self.is_locked_out:
+            try:
+                if await new.add(self.view):
+                    self.refusal = ""
+                    self.registrations += 1
+            except VmError as exc:
+                self._note_refusal(exc)
+            await self.look(verify=True)
+
     async def _is_idle(self) -> bool:
         return not self.has_turn and not any(await self.array.unfinished())
 
@@ -187,13 +258,13 @@ class Registration:
         return await self.host.why_not_ended(taken)
 
     async def _join(self, seen: Seen[Standing], *, registers: bool) -> None:
-        standing = Standing(node=self.node, epoch=seen.epoch)
+        standing = Standing(node=self.node, epoch=seen.epoch, heeds_notices=True)
         if not registers:
             self.standing = await self.records.replace(seen, standing) or seen
             return
         # A preemption of the former key may still be on its way.
         was_locked_out = seen.value is not None and seen.value.phase != "in"
-        known = [key for key in self.view.keys_of(self.tag) if not core.is_probe(key)]
+        known = [key for key in self.view.keys_of(self.tag) if core.is_lasting(key)]
         key = self.new_key() if was_locked_out or not known else known[0]
         if await self._register(seen, standing, key) and was_locked_out:
             log.warning("this host may write to pool %s again", self.host.pool_name)
@@ -218,7 +289,7 @@ class Registration:
             await self.array.register(key, self._replaceable_keys())
             self.refusal = ""
         except VmError as exc:
-            self.refusal, self._refused_at = f"{exc.what}: {exc.why}", trio.current_time()
+            self._note_refusal(exc)
         self.registrations += 1
         await self.confirm()
         await self.look(verify=True)
@@ -236,10 +307,13 @@ class Registration:
 
     async def _confirm_if_due(self, seen: Seen[Standing]) -> None:
         standing = seen.value
-        if standing is None or (not standing.is_registering and standing.epoch == seen.epoch):
+        if standing is None:
+            return
+        if standing.heeds_notices and not standing.is_registering and standing.epoch == seen.epoch:
             return
         has_turn, unfinished = self.has_turn, await self.array.unfinished()
         update: dict[str, object] = {"is_registering": unfinished.registering}
+        update["heeds_notices"] = True
         if standing.phase == "in" and not (has_turn or unfinished.changing):
             update["epoch"] = seen.epoch
         if (confirmed := standing.model_copy(update=update)) != standing:
@@ -256,8 +330,13 @@ class Registration:
             return
         victims = {one for one in view.keys if core.is_probe(one)}
         if victims or not view.reservation_type:
-            await self.array.preempt(key, sorted(victims))
+            try:
+                await self.array.preempt(key, sorted(victims))
+            except VmError as exc:
+                self._reserve_refusal = f"{exc.what}: {exc.why}"
+                raise
             await self.look(verify=True)
+        self._reserve_refusal = ""
 
     async def leave(self) -> None:
         """Unregister from a group that is no pool any more. Raises NovaCronError."""

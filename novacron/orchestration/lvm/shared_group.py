@@ -39,9 +39,12 @@ class SharedGroup:
     async def _expel(self, node: str) -> None:
         """A removed node's host may still write. If the node rejoins, it registers like any other."""
         tag, own = core.tag_of(node), self.own
-        if not own.host.no_lock_out:
+        if can_lock_out := not own.no_lock_out:
             await self.lock_outs.lock_out(node)
         standing = (await own.records.standing(tag)).value
-        if own.view.keys_of(tag) if standing is None else standing.phase == "in":
-            return  # It is back, or it cannot be locked out and no operator has said that it is off.
-        self.left.add(node)
+        if standing is None:
+            has_left = not own.view.keys_of(tag)
+        else:  # It may be back.
+            has_left = standing.phase != "in" if can_lock_out else own.is_confirmed_off(standing)
+        if has_left:
+            self.left.add(node)

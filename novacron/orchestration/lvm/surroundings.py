@@ -30,6 +30,10 @@ class PoolSurroundings:
     def no_lock_out(self) -> str:
         return self._group.no_failover
 
+    @property
+    def proved_wwid(self) -> str:
+        return self._group.proved_wwid
+
     def name_of(self, node: str) -> str:
         return self._fence.catalog.name_of(node)
 

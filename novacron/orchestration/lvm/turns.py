@@ -135,7 +135,7 @@ class Turns:
 
     async def _lock_out_if_due(self, node: str, tag: int, seconds: float) -> bool:
         is_lost = bool(node) and self._host.is_lost(node)
-        if (why := self._host.no_lock_out) and is_lost:
+        if (why := self._own.no_lock_out) and is_lost:
             raise self._error(
                 f"{self._host.name_of(node)} may have been changing the pool when it was lost, "
                 f"and cannot be locked out: {why}",

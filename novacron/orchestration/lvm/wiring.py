@@ -47,4 +47,5 @@ class LvmServices(FeatureServices):
         return next(iter(self.adoption.conflicts.values()), "")
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.adoption.controller, self.fencing.controller, self.metrics.controller
+        fencing = self.fencing.controller, self.fencing.path_watch
+        return self.adoption.controller, *fencing, self.metrics.controller

@@ -24,7 +24,7 @@ from novacron.pacing import stalls
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.storage.driver import FormerHosts, stay_of
 from novacron.vm.storage.lvm.service import reservations
-from novacron.vm.storage.lvm.service.reservation_messages import Unfinished
+from novacron.vm.storage.lvm.service.reservation_messages import HOST_SHIFT, Unfinished
 from tests.vm.storage.lvm.service.scsi_array import Target, paths_to
 
 
@@ -102,22 +102,29 @@ class Service:
             return found
         raise VmUnresponsiveError("the service has not responded")
 
-    async def _at_once(self, function, *arguments):
+    async def _at_once(self, function, *arguments, kind="other"):
         async def work():
             await trio.sleep(self.world.delay())
             return function(*arguments)
 
-        return await self._serve("other", work)
+        return await self._serve(kind, work)
 
     async def survey(self, tag=0):
         return await self._at_once(reservations.survey, self.paths, tag)
 
     async def preempt(self, key, victims):
-        await self._at_once(reservations.preempt, self.paths, key, victims)
+        is_own = any(one >> HOST_SHIFT == key >> HOST_SHIFT for one in victims)
+        kind = "register" if is_own else "other"
+        await self._at_once(reservations.preempt, self.paths, key, victims, kind=kind)
+
+    async def replace_key(self, old, new, path):
+        [one] = [one for one in self.paths if one.name == path]
+        return await self._at_once(reservations.replace_key, one, old, new, kind="replace")
 
     async def unfinished(self):
         await trio.sleep(self.world.delay())
-        return Unfinished(bool(self.running["change"]), False, bool(self.running["register"]))
+        registering = self.running["register"] or self.running["replace"]
+        return Unfinished(bool(self.running["change"]), False, bool(registering))
 
     async def register(self, key, replaces, path=""):
         async def work():
@@ -153,6 +160,10 @@ class Host:
     @property
     def no_lock_out(self):
         return self.world.no_lock_out
+
+    @property
+    def proved_wwid(self):
+        return f"naa.{Target.wwid}"
 
     def name_of(self, node):
         return node

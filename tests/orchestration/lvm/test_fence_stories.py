@@ -8,9 +8,11 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from novacron.cluster.state.errors import StateUnknownError
 from novacron.errors import NovaCronError
 from novacron.orchestration.lvm import fence_core, proof
 from novacron.orchestration.lvm.facts import facts_of
+from novacron.orchestration.lvm.new_paths import NewPaths
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.pool import PoolUnavailableError
 from tests.orchestration.lvm.simulation import simulate
@@ -181,13 +183,14 @@ async def test_two_hosts_cannot_lock_each_other_out(world, a, b, c):
 
 
 @story()
-async def test_a_host_without_a_quorum_preempts_nobody_and_does_not_register(world, a, b, c):
+async def test_a_host_without_a_quorum_preempts_nobody_and_gets_no_first_key(world, a, b, c):
     a.is_cut_off = True
     with pytest.raises(NovaCronError):
         await a.group.lock_outs.lock_out("b")
+    world.target.log_in_again("ap0")
     world.target.log_in_again("ap1")
     await trio.sleep(120)
-    assert (world.target.may_write("a"), world.target.may_write("b")) == ([True, False], BOTH)
+    assert (world.target.may_write("a"), world.target.may_write("b")) == (NEITHER, BOTH)
     world.heal(a)
     await trio.sleep(45)
     assert world.target.may_write("a") == BOTH
@@ -250,7 +253,8 @@ async def register_during_takeover(world, a, b, c):
     await trio.sleep(30)
 
 
-def test_a_registration_on_its_way_holds_a_takeover_up():
+def test_a_registration_on_its_way_holds_a_takeover_up(monkeypatch):
+    monkeypatch.setattr(NewPaths, "may_add", lambda *arguments: False)
     world = run(register_during_takeover, vms=1)
     assert world.violations == []
     assert "pool unlock san a --node-is-off" in world.refusal.remedy
@@ -282,6 +286,8 @@ def test_a_lost_cluster_state_does_not_free_the_turn(monkeypatch):
         ("a", {}, ""),
         ("ab", {"paths_per_host": 1}, ""),
         ("a", {"standby": ["ap1"], "can_abort": False, "can_persist": False}, ""),
+        ("a", {"paths_per_host": 4, "paths_per_nexus": 2}, ""),
+        ("ab", {"paths_per_nexus": 2}, ""),
         ("a", {"enforces": False}, "accepts a write on path ap0 after its key was preempted"),
         ("a", {"has_reservations": False}, "has no SCSI-3 persistent reservations"),
     ],
@@ -295,6 +301,31 @@ def test_the_proof_judges_the_array_and_leaves_the_host_registered(names, target
         assert not (await a.group.own.read_standing()).value.is_registering
 
     run(prove, names=names, no_lock_out="untested", **target)
+
+
+@story(no_lock_out="untested")
+async def test_the_proof_waits_for_a_path_in_transition(world, a, b, c):
+    world.target.transitions["ap1"] = 10
+    assert await proof.prove(a.group.own, a.group.turns) == ""
+
+
+@pytest.mark.parametrize("is_outcome_known", [True, False])
+def test_the_proof_outlasts_the_move_of_the_cluster_state_into_etcd(is_outcome_known):
+    async def prove(world, a, b):
+        own, announce = a.group.own, a.group.own.announce
+
+        async def announce_in_new_epoch(*arguments):
+            own.announce = announce
+            world.begin_epoch(keeping=lambda key: True)
+            if not is_outcome_known:
+                raise StateUnknownError("the cluster state was migrated")
+            return await announce(*arguments)
+
+        own.announce = announce_in_new_epoch
+        assert await proof.prove(own, a.group.turns) == ""
+        assert world.epoch == 2
+
+    run(prove, names="ab", no_lock_out="untested")
 
 
 @story(down=["ap1"])

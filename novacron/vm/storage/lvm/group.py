@@ -136,7 +136,10 @@ class Group:
         """Returns whether a node was removed from the cluster, and can never write again."""
         self.why_locked_out: Callable[[], Awaitable[str]] = _never_locked_out
         self.no_failover = ""
-        """Why a lost host cannot be locked out, if so."""
+        """Why the array has not passed the test of its reservations, if so."""
+        self.proved_wwid = ""
+        self.why_unprotected: Callable[[], str] = str
+        """Returns why an array that has passed it could not lock a lost host out now."""
 
         self.hosts = Hosts(self)
         self.in_use: Counter[str] = Counter()
@@ -174,7 +177,7 @@ class Group:
         )
 
     def _why_no_failover(self) -> str:
-        return self.no_failover
+        return self.no_failover or self.why_unprotected()
 
     def _own_turn(self) -> contextlib.AbstractAsyncContextManager[object]:
         if self.shared:

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Annotated, Final, NoReturn
 
 import trio
 from pydantic import ConfigDict
@@ -19,7 +19,7 @@ from pydantic import ConfigDict
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import fsync_directory, make_directory, write_durably
-from novacron.files.stored import Stored
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored
 from novacron.record import Record
 from novacron.vm.errors import VmError
 from novacron.vm.storage.files import remove_directory_tree
@@ -48,6 +48,8 @@ class LvmSettings(Stored):
     """As it was given to ``pool add``. Only shown: a device's name differs between hosts."""
     no_failover: str = NOT_TESTED
     """Why a lost host cannot be locked out; empty once that was proved."""
+    proved_wwid: Annotated[str, OMITTED_IF_EMPTY] = ""
+    """The LUN on which it was proved; empty if it has no name, or from release 290191266."""
 
     @property
     def is_shared(self) -> bool:
@@ -154,7 +156,7 @@ class SavedLvmPools:
                 await trio.to_thread.run_sync(self._write, self._root / name, settings)
                 if name in self.groups:
                     self.settings[name] = settings
-                    self.groups[name].no_failover = settings.refusal
+                    _note_verdict(self.groups[name], settings)
                 else:
                     self._add(name, settings)
 
@@ -166,8 +168,8 @@ class SavedLvmPools:
             owner=settings.owner,
             node=self.owners.node_id,
         )
-        group.no_failover = settings.refusal
         group.wipe_bytes_per_second = self._pools.settings.wipe_bytes_per_second
+        _note_verdict(group, settings)
         self.groups[name], self.settings[name] = group, settings
         self._pools.add(group.as_pool(name, self._root / name, f"lvm:{settings.device}"))
         for added in self.on_added:
@@ -190,6 +192,10 @@ class SavedLvmPools:
         for path in (self._root.parent, self._root, directory):
             make_directory(path, DIRECTORY_MODE)
         write_durably(directory / SETTINGS_FILE, settings.model_dump_json().encode())
+
+
+def _note_verdict(group: Group, settings: LvmSettings) -> None:
+    group.no_failover, group.proved_wwid = settings.refusal, settings.proved_wwid
 
 
 def _refuse_turn(name: str) -> NoReturn:

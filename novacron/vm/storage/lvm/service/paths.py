@@ -42,6 +42,9 @@ class ScsiPath(Protocol):
     def fault(self) -> str:
         """Return why the kernel would not send a command now, if so. Needs no array."""
 
+    def session(self) -> str:
+        """Return what differs after a new login, which may reuse the path's name."""
+
     def execute(self, command: bytes, data: bytes = b"", reply_bytes: int = 0) -> Reply:
         """Send one command. Raises OSError if the array does not respond."""
 
@@ -98,6 +101,9 @@ class KernelPath(Record):
         except OSError:
             return "" if self.sysfs.exists() else "it has vanished"
         return "" if state in ("running", "live") else f"its state is {state}"
+
+    def session(self) -> str:
+        return os.path.realpath(self.sysfs)  # It has the numbers of the SCSI host and target.
 
     def execute(self, command: bytes, data: bytes = b"", reply_bytes: int = 0) -> Reply:
         length = len(data) or reply_bytes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import struct
 import time
 from typing import Final
@@ -13,15 +14,24 @@ from novacron.vm.storage.lvm.service.paths import (
     Reply,
     ScsiPath,
 )
-from novacron.vm.storage.lvm.service.reservation_messages import REGISTRANTS_ONLY, WriteResult
+from novacron.vm.storage.lvm.service.reservation_messages import (
+    IN_TRANSITION,
+    REGISTRANTS_ONLY,
+    WriteResult,
+)
 
 RESERVE_IN, RESERVE_OUT = 0x5E, 0x5F
 READ_KEYS, READ_RESERVATION, REPORT_CAPABILITIES = 0, 1, 2
 REGISTER, RESERVE, PREEMPT, PREEMPT_AND_ABORT = 0, 1, 4, 5
-READ_CAPACITY, READ, WRITE = 0x25, 0x28, 0x2A
+INQUIRY, READ_CAPACITY, READ, WRITE = 0x12, 0x25, 0x28, 0x2A
+IDENTIFICATION_PAGE: Final = 0x83
+_DESIGNATORS: Final = {3: "naa", 2: "eui", 8: "name", 1: "t10"}
+"""By type, in the order in which udev prefers them."""
 NOT_READY, ILLEGAL_REQUEST, UNIT_ATTENTION = 2, 5, 6
 STANDBY_CODES: Final = (0x040B, 0x040C)
 """The port is on standby or unavailable, as the passive controller's is."""
+TRANSITION_CODES: Final = (0x0401, 0x0407, 0x040A)
+"""The LUN is becoming ready, has an operation in progress, or changes its ALUA state."""
 NO_SUCH_LUN, TABLE_FULL = 0x2500, 0x5504
 """Both are illegal requests, and neither means that the array lacks the command."""
 _CAUSES: Final = {
@@ -32,8 +42,9 @@ BUSY_STATUSES: Final = (0x08, 0x28)
 BUSY_PAUSE_SECONDS: Final = 0.1
 ATTEMPTS: Final = 16
 """Each unit attention fails one command, and an array queues several."""
-KEYS_BYTES: Final = 8 + 8 * 4096
-"""For 128 hosts with 32 paths each."""
+KEYS_BYTES: Final = 8192
+"""The most that mpathpersist asks for, so arrays are known to accept it. It holds 1,023 keys."""
+MAX_REPLY_BYTES: Final = 0xFFFF
 
 
 class CommandError(OSError):
@@ -49,6 +60,10 @@ class CommandError(OSError):
         self.is_standby = reply.sense_key == NOT_READY and reply.sense_code in STANDBY_CODES
 
 
+class TransitionError(OSError):
+    """The path will take commands again soon, as when one controller takes over from another."""
+
+
 def _execute(path: ScsiPath, command: bytes, data: bytes = b"", reply_bytes: int = 0) -> Reply:
     """Return a reply that is good or a reservation conflict. Raises OSError."""
     for _ in range(ATTEMPTS):
@@ -57,6 +72,8 @@ def _execute(path: ScsiPath, command: bytes, data: bytes = b"", reply_bytes: int
             return reply
         if reply.status in BUSY_STATUSES:
             time.sleep(BUSY_PAUSE_SECONDS)
+        elif reply.sense_key == NOT_READY and reply.sense_code in TRANSITION_CODES:
+            raise TransitionError(IN_TRANSITION)
         elif (reply.status, reply.sense_key) != (CHECK_CONDITION, UNIT_ATTENTION):
             break
     raise CommandError(reply)
@@ -77,11 +94,43 @@ def _query(path: ScsiPath, action: int, reply_bytes: int) -> bytes:
 
 def _list(path: ScsiPath, action: int, reply_bytes: int) -> bytes:
     data = _query(path, action, reply_bytes)
+    if reply_bytes < 8 + int.from_bytes(data[4:8]):
+        # This refusal must not pass for an array without reservations.
+        with contextlib.suppress(CommandError):
+            data = _query(path, action, MAX_REPLY_BYTES)
     length = int.from_bytes(data[4:8])
     # A key that is cut off would count as gone.
     if len(data) < 8 + length:
         raise OSError("the array's list of registrations is incomplete")
     return data[8 : 8 + length]
+
+
+def read_wwid(path: ScsiPath) -> str:
+    """Return the name that the array gives the LUN now, if any. sysfs has that of the last scan."""
+    command = struct.pack(">BBBHx", INQUIRY, 1, IDENTIFICATION_PAGE, 255)
+    try:
+        page = _read(path, command, 255, 4)
+        if (length := min(4 + int.from_bytes(page[2:4]), MAX_REPLY_BYTES)) > 255:
+            page = _read(path, command[:3] + struct.pack(">Hx", length), length, 4)
+    except CommandError as exc:
+        if exc.is_unsupported:
+            return ""
+        raise
+    return parse_wwid(page)
+
+
+def parse_wwid(page: bytes) -> str:
+    """Return the best designator of the LUN itself; those of ports differ between paths."""
+    found, rest = [], page[4 : 4 + int.from_bytes(page[2:4])]
+    while len(rest) >= 4 and len(rest) >= (end := 4 + rest[3]):
+        association, kind, value = rest[1] >> 4 & 3, rest[1] & 0x0F, rest[4:end]
+        if association == 0 and kind in _DESIGNATORS and value:
+            found.append(([*_DESIGNATORS].index(kind), -len(value), value, _DESIGNATORS[kind]))
+        rest = rest[end:]
+    if not found:
+        return ""
+    *_, value, prefix = min(found)
+    return f"{prefix}.{value.hex()}"
 
 
 def read_keys(path: ScsiPath) -> list[int]:

@@ -14,6 +14,10 @@ REGISTRANTS_ONLY: Final = 5
 HOST_SHIFT: Final = 16
 """A key has its host's tag above that many bits."""
 ARRAY_SECONDS: Final = 90.0
+NO_RESERVATIONS: Final = "the array has no SCSI-3 persistent reservations"
+NONE_ON_PATH: Final = "the array offers no SCSI-3 persistent reservations on it"
+IN_TRANSITION: Final = "the array is changing the state of the path"
+"""Like the one above, a fault of a path."""
 
 WriteResult = Literal["written", "refused", "standby"]
 
@@ -24,6 +28,10 @@ class PathView(Record):
     """Why the path does not work; empty if it does."""
     key: int = 0
     """The key under which the path is registered, if it is this host's and was asked for."""
+    session: str = ""
+    """Differs after a new login."""
+    wwid: str = ""
+    """Of the LUN to which the path leads; empty if the array has not said."""
 
 
 class ArrayView(Record):
@@ -36,10 +44,16 @@ class ArrayView(Record):
     """0 if there is no reservation, so that every host can write."""
     is_persistent: bool = False
     """Whether the array keeps the registrations through a power loss."""
+    multipath: str = ""
+    """The kernel's name of the multipath device, if the paths have one."""
 
     @property
     def working_paths(self) -> list[PathView]:
         return [path for path in self.paths if not path.fault]
+
+    @property
+    def wwids(self) -> set[str]:
+        return {path.wwid for path in self.paths if path.wwid}
 
     def keys_of(self, tag: int) -> list[int]:
         return sorted({key for key in self.keys if key >> HOST_SHIFT == tag})
@@ -86,6 +100,18 @@ class Register(Record):
     path: str
 
 
+class ReplaceKey(Record):
+    """Give a *path* the key *new* if it has the key *old*. So it never registers a path."""
+
+    kind: ClassVar[str] = "replace_key"
+    seconds: ClassVar[float] = ARRAY_SECONDS
+    lane: ClassVar[str] = "reservations"
+    group: str
+    old: int
+    new: int
+    path: str
+
+
 class Preempt(Record):
     """Reserve the device unless it is, and remove the *victims*, on a path that holds *key*."""
 
@@ -124,6 +150,9 @@ class ArrayClient:
 
     async def register(self, key: int, replaces: list[int], path: str = "") -> None:
         await self._request(Register(self._group, key, replaces, path))
+
+    async def replace_key(self, old: int, new: int, path: str) -> bool:
+        return bool((await self._request(ReplaceKey(self._group, old, new, path)))["replaced"])
 
     async def preempt(self, key: int, victims: list[int]) -> None:
         await self._request(Preempt(self._group, key, victims))

@@ -9,20 +9,26 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.storage.lvm.service import reservation_commands as commands
 from novacron.vm.storage.lvm.service.messages import LockedOutError
 from novacron.vm.storage.lvm.service.paths import Paths, ScsiPath
-from novacron.vm.storage.lvm.service.reservation_commands import CommandError
+from novacron.vm.storage.lvm.service.reservation_commands import CommandError, TransitionError
 from novacron.vm.storage.lvm.service.reservation_messages import (
+    HOST_SHIFT,
+    IN_TRANSITION,
+    NO_RESERVATIONS,
+    NONE_ON_PATH,
     ArrayView,
     PathView,
     Preempt,
     ReadUnfinished,
     Register,
+    ReplaceKey,
     Survey,
     TryWrite,
     Unfinished,
@@ -32,8 +38,28 @@ from novacron.vm.storage.lvm.service.reservation_messages import (
 if TYPE_CHECKING:
     from novacron.vm.storage.lvm.service.host import Call
 
+Result = TypeVar("Result")
+
 MAX_KEYS: Final = 256
+TRANSITION_SECONDS: Final = 60.0
+"""As long as Linux waits for the end of an ALUA transition."""
+TRANSITION_POLL_SECONDS: Final = 0.25
 CHECK_PATHS: Final = "check the paths with multipath -ll"
+
+
+def _after_transitions(attempt: Callable[[], Result]) -> Result:
+    """Repeat an *attempt* while it fails for a path that is in transition. Raises VmError."""
+    deadline = time.monotonic() + TRANSITION_SECONDS
+    while True:
+        try:
+            return attempt()
+        except TransitionError as exc:
+            if time.monotonic() > deadline:
+                why = f"its paths have been in transition for {TRANSITION_SECONDS:g} s"
+                raise VmUnavailableError(
+                    "cannot reach the array", why=why, remedy=CHECK_PATHS
+                ) from exc
+        time.sleep(TRANSITION_POLL_SECONDS)
 
 
 def survey(paths: Sequence[ScsiPath], tag: int) -> ArrayView:
@@ -41,35 +67,54 @@ def survey(paths: Sequence[ScsiPath], tag: int) -> ArrayView:
     if not all(path.is_scsi() for path in paths):
         views = tuple(PathView(path.name, path.fault()) for path in paths)
         return ArrayView(views, no_reservations="the device is not a whole SCSI disk")
-    found, seen = ArrayView(()), []
+    return _after_transitions(lambda: _survey(paths, tag))
+
+
+def _survey(paths: Sequence[ScsiPath], tag: int) -> ArrayView:
+    found, seen = None, []
     for path in paths:
-        fault, key = path.fault(), 0
+        view = PathView(path.name, path.fault(), session=path.session())
         try:
-            if not fault:
-                found = _read_array(path)
-                own = found.keys_of(tag) if tag else ()
-                key = next((one for one in own if commands.replace_key(path, one, one)), 0)
+            if not view.fault:
+                view = view._replace(wwid=commands.read_wwid(path))
+                if (array := _read_array(path)) is None:
+                    view = view._replace(fault=NONE_ON_PATH)
+                else:
+                    found, own = array, array.keys_of(tag) if tag else ()
+                    key = next((one for one in own if commands.replace_key(path, one, one)), 0)
+                    view = view._replace(key=key)
         except OSError as exc:
-            fault = exc.strerror or str(exc)
-        seen.append(PathView(path.name, fault, key))
-    return found._replace(paths=tuple(seen))
+            view = view._replace(fault=exc.strerror or str(exc))
+        seen.append(view)
+    faults = {view.fault for view in seen}
+    if found is None and NONE_ON_PATH in faults:
+        usable = (view._replace(fault="") if view.fault == NONE_ON_PATH else view for view in seen)
+        return ArrayView(tuple(usable), no_reservations=NO_RESERVATIONS)
+    if "" not in faults and IN_TRANSITION in faults:
+        raise TransitionError(IN_TRANSITION)
+    return (found or ArrayView(()))._replace(paths=tuple(seen))
 
 
-def _read_array(path: ScsiPath) -> ArrayView:
+def _read_array(path: ScsiPath) -> ArrayView | None:
+    """Return None if the path offers no reservations."""
     try:
         keys = commands.read_keys(path)
     except CommandError as exc:
         if not exc.is_unsupported:
             raise
-        return ArrayView((), no_reservations="the array has no SCSI-3 persistent reservations")
+        return None
     kind = commands.read_reservation_type(path)
     return ArrayView((), "", tuple(keys), kind, commands.read_persistence(path)[1])
 
 
 def register(paths: Sequence[ScsiPath], key: int, replaces: Sequence[int]) -> None:
     """Register each working path. A failure on one does not spare the others."""
-    failures = []
-    for path in _working(paths):
+    _after_transitions(lambda: _register(paths, key, replaces))
+
+
+def _register(paths: Sequence[ScsiPath], key: int, replaces: Sequence[int]) -> None:
+    failures, working, in_transition = [], _working(paths), 0
+    for path in working:
         try:
             # Never "ignore existing key": that would take over another host's registration.
             if not any(commands.replace_key(path, old, key) for old in (key, 0, *replaces)):
@@ -77,8 +122,12 @@ def register(paths: Sequence[ScsiPath], key: int, replaces: Sequence[int]) -> No
                     f"path {path.name} has another key, so a second host uses the same "
                     "initiator name, or another program registers this host"
                 )
+        except TransitionError:
+            in_transition += 1  # It is added like a new path once it works.
         except OSError as exc:
             failures.append(f"path {path.name}: {exc.strerror or exc}")
+    if in_transition == len(working):
+        raise TransitionError(IN_TRANSITION)
     if failures:
         raise VmUnavailableError(
             "cannot register this host with the array",
@@ -90,7 +139,11 @@ def register(paths: Sequence[ScsiPath], key: int, replaces: Sequence[int]) -> No
 
 def preempt(paths: Sequence[ScsiPath], key: int, victims: Sequence[int]) -> None:
     """Leave the device reserved, and without the keys *victims*."""
-    failure = ""
+    _after_transitions(lambda: _preempt(paths, key, victims))
+
+
+def _preempt(paths: Sequence[ScsiPath], key: int, victims: Sequence[int]) -> None:
+    failure, is_in_transition = "", False
     for path in _working(paths):
         try:
             if not commands.read_reservation_type(path):
@@ -102,20 +155,32 @@ def preempt(paths: Sequence[ScsiPath], key: int, victims: Sequence[int]) -> None
                 *commands.read_keys(path)
             }:
                 return
+        except TransitionError:
+            is_in_transition = True
         except OSError as exc:
             failure = f"path {path.name}: {exc.strerror or exc}"
+    if is_in_transition:
+        raise TransitionError(IN_TRANSITION)
     what = "cannot preempt a key on the array" if victims else "cannot reserve the device"
     if failure:
         raise VmUnavailableError(what, why=failure, remedy=CHECK_PATHS)
     raise LockedOutError(what, why="the array refuses it on each path of this host")
 
 
+def replace_key(path: ScsiPath, old: int, new: int) -> bool:
+    return _on_path(path, "change the key of", lambda: commands.replace_key(path, old, new))
+
+
 def try_write(path: ScsiPath) -> WriteResult:
+    return _on_path(path, "test", lambda: commands.rewrite_first_block(path))
+
+
+def _on_path(path: ScsiPath, action: str, attempt: Callable[[], Result]) -> Result:
     try:
-        return commands.rewrite_first_block(path)
+        return _after_transitions(attempt)
     except OSError as exc:
         raise VmUnavailableError(
-            f"cannot test path {path.name}", why=exc.strerror or str(exc), remedy=CHECK_PATHS
+            f"cannot {action} path {path.name}", why=exc.strerror or str(exc), remedy=CHECK_PATHS
         ) from exc
 
 
@@ -172,6 +237,8 @@ def _is_registering(call: Call, group: str) -> bool:
 
 def _handle_survey(call: Call, request: Survey) -> dict[str, Any]:
     view = survey(_paths(call, request.group), request.tag)
+    if (device := call.host.group(request.group).device()).is_multipath:
+        view = view._replace(multipath=device.name)
     return view._asdict() | {"paths": [path._asdict() for path in view.paths]}
 
 
@@ -189,11 +256,24 @@ def _handle_register(call: Call, request: Register) -> dict[str, Any]:
     return {}
 
 
+def _handle_replace_key(call: Call, request: ReplaceKey) -> dict[str, Any]:
+    _check_keys(request.old, request.new)
+    if not (request.old and request.path):
+        raise VmInvalidError("invalid reservation keys", why="the old key or the path is missing")
+    [path] = _paths(call, request.group, request.path)
+    with _registering(call, request.group):
+        return {"replaced": replace_key(path, request.old, request.new)}
+
+
 def _handle_preempt(call: Call, request: Preempt) -> dict[str, Any]:
     _check_keys(request.key, *request.victims)
     if 0 in request.victims or request.key in (0, *request.victims):
         raise VmInvalidError("invalid reservation keys", why="a key is 0, or preempts itself")
-    preempt(_paths(call, request.group), request.key, request.victims)
+    paths = _paths(call, request.group)
+    # A late preemption of the host's own notice would end the next one too early.
+    is_own = any(key >> HOST_SHIFT == request.key >> HOST_SHIFT for key in request.victims)
+    with _registering(call, request.group) if is_own else contextlib.nullcontext():
+        preempt(paths, request.key, request.victims)
     return {}
 
 
@@ -207,6 +287,7 @@ HANDLERS: Final[dict[type, Callable[[Call, Any], dict[str, Any]]]] = {
     Survey: _handle_survey,
     ReadUnfinished: _handle_read_unfinished,
     Register: _handle_register,
+    ReplaceKey: _handle_replace_key,
     Preempt: _handle_preempt,
     TryWrite: _handle_try_write,
 }

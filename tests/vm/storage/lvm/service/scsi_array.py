@@ -40,8 +40,20 @@ class Target:
     can_persist: bool = True
     can_abort: bool = True
     enforces: bool = True
+    can_reserve: bool = True
+    wwid: str = "60014050000000000000000000000001"
+    lacking: list[str] = field(default_factory=list)
+    """The paths that offer no reservations."""
+    transitions: dict[str, int] = field(default_factory=dict)
+    """By path: how many more commands it refuses because its ALUA state changes."""
+    max_reply_bytes: int = 8192
+    paths_per_nexus: int = 1
+    """More than one for an array that registers all of its ports, or a whole host, at once."""
 
     def nexus(self, path):
+        if self.paths_per_nexus > 1:
+            host, _, number = path.rpartition("p")
+            return f"{host}p{int(number) // self.paths_per_nexus}"
         return f"{path}#{self.sessions.get(path, 0)}"
 
     def log_in_again(self, path):
@@ -65,12 +77,19 @@ class Target:
             raise OSError("the array does not respond")
         if path in self.unmapped:
             return Reply(2, 5, 0x2500)
+        if command[0] == 0x12:
+            return Reply(data=self._identify(path)[: int.from_bytes(command[3:5])])
+        if self.transitions.get(path):
+            self.transitions[path] -= 1
+            return Reply(2, 2, 0x040A)
         if (nexus := self.nexus(path)) in self.attentions:
             self.attentions.remove(nexus)
             return Reply(2, 6, 0x2A05)
-        if command[0] in (0x5E, 0x5F) and not self.has_reservations:
+        if command[0] in (0x5E, 0x5F) and (path in self.lacking or not self.has_reservations):
             return Reply(2, 5, 0x2000)
         if command[0] == 0x5E:
+            if int.from_bytes(command[7:9]) > self.max_reply_bytes:
+                return UNSUPPORTED
             return Reply(data=self._report(command[1])[: int.from_bytes(command[7:9])])
         if command[0] == 0x5F:
             assert int.from_bytes(command[5:9]) == len(data) == 24
@@ -84,6 +103,11 @@ class Target:
             assert (command[2:6], command[7:9], data) == (bytes(4), b"\0\1", BLOCK)
             return Reply() if self.accepts_write(path) else CONFLICT
         return Reply(data={0x25: struct.pack(">II", 2**20, len(BLOCK)), 0x28: BLOCK}[command[0]])
+
+    def _identify(self, path):
+        port = bytes([1, 0x13, 0, 8]) + path.encode().ljust(8)[-8:]
+        body = port + bytes([1, 3, 0, 16]) + bytes.fromhex(self.wwid)
+        return struct.pack(">xBH", 0x83, len(body)) + body
 
     def _report(self, action):
         if action == 2:
@@ -106,6 +130,8 @@ class Target:
                 if self.holder == nexus:
                     self.holder, self.kind = "", 0
         elif action == 1:
+            if not self.can_reserve:
+                return UNSUPPORTED
             if self.holder not in ("", nexus):
                 return CONFLICT
             self.holder, self.kind = nexus, kind
@@ -132,6 +158,10 @@ class StandInPath:
 
     def fault(self):
         return ""
+
+    def session(self):
+        with self._open_target() as target:
+            return target.nexus(self.name)
 
     def execute(self, command, data=b"", reply_bytes=0):
         with self._open_target() as target:

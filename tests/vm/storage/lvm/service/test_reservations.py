@@ -1,11 +1,15 @@
 """The service's SCSI commands, against a stand-in for the array."""
 
+import re
+
 import pytest
+from hypothesis import given, strategies
 
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
-from novacron.vm.storage.lvm.service import reservation_commands
+from novacron.vm.storage.lvm.service import reservations
 from novacron.vm.storage.lvm.service.messages import LockedOutError
 from novacron.vm.storage.lvm.service.paths import KernelPath, parse_sense
+from novacron.vm.storage.lvm.service.reservation_commands import parse_wwid
 from novacron.vm.storage.lvm.service.reservation_messages import ArrayClient
 from novacron.vm.storage.lvm.service.reservations import preempt, register, survey, try_write
 from tests.vm.storage.lvm.service.scsi_array import Target, paths_to
@@ -67,10 +71,60 @@ def test_a_host_with_anothers_initiator_name_does_not_take_its_registration():
     assert sorted(target.keys.values()) == [A, A, B, B]
 
 
-def test_a_list_of_keys_that_is_cut_off_proves_no_lock_out(monkeypatch):
-    _, a, _ = two_hosts()
-    monkeypatch.setattr(reservation_commands, "KEYS_BYTES", 24)
-    assert not survey(a, 0).working_paths
+def test_a_long_list_of_keys_is_read_whole_or_proves_nothing():
+    target, a, _ = two_hosts()
+    target.keys |= {f"ended{number}": B for number in range(1020)}
+    view = survey(a, 0)
+    assert (view.working_paths, view.no_reservations) == ([], "")
+    target.max_reply_bytes = 0xFFFF
+    assert len(survey(a, 0).keys) == 1024
+
+
+@pytest.mark.parametrize("lacking", ["ap0", "ap1"])
+def test_a_single_path_without_reservations_has_failed(lacking):
+    target, a, _ = two_hosts()
+    target.lacking.append(lacking)
+    view = survey(a, 0xA)
+    assert (view.no_reservations, len(view.keys)) == ("", 4)
+    assert [path.name for path in view.paths if path.fault] == [lacking]
+
+
+def test_each_command_outlasts_a_transition_of_all_paths(monkeypatch):
+    monkeypatch.setattr(reservations, "TRANSITION_POLL_SECONDS", 0)
+    target, a, b = two_hosts()
+
+    def in_transition(paths):
+        target.transitions = {path.name: 20 for path in paths}
+        return paths
+
+    preempt(in_transition(b), B, [A])
+    assert try_write(in_transition(a)[0]) == "refused"
+    register(in_transition(a), A, [])
+    assert [path.key for path in survey(in_transition(a), 0xA).paths] == [A, A]
+    monkeypatch.setattr(reservations, "TRANSITION_SECONDS", -1)
+    with pytest.raises(VmUnavailableError, match="have been in transition"):
+        survey(in_transition(a), 0)
+
+
+def test_the_wwid_is_the_best_name_of_the_lun_and_none_of_a_port():
+    def page(*designators):
+        body = b"".join(bytes([1, kind, 0, len(name)]) + name for kind, name in designators)
+        return bytes([0, 0x83, 0, len(body)]) + body
+
+    vendor, short, long, port = (
+        (1, b"LIO"),
+        (3, b"\x50" * 8),
+        (3, b"\x60" * 16),
+        (0x13, b"\x61" * 16),
+    )
+    assert parse_wwid(page(vendor, port, short, long)) == "naa." + "60" * 16
+    assert parse_wwid(page(port, vendor)) == "t10.4c494f"
+    assert parse_wwid(page(port)) == parse_wwid(page(long)[:-1]) == ""
+
+
+@given(strategies.binary())
+def test_any_page_of_designators_is_read(page):
+    assert re.fullmatch(r"(\w+\.[0-9a-f]+)?", parse_wwid(page))
 
 
 def test_both_formats_of_sense_data_are_read():
@@ -100,3 +154,5 @@ async def test_the_service_sends_no_command_to_a_device_that_is_no_scsi_disk(lvm
         await array.register(2**64, [])
     with pytest.raises(VmInvalidError):
         await array.preempt(A, [0])
+    with pytest.raises(VmInvalidError):
+        await array.replace_key(0, A, view.paths[0].name)
