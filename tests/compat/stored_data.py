@@ -17,6 +17,7 @@ from tests.integration.node_process import REPOSITORY
 DATA = Path(__file__).with_name("data")
 STORED_VMS = DATA / "vms"
 STORED_SITES = DATA / "sites"
+STORED_POOLS = DATA / "pools"
 
 _KEPT = ("--numeric-owner", "--xattrs", "--xattrs-include=user.*")
 

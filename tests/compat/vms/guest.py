@@ -69,18 +69,22 @@ def disk_digests(node: StoredNode, vm: str) -> dict[str, str]:
     return digests
 
 
-def pci_devices(vm: dict[str, Any]) -> dict[str, str]:
-    """Vendor, device and QEMU's id by PCI address, as the running QEMU has them."""
+def ask_monitor(vm: dict[str, Any], command: str) -> str:
     with socket.socket(socket.AF_UNIX) as monitor:
         monitor.settimeout(DEADLINE)
         monitor.connect(vm["sockets"]["monitor"])
-        monitor.sendall(b"info pci\n")
+        monitor.sendall(f"{command}\n".encode())
         printed = b""
         while printed.count(_PROMPT) < 2:
             received = monitor.recv(65536)
             assert received, printed
             printed += received
+    return printed.decode()
+
+
+def pci_devices(vm: dict[str, Any]) -> dict[str, str]:
+    """Vendor, device and QEMU's id by PCI address, as the running QEMU has them."""
     return {
         f"{int(slot):02x}.{function}": f"{kind} {name}".strip()
-        for slot, function, kind, name in _PCI_DEVICE.findall(printed.decode())
+        for slot, function, kind, name in _PCI_DEVICE.findall(ask_monitor(vm, "info pci"))
     }

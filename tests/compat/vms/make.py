@@ -45,9 +45,9 @@ SNAPSHOT_TICKS = 20
 """What the guest has counted at least when its memory is saved."""
 
 
-def configure(node: StoredNode, seed: StoredNode) -> None:
+def common_sections(node: StoredNode, seed: StoredNode) -> dict[str, dict[str, Any]]:
     listen = {"listen_address": host_address(node)}
-    sections = {
+    return {
         "system": {"data_dir": str(node.data), "name": node.name},
         "resources": {"enforce": "warn"},
         "security": {"certificate_days": 825, "ca_days": CENTURY_DAYS, "key_rotation_days": 3650},
@@ -56,20 +56,22 @@ def configure(node: StoredNode, seed: StoredNode) -> None:
         "vm": {
             # Every host has emulation, and saved memory fits only the accelerator that saved it.
             "accelerator": "tcg",
-            "pools": {"second": str(node.files)},
             "reserved_memory_bytes": 0,
             "reserved_disk_bytes": 0,
         },
-        # So that tasks queue up behind the download that stalls.
-        "orchestration": {"parallel_tasks": 1},
     }
+
+
+def configure(node: StoredNode, seed: StoredNode) -> None:
+    sections = common_sections(node, seed)
+    sections["vm"]["pools"] = {"second": str(node.files)}
+    # So that tasks queue up behind the download that stalls.
+    sections["orchestration"] = {"parallel_tasks": 1}
     node.configuration.write_text(json.dumps(sections, indent=1) + "\n")
     node.files.mkdir()
 
 
 def form_cluster(a: StoredNode, *others: StoredNode) -> None:
-    for node in (a, *others):
-        configure(node, a)
     a.run("pki", "init", "--name", "cluster-a")
     a.start()
     for node in others:
@@ -155,6 +157,8 @@ def make() -> dict[str, Any]:
     """Use the release below ROOT. Its QEMUs and etcds end with the enclosure, as in a power cut."""
     with image_server(stalls=True), killed_at_the_end(*NAMES) as (a, b, c):
         connect_hosts(a, b, c)
+        for node in (a, b, c):
+            configure(node, a)
         form_cluster(a, b, c)
         image = build_image(ROOT / "guest.raw")
         for node in (a, b, c):
