@@ -663,6 +663,11 @@ vm:
   # which outlives the node.
   # Accepts text, or null.
   launcher: null
+  # The watchdog device, such as /dev/watchdog, that resets this host with all its VMs if a
+  # fail-over VM's lease has lapsed while a write to a shared directory hangs. Unset: the host
+  # is never reset.
+  # Accepts text, or null.
+  watchdog: null
   # Socket of the service that runs guest networks and creates tap devices. Unset: a node that
   # runs as root starts its own for guest networks, and creates the tap devices for vm.bridges
   # itself.

@@ -125,6 +125,7 @@ nav:
       - guide/availability.md
       - guide/two-networks.md
       - guide/cut-off-hosts.md
+      - guide/watchdog.md
       - guide/network.md
       - guide/cluster-size.md
   - Add a second site:

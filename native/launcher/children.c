@@ -25,7 +25,7 @@ struct child *child_find(const char *id)
     return NULL;
 }
 
-static uint64_t read_start_time(pid_t pid)
+uint64_t process_start_time(pid_t pid)
 {
     char path[64], text[1024];
     const char *field;
@@ -69,7 +69,7 @@ static noreturn void report_and_exit(int report, const char *what, const char *n
     int size = snprintf(text, sizeof text, "cannot %s %.300s: %s", what, name, strerror(errno));
 
     (void)!write(report, text, (size_t)size);
-    _exit(127);
+    _exit(EXIT_NOT_RUN);
 }
 
 /* Set up the child's fds: 0 /dev/null, 1 and 2 the log, 3 guest RAM, 4 and up other passed fds. */
@@ -118,51 +118,20 @@ static void reset_process_state(void)
     (void)setrlimit(RLIMIT_RTPRIO, &no_realtime);
 }
 
-/* Have the kernel kill this process when its parent exits. Call last: a uid change clears it. */
-static void die_with_parent(pid_t parent)
+void process_die_with_parent(pid_t parent)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != parent)
         (void)raise(SIGKILL);
 }
 
-static bool enter_identity(void)
+bool process_enter_identity(void)
 {
     const struct identity *identity = &launcher.identity;
 
     return !identity->change || (setgroups((size_t)identity->groups_count, identity->groups) == 0 &&
                                  setresgid(identity->gid, identity->gid, identity->gid) == 0 &&
                                  setresuid(identity->uid, identity->uid, identity->uid) == 0);
-}
-
-static void close_from(int first)
-{
-    long limit = sysconf(_SC_OPEN_MAX);
-
-#ifdef SYS_close_range
-    if (syscall(SYS_close_range, (unsigned)first, ~0U, 0U) == 0)
-        return;
-#endif
-    for (int descriptor = first; descriptor < limit; descriptor++)
-        (void)close(descriptor);
-}
-
-pid_t helper_fork(const char *name, int passed)
-{
-    pid_t parent = getpid(), pid = fork();
-
-    if (pid != 0)
-        return pid;
-    if (passed >= 0 && dup2(passed, HELPER_FD) != HELPER_FD)
-        _exit(EXIT_FAILURE);
-    close_from(passed >= 0 ? HELPER_FD + 1 : HELPER_FD);
-    for (int descriptor = 0; descriptor < HELPER_FD; descriptor++)
-        (void)close(descriptor);
-    (void)prctl(PR_SET_NAME, name);
-    if (!enter_identity())
-        _exit(EXIT_FAILURE);
-    die_with_parent(parent);
-    return 0;
 }
 
 static noreturn void exec_child(const struct launch *launch, pid_t parent, int memory, int report)
@@ -174,6 +143,9 @@ static noreturn void exec_child(const struct launch *launch, pid_t parent, int m
     const char *failed_path;
     int ruleset;
 
+    /* Not only at the exec, which a hung pool can put off. */
+    if (launcher.device.fd >= 0)
+        (void)close(launcher.device.fd);
     group_enter(launch->id);
     reset_process_state();
     if ((launch->directory_fd >= 0 ? fchdir(launch->directory_fd) : chdir(launch->directory)) != 0)
@@ -184,12 +156,12 @@ static noreturn void exec_child(const struct launch *launch, pid_t parent, int m
     ruleset = confine_prepare(launch, &failed_path);
     if (failed_path != NULL)
         report_and_exit(report, "allow access to", failed_path);
-    if (!enter_identity())
+    if (!process_enter_identity())
         report_and_exit(report, "switch to", "the user given by --user");
     if (!confine(ruleset) || !filter_vm_calls())
         report_and_exit(report, "sandbox", launch->argv[0]);
     if (launch->bound)
-        die_with_parent(parent);
+        process_die_with_parent(parent);
     (void)execvpe(launch->argv[0], launch->argv, environment);
     report_and_exit(report, "run", launch->argv[0]);
 }
@@ -233,7 +205,7 @@ struct child *child_start(const struct launch *launch, char text[static MAX_TEXT
     *child = (struct child){
         .number = ++launcher.last_number,
         .pid = pid,
-        .started = read_start_time(pid),
+        .started = process_start_time(pid),
         .limited = limited,
         .memory = memory,
         .report = report[0],
@@ -243,6 +215,8 @@ struct child *child_start(const struct launch *launch, char text[static MAX_TEXT
         .guard = launch->guard,
     };
     (void)snprintf(child->id, sizeof child->id, "%s", launch->id);
+    if (launch->cover)
+        (void)host_watchdog_cover(child);
     watchdog_check();
     return child;
 }
@@ -289,6 +263,7 @@ static void release_resources(struct child *child)
     if (child->memory >= 0)
         close_guest_ram(child->memory);
     child->memory = -1;
+    barrier_note_end(child);
     group_remove(child->id);
 }
 
@@ -337,7 +312,7 @@ void children_reap(void)
     pid_t pid;
 
     while ((pid = waitpid(-1, &status, WNOHANG)) > 0) {
-        notices_reap(pid);
+        helpers_reap(pid);
         for (size_t i = 0; i < launcher.children_count; i++) {
             struct child *child = &launcher.children[i];
 
@@ -376,7 +351,7 @@ bool orphan_signal(pid_t pid, uint64_t started, int number)
     /* Only processes of QEMU's user: a root launcher must not signal root's processes for
      * clients. */
     sent = user != 0 && stat(path, &status) == 0 && status.st_uid == user &&
-           read_start_time(pid) == started &&
+           process_start_time(pid) == started &&
            syscall(SYS_pidfd_send_signal, process, number, NULL, 0U) == 0;
     (void)close(process);
     return sent;

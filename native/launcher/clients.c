@@ -132,7 +132,7 @@ static size_t fill_poll_fds(struct pollfd *fds)
     fds[count++].fd = launcher.listener;
     /* poll ignores a negative fd. */
     fds[count++].fd = launcher.timer;
-    fds[count++].fd = launcher.notices;
+    fds[count++].fd = launcher.findings;
     for (size_t i = 0; i < launcher.clients_count; i++)
         fds[count++].fd = launcher.clients[i];
     for (size_t i = 0; i < launcher.children_count; i++)
@@ -154,24 +154,34 @@ static bool is_idle(void)
 static bool is_done(void)
 {
     /* The exit kills bound children at once, which a guarded one must be spared. */
-    return (launcher.retiring && children_count_bound() == 0) ||
-           (launcher.terminating && guards_count() == 0);
+    if (launcher.terminating)
+        return guards_count() == 0 && (launcher.device.fd < 0 || launcher.barriers_count == 0);
+    /* A launcher whose device cannot stop stays to feed it. */
+    return launcher.retiring && children_count_bound() == 0 && host_watchdog_release();
+}
+
+/* Stay to report VM exit statuses to the next node, unless the socket was removed. */
+static bool may_stop_lingering(const char *path)
+{
+    return (launcher.children_count == 0 || access(path, F_OK) != 0) && host_watchdog_release();
 }
 
 void clients_serve(const char *path, int linger)
 {
     static struct pollfd fds[4 + MAX_CLIENTS + MAX_CHILDREN];
+    uint64_t active_at = watchdog_now_ms();
 
     children_reap();
     watchdog_check();
     while (!is_done()) {
-        int timeout = guards_check();
-        bool lingering = timeout < 0 && linger >= 0 && is_idle();
+        int timeout = guards_check(), linger_ms = linger >= 0 && is_idle() ? linger * 1000 : -1;
         size_t count = fill_poll_fds(fds);
-        int ready = poll(fds, count, lingering ? linger * 1000 : timeout);
+        int ready = poll(fds, count, sooner_timeout(timeout, linger_ms));
 
-        /* Stay to report VM exit statuses to the next node, unless the socket was removed. */
-        if (ready == 0 && lingering && (launcher.children_count == 0 || access(path, F_OK) != 0))
+        if (ready != 0)
+            active_at = watchdog_now_ms();
+        else if (linger_ms >= 0 && watchdog_now_ms() >= active_at + (uint64_t)linger_ms &&
+                 may_stop_lingering(path))
             return;
         for (size_t i = 0; i < count && ready > 0; i++) {
             struct child *child;
@@ -183,8 +193,8 @@ void clients_serve(const char *path, int linger)
                 handle_signals();
                 if (launcher.terminating && is_done())
                     return;
-            } else if (fds[i].fd == launcher.notices) {
-                notices_receive();
+            } else if (fds[i].fd == launcher.findings) {
+                helpers_receive();
             } else if (fds[i].fd == launcher.timer) {
                 watchdog_check();
             } else if (fds[i].fd == launcher.listener) {

@@ -15,7 +15,7 @@ enum { RECHECK_MS = 500 };
 
 static uint64_t pools_in_use(void)
 {
-    uint64_t used = 0;
+    uint64_t used = barriers_pools();
 
     for (size_t i = 0; i < launcher.children_count; i++)
         if (!launcher.children[i].ended)
@@ -30,7 +30,8 @@ static int find_pool(const char *root, uint64_t used)
         if (strcmp(launcher.pools[i].root, root) == 0)
             return i;
     for (int i = 0; i < MAX_POOLS; i++)
-        if ((used & POOL_BIT(i)) == 0 && launcher.pools[i].reader == 0) {
+        if ((used & POOL_BIT(i)) == 0 && launcher.pools[i].reader == 0 &&
+            launcher.pools[i].barrier_helper == 0) {
             (void)strcpy(launcher.pools[i].root, root);
             return i;
         }
@@ -88,11 +89,16 @@ static bool hold_still(const struct child *child)
     return is_before_exec(child);
 }
 
-static void advance(struct child *child)
+/* Hold a frozen or ending child, and kill the latter in time. Returns whether its writes ended. */
+static bool advance(struct child *child)
 {
-    if (child->ending != KILLED && hold_still(child) && child->ending == STOPPING &&
-        kill(child->pid, SIGKILL) == 0)
+    if (child->ending == KILLED)
+        return true;
+    if (!hold_still(child))
+        return false;
+    if (child->ending == STOPPING && kill(child->pid, SIGKILL) == 0)
         child->ending = KILLED;
+    return true;
 }
 
 bool guard_signal(struct child *child, int number)
@@ -100,7 +106,7 @@ bool guard_signal(struct child *child, int number)
     if (child->guard.active && number == SIGKILL) {
         if (child->ending == NOT_ENDING)
             child->ending = STOPPING;
-        advance(child);
+        (void)advance(child);
         return true;
     }
     if (child->guard.active && number == SIGCONT && (child->frozen || child->ending != NOT_ENDING))
@@ -117,24 +123,39 @@ size_t guards_count(void)
     return count;
 }
 
+static void note_writer(struct overdue *first, const char *id, uint64_t deadline)
+{
+    if (deadline != 0 && (first->deadline == 0 || deadline < first->deadline))
+        *first = (struct overdue){deadline, id};
+}
+
 int guards_check(void)
 {
+    struct overdue first = {0};
     uint64_t awaited_pools = 0;
-    bool waiting = false;
+    int timeout = -1;
 
     for (size_t i = 0; i < launcher.children_count; i++) {
         struct child *child = &launcher.children[i];
+        bool is_still = false;
 
         if (child->ended || !child->guard.active)
             continue;
         if (launcher.terminating && child->ending == NOT_ENDING)
             child->ending = STOPPING;
-        if (!child->frozen && child->ending == NOT_ENDING)
-            continue;
-        waiting = true;
-        advance(child);
-        if (child->ending == NOT_ENDING)
+        if (child->frozen || child->ending != NOT_ENDING) {
+            timeout = RECHECK_MS;
+            is_still = advance(child);
+        }
+        if (child->frozen && child->ending == NOT_ENDING)
             awaited_pools |= child->guard.pools;
+        if (child->covered && !is_still)
+            note_writer(&first, child->id, child->deadline);
     }
-    return sooner_timeout(notices_poll(awaited_pools), waiting ? RECHECK_MS : -1);
+    for (size_t i = 0; i < launcher.barriers_count; i++)
+        note_writer(&first, launcher.barriers[i].id, launcher.barriers[i].deadline);
+    if (launcher.ledger_is_stale)
+        (void)ledger_write();
+    timeout = sooner_timeout(timeout, host_watchdog_check(first));
+    return sooner_timeout(timeout, sooner_timeout(notices_poll(awaited_pools), barriers_poll()));
 }

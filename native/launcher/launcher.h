@@ -12,11 +12,12 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdnoreturn.h>
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 11
+#define LAUNCHER_VERSION 12
 
 enum {
     MAX_CHILDREN = 4096,
@@ -30,7 +31,9 @@ enum {
     LIST_PAGE_ENTRIES = 500,
     MAX_POOLS = 64,
     POOL_ROOT_SIZE = 3072, /* Leaves room in PATH_MAX for the files below. */
-    HELPER_FD = 3,
+    MAX_LINE_BYTES = 2 * POOL_ROOT_SIZE + 64,
+    MAX_BARRIERS = 2 * MAX_CHILDREN, /* No child is covered while half of them are in use. */
+    EXIT_NOT_RUN = 127,
 };
 
 #define POOL_BIT(slot) (UINT64_C(1) << (slot))
@@ -40,6 +43,8 @@ struct pool {
     char root[POOL_ROOT_SIZE];
     pid_t reader;     /* The helper that reads its notices, or 0. */
     uint64_t read_at; /* When the latest one started. */
+    pid_t barrier_helper;
+    uint64_t barrier_at;
 };
 
 struct guard {
@@ -67,6 +72,52 @@ struct child {
     uint64_t deadline; /* Milliseconds of CLOCK_BOOTTIME; 0: none. */
     struct guard guard;
     enum ending ending;
+    bool covered; /* The host's watchdog has been promised as its fence. */
+};
+
+/* A covered child that has died, and whose writes may go on in some pools. */
+struct barrier {
+    char id[ID_SIZE];
+    uint64_t number;
+    pid_t pid;
+    uint64_t started;
+    uint64_t pools;
+    uint64_t deadline;
+};
+
+/* What a helper tells the launcher. */
+enum { NOTICE_FOUND, BARRIER_PASSED };
+struct finding {
+    uint64_t kind;
+    uint64_t number; /* Of the child or the barrier. */
+    uint64_t value;  /* The notice's generation, or the pool's slot. */
+};
+
+struct host_watchdog {
+    int fd;            /* -1: the launcher holds no device. */
+    uint64_t fence_ms; /* The longest time from a deadline to the reset; 0 if it is unusable. */
+    uint64_t fed_at;
+    uint64_t withheld_at; /* Since when it must not be fed; 0: it may be. */
+    bool wanted;          /* Otherwise it is released as soon as nothing relies on it. */
+    bool survives_close;  /* As the last feed has told the driver. */
+    bool unstoppable;     /* As with nowayout. */
+    bool has_warned;      /* The log says that it is not being fed. */
+};
+
+/* The earliest deadline among the covered writers that may have a write under way; 0: none. */
+struct overdue {
+    uint64_t deadline;
+    const char *id;
+};
+
+/* Requests and responses are single packets of NUL-separated fields. A response is "ok" and the
+ * results, or "error", a code and a message. */
+struct request {
+    int client;
+    char *fields[MAX_FIELDS + 1];
+    size_t count;
+    int passed[MAX_PASSED_FDS];
+    size_t passed_count;
 };
 
 /* A parsed `start` request. The strings point into the packet. */
@@ -79,6 +130,7 @@ struct launch {
     uint64_t ram;
     uint64_t deadline;
     struct guard guard;
+    bool cover;
     bool bound;
     bool preload;   /* The last passed descriptor is a library for LD_PRELOAD. */
     char **options; /* All options; confine_prepare() reads rw= and ro=. */
@@ -102,13 +154,17 @@ struct launcher {
     int lock; /* Lock on the socket path, or -1. */
     int signals;
     int timer;                /* timerfd of the next deadline; -1 until first needed. */
-    int notices;              /* Pipe from the readers of notices; likewise. */
+    int findings;             /* Pipe from the helpers; likewise. */
     int clients[MAX_CLIENTS]; /* The oldest first. */
     size_t clients_count;
     struct child children[MAX_CHILDREN]; /* Sorted by number. */
     size_t children_count;
     uint64_t last_number;
     struct pool pools[MAX_POOLS];
+    struct barrier barriers[MAX_BARRIERS];
+    size_t barriers_count;
+    bool ledger_is_stale;
+    struct host_watchdog device;
     struct identity identity;
     uid_t allowed;    /* Authorized in addition to root and the launcher's own user. */
     bool retiring;    /* Exit as soon as no process depends on the watchdog. */
@@ -141,9 +197,20 @@ void children_reap(void);
 size_t children_count_bound(void);
 /* Signal a process started by an earlier launcher, identified by pid and start time. */
 bool orphan_signal(pid_t pid, uint64_t started, int number);
-/* Fork a process for calls that may hang, and return as fork(2) does. It runs as the children's
- * user, dies with the launcher, and has only one descriptor: `passed` as HELPER_FD, unless -1. */
-pid_t helper_fork(const char *name, int passed);
+/* Return when a process started, as in /proc/PID/stat; 0 if it does not exist. */
+uint64_t process_start_time(pid_t pid);
+/* Become the children's user. */
+bool process_enter_identity(void);
+/* Have the kernel kill this process when its parent exits. Call last: a uid change clears it. */
+void process_die_with_parent(pid_t parent);
+
+/* helpers.c */
+/* Return as fork(2) does. The helper runs as the children's user, dies with the launcher, and has
+ * none of its descriptors. */
+pid_t helper_fork(const char *name);
+void helper_report(struct finding finding);
+void helpers_receive(void);
+void helpers_reap(pid_t pid);
 
 /* guards.c */
 /* Read generation= and pool= among the options; returns NULL or the unmet requirement. */
@@ -159,9 +226,55 @@ int guards_check(void);
 /* notices.c */
 /* Start the readers that are due in these pools, and end those of others. Returns a timeout. */
 int notices_poll(uint64_t pools);
-/* Kill the frozen children for which a reader has found a notice. */
-void notices_receive(void);
-void notices_reap(pid_t pid);
+/* Kill the child if it is still frozen, and older than the notice. */
+void notice_found(uint64_t child_number, uint64_t generation);
+
+/* barriers.c */
+struct barrier barrier_of(const struct child *child);
+void barrier_add(struct barrier barrier);
+/* End the cover of a child that has ended, and add its barrier if it needs one. */
+void barrier_note_end(struct child *child);
+void barrier_passed(uint64_t number, uint64_t slot);
+void barriers_set_deadline(const char *id, uint64_t deadline);
+uint64_t barriers_pools(void);
+/* Start the helpers that are due. Returns a timeout. */
+int barriers_poll(void);
+
+/* ledger.c */
+void ledger_prepare(const char *socket_path);
+/* Add a barrier for each writer that a crashed launcher has left. */
+void ledger_recover(void);
+/* Record the covered children and the barriers. */
+bool ledger_write(void);
+void ledger_write_pools(FILE *file);
+void ledger_write_barriers(FILE *file);
+void ledger_parse_line(const char *line);
+
+/* host_watchdog.c */
+/* Take over the open device; returns NULL, or why it is no fence. */
+const char *host_watchdog_take(int descriptor);
+/* Promise the device to a guarded child whose I/O is synchronous, if it is armed. */
+bool host_watchdog_cover(struct child *child);
+/* Count the covered children and the barriers. */
+size_t host_watchdog_count_writers(void);
+/* Stop and close the device, unless it has writers or cannot stop. Returns whether none is held. */
+bool host_watchdog_release(void);
+/* Before an exit without writers: release the device, or put its reset off. */
+void host_watchdog_abandon(void);
+/* Feed the device if that is due and allowed. Returns a timeout. */
+int host_watchdog_check(struct overdue first);
+
+/* guard_requests.c. The first field of the first three is a child's name. */
+/* Guard a bound child, or end that. Options as for `start`. */
+void serve_guard(struct request *request);
+/* Respond whether its kill waits, its pid if it runs, and the device's fence_ms if it is covered.
+ */
+void serve_guard_state(struct request *request);
+/* Cover it if possible, and respond likewise. */
+void serve_cover(struct request *request);
+/* Field: take (with the descriptor), keep or release. Responds whether a device is held, its
+ * fence_ms and number, and the count of writers. */
+void serve_device(struct request *request);
 
 /* confine.c */
 /* Build the Landlock ruleset for confine(), or return -1 if unsupported. The caller has entered the
@@ -191,6 +304,10 @@ void group_remove(const char *id);
 /* requests.c */
 /* Return what follows "key=" in an option, or NULL. */
 const char *option_value(const char *option, const char *key);
+__attribute__((format(printf, 3, 4))) void request_fail(int client, const char *code,
+                                                        const char *format, ...);
+/* Return the child that the first field names, or respond that there is none. */
+struct child *request_require_child(const struct request *request);
 void request_serve(int client);
 void request_finish_start(struct child *child);
 void request_respond(int client, const char *bytes, size_t size, int descriptor);

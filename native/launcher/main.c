@@ -154,6 +154,7 @@ static int run_server(int count, char **arguments)
     set_cloexec_on_all();
     raise_fd_limit();
     open_signalfd();
+    ledger_prepare(arguments[optind]);
     if (state != NULL) {
         int descriptor = atoi(state);
 
@@ -163,11 +164,15 @@ static int run_server(int count, char **arguments)
     } else {
         if (!clients_listen(arguments[optind]))
             exit_with_error("listen on", arguments[optind]);
+        ledger_recover();
         if (background)
             daemonize();
     }
     groups_prepare();
     clients_serve(arguments[optind], linger);
+    if (launcher.ledger_is_stale)
+        (void)ledger_write();
+    host_watchdog_abandon();
     (void)unlink(arguments[optind]);
     return EXIT_SUCCESS;
 }
@@ -197,7 +202,8 @@ int main(int count, char **arguments)
         return EXIT_USAGE;
     }
     launcher.argv = arguments;
-    launcher.listener = launcher.lock = launcher.timer = launcher.notices = -1;
+    launcher.listener = launcher.lock = launcher.timer = launcher.findings = launcher.device.fd =
+        -1;
     launcher.allowed = (uid_t)-1;
     if (readlink("/proc/self/exe", launcher.program, sizeof launcher.program - 1) < 0)
         exit_with_error("find", "the launcher executable");

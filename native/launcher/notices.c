@@ -12,17 +12,9 @@
 
 /* A frozen QEMU keeps its locks for as long as its host reaches the file server, even without a
  * node or the cluster's network. So the host that takes its VM leaves a notice in the pool: the
- * empty file takeovers/ID.GENERATION. Any call on a pool can hang, so a helper process reads each
- * pool's notices, sends what it finds through a pipe, and exits. */
+ * empty file takeovers/ID.GENERATION. A helper reads those of each pool. */
 
 enum { INTERVAL_MS = 500, READER_TIMEOUT_MS = 30000 };
-
-struct notice {
-    uint64_t child_number;
-    uint64_t generation;
-};
-
-static int notice_writer = -1;
 
 static bool is_superseded(const struct child *child, uint64_t generation)
 {
@@ -34,20 +26,17 @@ static void report_notice(int slot, char *name)
 {
     char *dot = strchr(name, '.');
     const struct child *child;
-    struct notice notice;
+    uint64_t generation;
 
     if (dot == NULL || dot[1 + strspn(dot + 1, "0123456789")] != '\0')
         return;
     *dot = '\0';
     errno = 0;
-    notice.generation = strtoull(dot + 1, NULL, 10);
+    generation = strtoull(dot + 1, NULL, 10);
     child = child_find(name);
-    if (errno != 0 || child == NULL || (child->guard.pools & POOL_BIT(slot)) == 0 ||
-        !is_superseded(child, notice.generation))
-        return;
-    notice.child_number = child->number;
-    /* If the pipe is full, the next reader reports it again. */
-    (void)!write(HELPER_FD, &notice, sizeof notice);
+    if (errno == 0 && child != NULL && (child->guard.pools & POOL_BIT(slot)) != 0 &&
+        is_superseded(child, generation))
+        helper_report((struct finding){NOTICE_FOUND, child->number, generation});
 }
 
 /* Make a network file system ask its server whether a directory has changed. */
@@ -77,16 +66,8 @@ static noreturn void read_notices(int slot)
 
 static void start_reader(int slot)
 {
-    int ends[2];
-    pid_t pid;
+    pid_t pid = helper_fork("novacron-notice");
 
-    if (launcher.notices < 0) {
-        if (pipe2(ends, O_CLOEXEC | O_NONBLOCK) != 0)
-            return;
-        launcher.notices = ends[0];
-        notice_writer = ends[1];
-    }
-    pid = helper_fork("novacron-notice", notice_writer);
     if (pid == 0)
         read_notices(slot);
     if (pid > 0)
@@ -116,23 +97,13 @@ int notices_poll(uint64_t pools)
     return timeout;
 }
 
-void notices_receive(void)
+void notice_found(uint64_t child_number, uint64_t generation)
 {
-    struct notice notice;
+    for (size_t i = 0; i < launcher.children_count; i++) {
+        struct child *child = &launcher.children[i];
 
-    while (read(launcher.notices, &notice, sizeof notice) == (ssize_t)sizeof notice)
-        for (size_t i = 0; i < launcher.children_count; i++) {
-            struct child *child = &launcher.children[i];
-
-            /* Checked again: it may have been resumed since the helper started. */
-            if (child->number == notice.child_number && is_superseded(child, notice.generation))
-                (void)guard_signal(child, SIGKILL);
-        }
-}
-
-void notices_reap(pid_t pid)
-{
-    for (int i = 0; i < MAX_POOLS; i++)
-        if (launcher.pools[i].reader == pid)
-            launcher.pools[i].reader = 0;
+        /* Checked again: it may have been resumed since the helper started. */
+        if (child->number == child_number && is_superseded(child, generation))
+            (void)guard_signal(child, SIGKILL);
+    }
 }

@@ -12,16 +12,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Requests and responses are single packets of NUL-separated fields. A response is "ok" and the
- * results, or "error", a code and a message. */
-struct request {
-    int client;
-    char *fields[MAX_FIELDS + 1];
-    size_t count;
-    int passed[MAX_PASSED_FDS];
-    size_t passed_count;
-};
-
 void request_respond(int client, const char *bytes, size_t size, int descriptor)
 {
     union {
@@ -44,8 +34,7 @@ void request_respond(int client, const char *bytes, size_t size, int descriptor)
         client_close(client);
 }
 
-__attribute__((format(printf, 3, 4))) static void send_error(int client, const char *code,
-                                                             const char *format, ...)
+void request_fail(int client, const char *code, const char *format, ...)
 {
     char text[MAX_TEXT_BYTES + 32];
     int size = snprintf(text, 32, "error%c%s", 0, code) + 1;
@@ -98,23 +87,23 @@ static void serve_list(const struct request *request)
     request_respond(request->client, text, size, -1);
 }
 
-static struct child *require_child(const struct request *request)
+struct child *request_require_child(const struct request *request)
 {
     struct child *child = request->count > 1 ? child_find(request->fields[1]) : NULL;
 
     if (child == NULL)
-        send_error(request->client, "unknown", "process not found");
+        request_fail(request->client, "unknown", "process not found");
     return child;
 }
 
 static void serve_memory(const struct request *request)
 {
-    const struct child *child = require_child(request);
+    const struct child *child = request_require_child(request);
 
     if (child == NULL)
         return;
     if (child->memory < 0)
-        send_error(request->client, "unknown", "the process has no shared guest RAM");
+        request_fail(request->client, "unknown", "the process has no shared guest RAM");
     else
         request_respond(request->client, "ok", 2, child->memory);
 }
@@ -127,7 +116,7 @@ static void serve_root(const struct request *request)
     int root = open("/", O_PATH | O_CLOEXEC);
 
     if (root < 0) {
-        send_error(request->client, "failed", "cannot open /: %s", strerror(errno));
+        request_fail(request->client, "failed", "cannot open /: %s", strerror(errno));
         return;
     }
     request_respond(request->client, "ok", 2, root);
@@ -137,7 +126,7 @@ static void serve_root(const struct request *request)
 /* Open a child's mem, pagemap or smaps. Fields: name, pid, start time and the file's name. */
 static void serve_proc(const struct request *request)
 {
-    const struct child *child = require_child(request);
+    const struct child *child = request_require_child(request);
     const char *name = request->count == 5 ? request->fields[4] : "";
     bool memory = strcmp(name, "mem") == 0;
     int file;
@@ -145,19 +134,19 @@ static void serve_proc(const struct request *request)
     if (child == NULL)
         return;
     if (!memory && strcmp(name, "pagemap") != 0 && strcmp(name, "smaps") != 0) {
-        send_error(request->client, "invalid", "proc requires mem, pagemap or smaps");
+        request_fail(request->client, "invalid", "proc requires mem, pagemap or smaps");
         return;
     }
     /* Until its exec, a child is a copy of the launcher, with the launcher's privileges. */
     if (child->ended || child->report >= 0 || child->pid != atoi(request->fields[2]) ||
         child->started != strtoull(request->fields[3], NULL, 10)) {
-        send_error(request->client, "unknown", "the process is not running");
+        request_fail(request->client, "unknown", "the process is not running");
         return;
     }
     file = child_open_proc_file(child, name, memory ? O_RDWR : O_RDONLY);
     if (file < 0) {
-        send_error(request->client, "failed", "cannot open /proc/%d/%s: %s", (int)child->pid, name,
-                   strerror(errno));
+        request_fail(request->client, "failed", "cannot open /proc/%d/%s: %s", (int)child->pid,
+                     name, strerror(errno));
         return;
     }
     request_respond(request->client, "ok", 2, file);
@@ -179,53 +168,17 @@ static void serve_kill(const struct request *request)
             if (orphan_signal(pid, started, number))
                 request_respond(request->client, "ok", 2, -1);
             else
-                send_error(request->client, "unknown", "process not found");
+                request_fail(request->client, "unknown", "process not found");
             return;
         }
     }
-    if ((child = require_child(request)) == NULL)
+    if ((child = request_require_child(request)) == NULL)
         return;
     /* An unreaped child keeps its pid, so the signal cannot hit another process. */
     if (child->ended || !guard_signal(child, number))
-        send_error(request->client, "unknown", "the process has exited or the signal is invalid");
+        request_fail(request->client, "unknown", "the process has exited or the signal is invalid");
     else
         request_respond(request->client, "ok", 2, -1);
-}
-
-/* Guard a bound child, or end that. Fields: name, and options as for `start`. */
-static void serve_guard(const struct request *request)
-{
-    struct child *child = require_child(request);
-    struct guard guard;
-    const char *missing;
-
-    if (child == NULL)
-        return;
-    if (child->ended || !child->bound) {
-        send_error(request->client, "unknown", "the process has exited or is not bound");
-        return;
-    }
-    if ((missing = guard_parse(&request->fields[2], request->count - 2, &guard)) != NULL) {
-        send_error(request->client, "invalid", "guard requires %s", missing);
-        return;
-    }
-    /* A kill is never called off. */
-    if (child->ending == NOT_ENDING)
-        child->guard = guard;
-    request_respond(request->client, "ok", 2, -1);
-}
-
-/* Respond whether a child's kill waits for its requests. */
-static void serve_guard_state(const struct request *request)
-{
-    const struct child *child = require_child(request);
-    char text[64];
-    int size;
-
-    if (child == NULL)
-        return;
-    size = snprintf(text, sizeof text, "ok%c%d", 0, !child->ended && child->ending == STOPPING);
-    request_respond(request->client, text, (size_t)size, -1);
 }
 
 /* Set one deadline (ms of CLOCK_BOOTTIME; 0: none) for the named children. The response lists those
@@ -236,13 +189,14 @@ static void serve_watch(const struct request *request)
     size_t size = 2;
 
     if (request->count < 2) {
-        send_error(request->client, "invalid", "watch requires a deadline");
+        request_fail(request->client, "invalid", "watch requires a deadline");
         return;
     }
     memcpy(text, "ok", 2);
     for (size_t i = 2; i < request->count; i++) {
         struct child *child = child_find(request->fields[i]);
 
+        barriers_set_deadline(request->fields[i], strtoull(request->fields[1], NULL, 10));
         if (child != NULL && watchdog_set(child, strtoull(request->fields[1], NULL, 10)))
             size += (size_t)snprintf(text + size, sizeof text - size, "%c%s", 0, child->id);
     }
@@ -252,13 +206,13 @@ static void serve_watch(const struct request *request)
 
 static void serve_forget(const struct request *request)
 {
-    struct child *child = require_child(request);
+    struct child *child = request_require_child(request);
 
     if (child == NULL)
         return;
     if (!child->ended) {
-        send_error(request->client, "exists", "the process is still running (pid %d)",
-                   (int)child->pid);
+        request_fail(request->client, "exists", "the process is still running (pid %d)",
+                     (int)child->pid);
         return;
     }
     child_remove(child);
@@ -277,10 +231,10 @@ static bool id_is_valid(const char *id)
 static void serve_limit(const struct request *request)
 {
     if (request->count != 4 || !id_is_valid(request->fields[1]))
-        send_error(request->client, "invalid", "limit requires a name, bytes and a swap limit");
+        request_fail(request->client, "invalid", "limit requires a name, bytes and a swap limit");
     else if (!group_raise_memory(request->fields[1], strtoull(request->fields[2], NULL, 10),
                                  request->fields[3]))
-        send_error(request->client, "failed", "cannot write to its cgroup: %s", strerror(errno));
+        request_fail(request->client, "failed", "cannot write to its cgroup: %s", strerror(errno));
     else
         request_respond(request->client, "ok", 2, -1);
 }
@@ -289,9 +243,9 @@ static void serve_limit(const struct request *request)
 static void serve_cpu_limit(const struct request *request)
 {
     if (request->count != 3 || !id_is_valid(request->fields[1]))
-        send_error(request->client, "invalid", "cpu_limit requires a name and a limit");
+        request_fail(request->client, "invalid", "cpu_limit requires a name and a limit");
     else if (!group_raise_cpu(request->fields[1], request->fields[2]))
-        send_error(request->client, "failed", "cannot write to its cgroup: %s", strerror(errno));
+        request_fail(request->client, "failed", "cannot write to its cgroup: %s", strerror(errno));
     else
         request_respond(request->client, "ok", 2, -1);
 }
@@ -372,6 +326,8 @@ static const char *parse_launch(struct request *request, struct launch *launch)
             launch->deadline = strtoull(value, NULL, 10);
         else if ((value = option_value(request->fields[i], "bound")) != NULL)
             launch->bound = value[0] == '1';
+        else if ((value = option_value(request->fields[i], "cover")) != NULL)
+            launch->cover = value[0] == '1';
         else if ((value = option_value(request->fields[i], "preload")) != NULL)
             launch->preload = value[0] == '1';
         else if ((value = option_value(request->fields[i], "directory_fd")) != NULL)
@@ -415,20 +371,20 @@ static void serve_start(struct request *request)
     const char *missing = parse_launch(request, &launch);
 
     if (missing != NULL) {
-        send_error(request->client, "invalid", "start requires %s", missing);
+        request_fail(request->client, "invalid", "start requires %s", missing);
         return;
     }
     child = child_find(launch.id);
     if (child != NULL && !child->ended) {
-        send_error(request->client, "exists", "the process is already running (pid %d)",
-                   (int)child->pid);
+        request_fail(request->client, "exists", "the process is already running (pid %d)",
+                     (int)child->pid);
         return;
     }
     if (child != NULL)
         child_remove(child);
     child = child_start(&launch, text);
     if (child == NULL)
-        send_error(request->client, "failed", "%s", text);
+        request_fail(request->client, "failed", "%s", text);
     else
         child->client = request->client;
 }
@@ -441,7 +397,7 @@ void request_finish_start(struct child *child)
 
     child->client = -1;
     if (!child_finish_start(child, text)) {
-        send_error(client, "failed", "%s", text);
+        request_fail(client, "failed", "%s", text);
         return;
     }
     memcpy(text, "ok", 2);
@@ -458,12 +414,12 @@ static void serve_upgrade(const struct request *request)
 
     /* A user who may only start guests must not replace the launcher's executable. */
     if (request->count > 1 && user != 0 && user != geteuid()) {
-        send_error(request->client, "denied",
-                   "only root or the launcher's user may name a program");
+        request_fail(request->client, "denied",
+                     "only root or the launcher's user may name a program");
         return;
     }
     (void)upgrade(program, request->client);
-    send_error(request->client, "failed", "cannot run %s: %s", program, strerror(errno));
+    request_fail(request->client, "failed", "cannot run %s: %s", program, strerror(errno));
 }
 
 /* Exit once no child needs the watchdog; responds with their count. An upgrade cancels this. */
@@ -500,6 +456,10 @@ static void dispatch_request(struct request *request)
         serve_guard(request);
     else if (strcmp(name, "guard_state") == 0)
         serve_guard_state(request);
+    else if (strcmp(name, "cover") == 0)
+        serve_cover(request);
+    else if (strcmp(name, "device") == 0)
+        serve_device(request);
     else if (strcmp(name, "limit") == 0)
         serve_limit(request);
     else if (strcmp(name, "cpu_limit") == 0)
@@ -511,7 +471,7 @@ static void dispatch_request(struct request *request)
     else if (strcmp(name, "retire") == 0)
         serve_retire(request);
     else
-        send_error(request->client, "invalid", "unknown launcher request");
+        request_fail(request->client, "invalid", "unknown launcher request");
 }
 
 void request_serve(int client)
@@ -538,9 +498,9 @@ void request_serve(int client)
         request.fields[request.count++] = field;
     request.fields[request.count] = NULL;
     if ((flags & (MSG_TRUNC | MSG_CTRUNC)) != 0 || request.count == MAX_FIELDS)
-        send_error(client, "invalid",
-                   "a request is limited to %d bytes, %d fields and %d descriptors",
-                   MAX_PACKET_BYTES, MAX_FIELDS - 1, MAX_MESSAGE_FDS);
+        request_fail(client, "invalid",
+                     "a request is limited to %d bytes, %d fields and %d descriptors",
+                     MAX_PACKET_BYTES, MAX_FIELDS - 1, MAX_MESSAGE_FDS);
     else
         dispatch_request(&request);
     for (size_t i = 0; i < request.passed_count; i++)

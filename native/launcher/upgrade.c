@@ -21,23 +21,13 @@ static void set_all_inheritable(bool inheritable)
 {
     set_inheritable(launcher.listener, inheritable);
     set_inheritable(launcher.lock, inheritable);
+    set_inheritable(launcher.device.fd, inheritable);
     for (size_t i = 0; i < launcher.clients_count; i++)
         set_inheritable(launcher.clients[i], inheritable);
     for (size_t i = 0; i < launcher.children_count; i++) {
         set_inheritable(launcher.children[i].memory, inheritable);
         set_inheritable(launcher.children[i].report, inheritable);
     }
-}
-
-/* The root is in hexadecimal, since a path may contain a newline. */
-static void write_pool(FILE *file, int slot)
-{
-    const struct pool *pool = &launcher.pools[slot];
-
-    (void)fprintf(file, "pool %d %d ", slot, (int)pool->reader);
-    for (const char *letter = pool->root; *letter != '\0'; letter++)
-        (void)fprintf(file, "%02x", (unsigned char)*letter);
-    (void)fputc('\n', file);
 }
 
 static int write_state(int client)
@@ -60,12 +50,15 @@ static int write_state(int client)
                       child->limited, child->memory, child->report, child->client, child->bound,
                       child->frozen, (unsigned long long)child->deadline);
         if (child->guard.active)
-            (void)fprintf(file, "guard %llu %llu %d\n", (unsigned long long)child->guard.pools,
-                          (unsigned long long)child->guard.generation, (int)child->ending);
+            (void)fprintf(file, "guard %llu %llu %d %d\n", (unsigned long long)child->guard.pools,
+                          (unsigned long long)child->guard.generation, (int)child->ending,
+                          child->covered);
     }
-    for (int i = 0; i < MAX_POOLS; i++)
-        if (launcher.pools[i].root[0] != '\0')
-            write_pool(file, i);
+    ledger_write_pools(file);
+    ledger_write_barriers(file);
+    (void)fprintf(file, "device %d %llu %d %d\n", launcher.device.fd,
+                  (unsigned long long)launcher.device.fence_ms, launcher.device.wanted,
+                  launcher.device.survives_close);
     if (launcher.terminating)
         (void)fputs("terminating\n", file);
     (void)fprintf(file, "asked %d\n", client);
@@ -122,37 +115,34 @@ static void parse_guard_line(const char *line)
 {
     unsigned long long pools, generation;
     struct child *child;
-    int ending;
+    int ending, covered = 0;
 
     if (launcher.children_count == 0 ||
-        sscanf(line, "guard %llu %llu %d", &pools, &generation, &ending) != 3)
+        sscanf(line, "guard %llu %llu %d %d", &pools, &generation, &ending, &covered) < 3)
         return;
     child = &launcher.children[launcher.children_count - 1];
     child->guard = (struct guard){.active = true, .pools = pools, .generation = generation};
     child->ending = (enum ending)ending;
+    child->covered = covered != 0;
 }
 
-static void parse_pool_line(const char *line)
+static void parse_device_line(const char *line)
 {
-    int slot, reader, offset = 0;
-    unsigned char letter;
-    struct pool *pool;
+    unsigned long long fence_ms;
+    int fd, wanted, survives_close;
 
-    if (sscanf(line, "pool %d %d %n", &slot, &reader, &offset) != 2 || slot < 0 ||
-        slot >= MAX_POOLS)
-        return;
-    pool = &launcher.pools[slot];
-    pool->reader = reader;
-    line += offset;
-    for (size_t i = 0; i + 1 < POOL_ROOT_SIZE && sscanf(line + 2 * i, "%2hhx", &letter) == 1; i++)
-        pool->root[i] = (char)letter;
+    if (sscanf(line, "device %d %llu %d %d", &fd, &fence_ms, &wanted, &survives_close) == 4)
+        launcher.device = (struct host_watchdog){.fd = fd,
+                                                 .fence_ms = fence_ms,
+                                                 .wanted = wanted != 0,
+                                                 .survives_close = survives_close != 0};
 }
 
 bool upgrade_resume(int state)
 {
     FILE *file = fdopen(state, "r");
-    char line[2 * POOL_ROOT_SIZE + 64];
-    unsigned long long last = 0;
+    char line[MAX_LINE_BYTES];
+    unsigned long long last;
     int client = -1, number;
 
     if (file == NULL)
@@ -160,17 +150,19 @@ bool upgrade_resume(int state)
     while (fgets(line, sizeof line, file) != NULL) {
         (void)sscanf(line, "listener %d", &launcher.listener);
         (void)sscanf(line, "lock %d", &launcher.lock);
-        (void)sscanf(line, "last %llu", &last);
+        if (sscanf(line, "last %llu", &last) == 1)
+            launcher.last_number = last;
         (void)sscanf(line, "asked %d", &client);
         if (sscanf(line, "client %d", &number) == 1 && launcher.clients_count < MAX_CLIENTS)
             launcher.clients[launcher.clients_count++] = number;
         launcher.terminating |= strcmp(line, "terminating\n") == 0;
         parse_child_line(line);
         parse_guard_line(line);
-        parse_pool_line(line);
+        parse_device_line(line);
+        ledger_parse_line(line);
     }
     (void)fclose(file);
-    launcher.last_number = last;
+    launcher.ledger_is_stale = true;
     set_all_inheritable(false);
     request_respond(client, "ok", 2, -1);
     return launcher.listener >= 0;

@@ -74,6 +74,10 @@ class VmSettings(Section):
         None,
         description="Socket of a VM launcher run by a service manager. Unset: the node starts its own launcher, which outlives the node.",
     )
+    watchdog: FilePath | None = Field(
+        None,
+        description="The watchdog device, such as /dev/watchdog, that resets this host with all its VMs if a fail-over VM's lease has lapsed while a write to a shared directory hangs. Unset: the host is never reset.",
+    )
     network_service: FilePath | None = Field(
         None,
         description="Socket of the service that runs guest networks and creates tap devices. Unset: a node that runs as root starts its own for guest networks, and creates the tap devices for vm.bridges itself.",

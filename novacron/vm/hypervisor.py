@@ -52,7 +52,7 @@ from novacron.vm.qemu.cpu_probe import CpuProbe
 from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.qemu.host_watchdog import HostWatchdog
+from novacron.vm.qemu.host_watchdog import HostWatchdog, WatchdogDevice
 from novacron.vm.qemu.installation import Qemu, QemuLocator
 from novacron.vm.qemu.launch_attempts import Deadline
 from novacron.vm.qemu.launcher import Launch, Launcher
@@ -113,7 +113,7 @@ class Hypervisor:
         self.cpu = CpuProbe(self._launcher)
         self.pci = PciAllocator(settings.pci_devices, self._launcher)
         self._aio = AioProbe(self._launcher, pools)
-        self.host_watchdog = HostWatchdog()
+        self.watchdog = WatchdogDevice(settings.watchdog, self._launcher)
 
     async def capabilities(self) -> Capabilities:
         """Return this host's QEMU and accelerator. Raises VmUnavailableError without a usable QEMU."""
@@ -156,6 +156,10 @@ class Hypervisor:
     @property
     def launcher(self) -> Launcher:
         return self._launcher
+
+    @property
+    def host_watchdog(self) -> HostWatchdog:
+        return self.watchdog.state
 
     @property
     def accelerator_name(self) -> str:
@@ -279,7 +283,11 @@ class Hypervisor:
             with contextlib.suppress(VmError):
                 await self._launcher.ensure()
         direct = bound or (self._launcher.is_service and self._lets_vms_swap)
-        io = await self._aio.choose(qemu, registry.writable_disks(vm), direct=direct)
+        io, cover = DiskIo(), False
+        if guard is not None and self.watchdog.path:
+            cover = (await self.watchdog.reconcile()).seconds > 0
+        else:
+            io = await self._aio.choose(qemu, registry.writable_disks(vm), direct=direct)
         images, disks = await self.pool_access.files_to_open(vm, sandbox.read_only)
         descriptors: list[int] = []
         volumes = InheritedDevices()
@@ -304,6 +312,7 @@ class Hypervisor:
                 cpu_max=allowances.cpu_limit(vm.cpus, [nic.queues for nic in nics_of(vm)]),
                 bound=bound,
                 guard=guard,
+                cover=cover,
             )
             process = await self._launch_qemu(launch, vm, context, volumes, deadline)
             # Only QEMU itself shows what Yama or a security module permits. It has run no guest yet.
@@ -428,9 +437,11 @@ class Hypervisor:
         return await self._launcher.set_guard(id, guard)
 
     async def watchdog_seconds(self, id: str) -> float:
-        """Return the time from the VM's deadline to the host's reset; 0 if nothing resets it."""
-        await trio.lowlevel.checkpoint()
-        return self.host_watchdog.seconds
+        """Return the longest time from a guarded VM's deadline to the host's reset; 0 for none.
+
+        Any other result is a promise, which holds until QEMU has ended or lost its guard.
+        """
+        return await self.watchdog.cover(id)
 
     @contextlib.asynccontextmanager
     async def open_memory(self, guest: Guest) -> AsyncIterator[GuestRam]:

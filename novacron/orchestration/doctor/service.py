@@ -17,7 +17,17 @@ import trio
 from novacron import __version__
 from novacron.environment.host_files import HostFiles as Host
 from novacron.errors import NovaCronError
-from novacron.orchestration.doctor import bridges, etcd, host, kvm, launcher, pci, pools, versions
+from novacron.orchestration.doctor import (
+    bridges,
+    etcd,
+    host,
+    host_watchdog,
+    kvm,
+    launcher,
+    pci,
+    pools,
+    versions,
+)
 from novacron.orchestration.doctor.confinement import ConfinementTrial
 from novacron.orchestration.doctor.findings import (
     NODE_UNIT,
@@ -114,6 +124,8 @@ class Doctor:
         if in_cluster or external_etcd:
             checks["quorum"] = self._check_quorum
             checks["watchdog"] = partial(launcher.check_watchdog_priority, self._launcher)
+        if host_watchdog.is_applicable(device := self._hypervisor.watchdog):
+            checks["host-watchdog"] = partial(host_watchdog.check_host_watchdog, device)
         if in_cluster:
             checks["peers"] = self._check_peer_versions_and_clocks
         for pool in self._pools.all():

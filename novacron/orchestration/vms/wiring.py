@@ -116,6 +116,7 @@ class VmServices(FeatureServices):
             self.overlays.controller,
             self.vms.growth.controller,
             Loop("probe QEMU", self._probe_qemu),
+            Loop("arm the host's watchdog", self._host.hypervisor.watchdog.run),
         )
 
     async def _monitor_pools(self) -> None:

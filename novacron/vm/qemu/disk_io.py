@@ -11,6 +11,7 @@ from __future__ import annotations
 import itertools
 import json
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -47,6 +48,15 @@ def suits_native_aio(file_system: str, *, direct: bool) -> bool:
     There is no third choice: the requests of io_uring would bypass the system call filter.
     """
     return direct and file_system in NATIVE_FILE_SYSTEMS
+
+
+def may_be_asynchronous(pid: int) -> bool:
+    """Return whether a QEMU has a disk without ``aio=threads``, or that is unknown. Blocks."""
+    try:
+        arguments = Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return True
+    return not arguments or re.search(rb'"aio": ?"(?!threads)', arguments) is not None
 
 
 def of_process(pid: int) -> DiskIo:

@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, Literal, NoReturn
 
 import trio
 
@@ -38,7 +38,7 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.qemu.access import QemuGroup, choose_qemu_user
-from novacron.vm.qemu.guards import Guard
+from novacron.vm.qemu.guards import DeviceState, Guard, GuardState
 from novacron.vm.qemu.processes import Process, is_visible, wait_for_exit
 
 PROGRAM = Path(__file__).parents[1] / "novacron-launcher"
@@ -52,6 +52,8 @@ FIRST_GROWING_VERSION = 10
 """From this version on, it raises CPU limits."""
 FIRST_GUARDING_VERSION = 11
 """From this version on, it takes a :class:`Guard`."""
+FIRST_FEEDING_VERSION = 12
+"""From this version on, it feeds the host's watchdog."""
 CPU_PERIOD_MICROSECONDS = 100_000
 REQUEST_TIMEOUT_SECONDS = hang_timeout(30.0)
 KILL_TIMEOUT_SECONDS = 1.0
@@ -87,6 +89,7 @@ class Launch(Record):
     preload: int | None = None
     """The caller's descriptor of a library to load into the program."""
     guard: Guard | None = None  # only if bound; see Launcher.set_guard
+    cover: bool = False  # see Launcher.cover
 
 
 class Child(Record):
@@ -235,7 +238,7 @@ class Launcher:
         if launch.deadline is not None:
             fields.append(f"deadline={_deadline_ms(launch.deadline)}")
         if launch.guard is not None:
-            fields += launch.guard.launcher_fields()
+            fields += launch.guard.launcher_fields() + ["cover=1"] * launch.cover
         descriptors = [log, *launch.descriptors]
         if launch.preload is not None:
             fields.append("preload=1")
@@ -302,15 +305,16 @@ class Launcher:
         This also reaches a process that an earlier launcher started. Raises VmUnavailableError if the
         launcher is from an earlier release and cannot be replaced.
         """
-        await self._require_version(FIRST_RAISING_VERSION)
+        await self.require_version(FIRST_RAISING_VERSION)
         await self._request("limit", id, str(limit_bytes), "max" if swap else "0")
 
     async def raise_cpu_limit(self, id: str, cpus: float) -> None:
         """Raise a process's CPU limit, if it has a lower one. Otherwise as for the memory limit."""
-        await self._require_version(FIRST_GROWING_VERSION)
+        await self.require_version(FIRST_GROWING_VERSION)
         await self._request("cpu_limit", id, _format_cpu_max(cpus))
 
-    async def _require_version(self, version: int) -> None:
+    async def require_version(self, version: int) -> None:
+        """Replace a launcher below *version*. Raises VmUnavailableError if that fails."""
         async with self._upgrade_lock:
             if (await self.hello())[0] < version:
                 await self.ensure()
@@ -338,7 +342,7 @@ class Launcher:
         if (await self.hello())[0] >= FIRST_GUARDING_VERSION:
             return True
         with contextlib.suppress(VmError):
-            await self._require_version(FIRST_GUARDING_VERSION)
+            await self.require_version(FIRST_GUARDING_VERSION)
             return True
         return False
 
@@ -350,13 +354,25 @@ class Launcher:
                 return True
         return False
 
-    async def is_ending(self, id: str) -> bool:
-        """Return whether the kill of a guarded process waits for its requests to end."""
+    async def guard_state(self, id: str) -> GuardState:
         # An earlier launcher calls the request invalid.
         with contextlib.suppress(VmNotFoundError, VmInvalidError):
-            response, _ = await self._request("guard_state", id)
-            return response[0] == "1"
-        return False
+            return GuardState.parse((await self._request("guard_state", id))[0])
+        return GuardState()
+
+    async def is_ending(self, id: str) -> bool:
+        """Return whether the kill of a guarded process waits for its requests to end."""
+        return (await self.guard_state(id)).is_ending
+
+    async def cover(self, id: str) -> GuardState:
+        """Promise the host's watchdog, if it is armed, to a guarded process with synchronous I/O."""
+        with contextlib.suppress(VmNotFoundError):
+            return GuardState.parse((await self._request("cover", id))[0])
+        return GuardState()
+
+    async def device(self, action: Literal["take", "keep", "release"], *passed: int) -> DeviceState:
+        """Pass the open watchdog device, keep it armed, or release it once nothing relies on it."""
+        return DeviceState.parse((await self._request("device", action, descriptors=passed))[0])
 
     async def open_memory(self, id: str) -> int:
         """Return a descriptor for a VM's shared RAM, which the caller closes. Raises VmNotFoundError."""
