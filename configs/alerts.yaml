@@ -261,6 +261,15 @@ groups:
           description: No other node would start the VM if this one were lost. `novacron vm show` shows why.
           runbook: docs/runbook/alerts.md#a-vm-cannot-fail-over
 
+      - alert: NovaCronVmUnfenced
+        expr: novacron_vm_unfenced == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "a fail-over of {{ $labels.vm }} on {{ $labels.instance }} could corrupt its disks"
+          description: Its shared directory has no fence against late writes. `novacron cluster status` shows why. Use NFS 4 with working locks, or set vm.watchdog.
+          runbook: docs/runbook/alerts.md#a-pool-has-no-fence
+
       - alert: NovaCronHostCutOff
         expr: novacron_host_cut_off == 1
         labels: {severity: critical}

@@ -293,6 +293,7 @@ CheckName = Literal[
     "node",
     "fsync",
     "locks",
+    "fence",
     "path",
     "boot",
     "cpu",

@@ -53,6 +53,9 @@ class ReplicaList(TypedDict):
     replicas: list[HeldReplica]
 
 
+FenceKind = Literal["locks", "watchdog", "storage", "none"]
+
+
 class VmSummary(ListedSettings):
     """Summary of a VM."""
 
@@ -80,6 +83,11 @@ class VmSummary(ListedSettings):
     """The memory that the guest has; only while `memory_bytes` waits for the next start."""
     exposed: NotRequired[str]
     """Why the VM could not fail over now although on_node_loss is restart; otherwise empty."""
+    fence: NotRequired[FenceKind | None]
+    """Only with fail-over in shared pools: what shuts the former host's writes out. locks: those of NFS 4; watchdog: it resets the host; storage: Ceph or the SAN rejects the host's writes; none: see `fence_risk`."""
+    fence_seconds: NotRequired[float]
+    """How much longer a fail-over takes at most, because it waits for that fence."""
+    fence_risk: NotRequired[Annotated[str, "Without a fence, the risk and its remedy; else empty."]]
     replicate_seconds: NotRequired[int | None]
     """Interval at which the VM's disks are replicated to another node; null if disabled."""
     replica: NotRequired[Annotated[ReplicaView | None, "Disk replica; null if it is disabled."]]
@@ -372,6 +380,11 @@ class Pool(TypedDict):
     """directory, rbd for a pool in Ceph, or lvm for a volume group."""
     no_failover: NotRequired[str]
     """Only for a shared pool that refuses fail-over: why it does."""
+    fence: NotRequired[FenceKind | None]
+    """Only for a cluster's shared pool that allows fail-over: what shuts a lost host's writes out. locks: those of NFS 4; watchdog: it resets the host; storage: Ceph or the SAN rejects the host's writes; none: see `fence_risk`."""
+    fence_seconds: NotRequired[float]
+    """How much longer a fail-over takes at most, because it waits for that fence."""
+    fence_risk: NotRequired[Annotated[str, "Without a fence, the risk and its remedy; else empty."]]
     full_size: NotRequired[bool]
     """Present and true if each disk and snapshot takes its full size from the start."""
 

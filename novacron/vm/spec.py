@@ -382,6 +382,19 @@ class Move(Stored):
     """The id of the pairing, if the other node is at another site."""
 
 
+class WriteFence(Stored):
+    """What ends a former host's writes in the shared directories of a VM."""
+
+    locks: tuple[str, ...] = ()
+    """The pools in which they have ended once the locks of the VM's files are free."""
+    reset_seconds: float = 0.0
+    """In the others, that host's watchdog has reset it this long after its lease."""
+    copies: tuple[str, ...] = ()
+    """The pools without either, in which the VM's files are replaced by copies."""
+    copied_from: tuple[str, ...] = ()
+    """The ids of the nodes whose writes those copies shut out."""
+
+
 class Taken(Stored):
     """A fail-over: the lost node that the VM was taken over from."""
 
@@ -396,6 +409,8 @@ class Taken(Stored):
     """What that node's host had lost, if the node itself was up and gave the VM away."""
     late_writes: Annotated[bool, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = False
     """Whether writes that are queued on that host could still reach the VM's volumes."""
+    awaited: Annotated[WriteFence | None, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = None
+    """What ends them. A release that drops this copies the volumes instead, which is safe too."""
 
 
 class VmSpec(Hardware, PolicySettings):
@@ -453,7 +468,7 @@ class Vm(VmSpec):
     restart_needed: bool = False
     """Whether the running VM has changes that need a restart."""
     taken: Taken | None = None
-    """The fail-over that brought the VM here, if any."""
+    """The fail-over that brought the VM here, or whose locks it still lacked when it migrated."""
     earlier_takeover: Annotated[Taken | None, Since(FIRST_SPEC_VERSION)] = None
     """The last fail-over before a migration. Only shown: :attr:`taken` decides about locks and ownership."""
     move: Move | None = None

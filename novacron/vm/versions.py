@@ -17,13 +17,14 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 FIRST_SPEC_VERSION: Final = 1  # of releases that neither state nor check a version
-SPEC_VERSION: Final = 9  # the newest supported; the first release that adds a field raises it
+SPEC_VERSION: Final = 10  # the newest supported; the first release that adds a field raises it
 PROJECTS_SPEC_VERSION: Final = 7
 SITES_SPEC_VERSION: Final = 7  # every paired site supports it
 IDENTITY_SPEC_VERSION: Final = 8  # of the generation ID and the guest's UUID
 MEMBER_TOKENS_SPEC_VERSION: Final = 8  # every release that states it knows the tokens of members
 BALANCING_SPEC_VERSION: Final = 9  # of the releases that store a VM's exemption
 GROWTH_SPEC_VERSION: Final = 9  # of the maxima, and of what was hot-plugged within them
+FENCE_SPEC_VERSION: Final = 10  # of the releases that wait for the fence of a shared directory
 
 
 class Since:

@@ -116,6 +116,7 @@ def test_a_sound_cluster_passes_and_its_report_names_nothing(cluster: Cluster) -
     assert {name: passed.count(name) for name in passed} == {
         **dict.fromkeys(("fsync", "boot", "cpu", "windows"), 3),
         "locks": 1,
+        "fence": 1,
         "path": 1,
         "pool": 6,
         "move": 4,

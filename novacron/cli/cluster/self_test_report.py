@@ -17,7 +17,7 @@ _KINDS: Final = frozenset(
     | {"directory", "s3", "sftp", "lan", "vlan", "trunk", "private", "linux", "windows", "replica"}
 )
 _SUBJECTS: Final = {
-    **dict.fromkeys(("locks", "pool", "move", "fail-over"), "pool"),
+    **dict.fromkeys(("locks", "fence", "pool", "move", "fail-over"), "pool"),
     **dict.fromkeys(("network", "connection"), "network"),
     "backup": "target",
     "path": "path",

@@ -27,7 +27,17 @@ if TYPE_CHECKING:
     from novacron import responses
 
 
-_VM_FIELDS = ("id", "name", "node", "state", "why", "on_node_loss", "exposed", "replica")
+_VM_FIELDS: tuple[str, ...] = (
+    "id",
+    "name",
+    "node",
+    "state",
+    "why",
+    "on_node_loss",
+    "exposed",
+    "replica",
+)
+_VM_FIELDS += ("fence", "fence_seconds", "fence_risk")
 
 
 def _recovery_request(args: argparse.Namespace) -> dict[str, bool]:
@@ -100,23 +110,35 @@ def _format_node_failure_forecast(node: responses.NodeLoss) -> str:
 
 def _format_failover_vms(vms: list[responses.VmSummary], losses: list[responses.NodeLoss]) -> str:
     """Format what would happen to each fail-over or replicated VM if its node failed."""
-    rows, notes = [], []
+    rows, notes, risks = [], [], dict[str, list[str]]()
     reasons = {vm["id"]: vm["why"] for node in losses for vm in node["vms"]}
     for vm in sorted(vms, key=lambda vm: vm["name"].lower()):
         replica, loss = vm.get("replica"), "none"
         if replica:
             at = replica["copied_at"]
             loss = f"the last {format_seconds(max(0.0, time.time() - at))}" if at else "all"
+        elif risk := vm.get("fence_risk"):
+            loss = "possible"
+            risks.setdefault(risk, []).append(vm["name"])
         down = vm["state"] == "unknown"
         why = vm["why"] if down else vm.get("exposed") or reasons.get(vm["id"])
         fate = "restarts" if vm.get("on_node_loss") == "restart" and not why else "waits"
-        rows.append([vm["name"], vm.get("node"), fate, replica and replica.get("node"), loss])
+        holder = replica and replica.get("node")
+        rows.append([vm["name"], vm.get("node"), fate, holder, _format_fence(vm), loss])
         if why:
             waits = "waits" if down else "would wait for its node"
             notes.append(f"{cell(vm['name'])} {waits}: {cell(why)}")
         if replica and replica.get("why"):
             notes.append(f"the replica of {cell(vm['name'])} is behind: {cell(replica['why'])}")
-    return "\n".join([table(("vm", "node", "on failure", "replica", "data loss"), rows), *notes])
+    notes += [f"{cell(', '.join(names))}: {cell(risk)}" for risk, names in risks.items()]
+    heads = ("vm", "node", "on failure", "replica", "fence", "data loss")
+    return "\n".join([table(heads, rows), *notes])
+
+
+def _format_fence(vm: responses.VmSummary) -> str | None:
+    if seconds := vm.get("fence_seconds"):
+        return f"{vm['fence']}, up to {seconds:.0f} s"
+    return vm.get("fence")
 
 
 COMMANDS = [

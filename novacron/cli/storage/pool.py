@@ -19,6 +19,8 @@ from novacron.cli.vm.arguments import parse_name, read_secret
 if TYPE_CHECKING:
     from novacron import responses
 
+_FENCES = {"locks": "the lost host's NFS locks", "watchdog": "the lost host's watchdog"}
+
 
 def add_pool(args: argparse.Namespace) -> int:
     what = f"cannot add pool {args.pool}"
@@ -54,8 +56,12 @@ def add_pool(args: argparse.Namespace) -> int:
         text += (
             f"; that name was given up, so run `novacron pool accept {pool['name']}` on each node"
         )
-    status = print_result(args, pool, "\n".join(map(cell, (text, *pool.get("notes", ())))))
-    print_warning(args, (f"novacron: warning: {cell(one)}" for one in pool.get("warnings", ())))
+    lines = [text, *pool.get("notes", ())]
+    if fence := _FENCES.get(pool.get("fence") or ""):
+        lines.append(f"a fail-over waits up to {pool['fence_seconds']:.0f} s for {fence}")
+    status = print_result(args, pool, "\n".join(map(cell, lines)))
+    warnings = filter(None, [*pool.get("warnings", ()), pool.get("fence_risk")])
+    print_warning(args, (f"novacron: warning: {cell(one)}" for one in warnings))
     return status
 
 

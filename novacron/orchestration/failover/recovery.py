@@ -24,6 +24,7 @@ from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.controller import WHOLE, Controller
 from novacron.orchestration.failover.requests import RecoverVm
 from novacron.orchestration.failover.takeovers import Takeovers
+from novacron.orchestration.fence.awaited import both
 from novacron.orchestration.fence.core import RANK_DELAY_SECONDS, backoff_seconds
 from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
@@ -38,7 +39,7 @@ from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnavailableError
-from novacron.vm.spec import Taken, Vm, next_generation
+from novacron.vm.spec import Taken, Vm, WriteFence, next_generation
 from novacron.vm.storage.driver import FormerHosts, stay_of
 
 if TYPE_CHECKING:
@@ -72,7 +73,7 @@ class _RecoveryPlan(Record):
     """The VM's fail-over owner entry."""
     fenced: bool
     """Whether a watchdog has stopped the VM's previous QEMU."""
-    late_writes: bool
+    awaited: WriteFence | None
 
 
 class VmRecovery:
@@ -187,15 +188,21 @@ class VmRecovery:
                 await self._takeovers.check_admission(fitted, runs=vm.wanted == "running")
         else:
             await self._takeovers.check_admission(vm, runs=vm.wanted == "running")
-        late_writes = await self._has_late_writes(vm)
-        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, watched, late_writes)
+        awaited = await self._awaited(vm, is_off=arguments.node_is_off)
+        self._takeovers.check_sees_locks(vm, awaited)
+        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, watched, awaited)
 
-    async def _has_late_writes(self, vm: Vm) -> bool:
-        """Return whether a host that has surrendered the VM may still write to its volumes."""
-        published = await (await self._catalog.service()).store.get(SPEC_PREFIX + vm.id)
-        specs = [Description(machine=vm)]
-        specs += [Description.decode(published.value)] if published else []
-        return any(one.has_late_writes for one in specs)
+    async def _awaited(self, vm: Vm, *, is_off: bool) -> WriteFence | None:
+        """Return what ends the writes of the VM's former hosts, as in a fail-over."""
+        awaited = self._takeovers.awaited_for(Description(machine=vm))
+        if published := await (await self._catalog.service()).store.get(SPEC_PREFIX + vm.id):
+            described = Description.decode(published.value)
+            if is_off and described.fence is not None and described.surrender is None:
+                # That host needs no reset. Its locks still keep a QEMU from starting.
+                fence = described.fence.model_copy(update={"reset_seconds": 0.0})
+                described = described.model_copy(update={"fence": fence})
+            awaited = both(awaited, self._takeovers.awaited_for(described))
+        return awaited
 
     async def _newest_record(self, id: str, shared: VmRecord) -> VmRecord:
         """Return the pool's VM record if it is newer: the VM may have changed without a quorum."""
@@ -305,7 +312,9 @@ class VmRecovery:
                         await self._catalog.pool_records.write(vm.id, vm.pool, claimed)
                     await self._register_vm(plan.record, vm)
             notes += plan.notes
-        await self._shut_out_late_writes(self._inventory.find_vm(arguments.id))
+        if (vm := self._inventory.find_vm(arguments.id)).has_late_writes:
+            context.progress("waiting until the former host can no longer write to the disks")
+            await self._shut_out_late_writes(vm)
         vm = self._inventory.find_vm(arguments.id)
         notes += notes_on_name(away_vms(self._catalog.cluster), vm.name, vm.id)
         if not vm.replicate_seconds:
@@ -337,9 +346,9 @@ class VmRecovery:
             if vm.id not in self._inventory.vms:
                 raise
             await self._inventory.update(vm.id, wanted="stopped")
-            again = f"`novacron vm start {vm.name}` copies them again"
+            again = f"`novacron vm start {vm.name}` tries again"
             raise type(exc)(
-                f"{vm.name} was recovered on {self._own.name}, but its disks could not be copied out of its former host's reach",
+                f"{vm.name} was recovered on {self._own.name}, but its former host may still write to its disks",
                 why=f"{exc.what}: {exc.why}" if exc.why else exc.what,
                 remedy=f"{exc.remedy}; {again}" if exc.remedy else again,
             ) from exc
@@ -353,13 +362,14 @@ class VmRecovery:
         """Record this node as the VM's owner in the cluster state; return the new spec and record."""
         id, record = plan.vm.id, plan.record
         update: dict[str, object] = {"generation": next_generation(record.generation), "move": None}
-        if record.node != self._own.id or plan.late_writes:
+        if record.node != self._own.id or plan.awaited:
             update["taken"] = Taken(
                 node=record.node,
                 node_name=record.node_name,
                 at=time.time(),
                 locks=not plan.fenced,
-                late_writes=plan.late_writes,
+                late_writes=plan.awaited is not None,
+                awaited=plan.awaited,
             )
         vm = plan.vm.model_copy(update=update)
         claimed = record.model_copy(

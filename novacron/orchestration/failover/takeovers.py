@@ -20,6 +20,7 @@ from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.fence import shared_directories
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
@@ -37,10 +38,10 @@ from novacron.record import Record
 from novacron.vm.devices.state_files import working_copies
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.pool_access import fence_other_nodes
-from novacron.vm.spec import Image, Taken, Vm, next_generation
+from novacron.vm.spec import Image, Taken, Vm, WriteFence, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.driver import FormerHosts, Writers, stay_of
-from novacron.vm.storage.drivers import pool_driver
+from novacron.vm.storage.drivers import driver_for, pool_driver
 
 if TYPE_CHECKING:
     from novacron.placement.core import Fleet
@@ -139,16 +140,13 @@ class Takeovers:
         record = self._catalog.view().get(vm.id)
         generation = max(vm.current_generation(), record.generation if record else 0)
         update: dict[str, object] = {"generation": next_generation(generation)}
-        if lost:
-            name = self._catalog.name_of(lost)
-            update["taken"] = Taken(
-                node=lost,
-                node_name=name,
-                at=time.time(),
-                replica_at=replica_at,
-                why=described.surrender.why if described.surrender else "",
-                late_writes=described.has_late_writes,
-            )
+        awaited = self.awaited_for(described)
+        # A node that is back has deleted the record that names it, but its writes may be under way.
+        if former := lost or (described.node if awaited and vm.taken is None else ""):
+            vm = vm.model_copy(update={"taken": self._taken_from(former, described, replica_at)})
+        if awaited is not None and vm.taken is not None:
+            pending = {"late_writes": True, "awaited": awaited, "locks": False}
+            update["taken"] = vm.taken.model_copy(update=pending)
         vm = vm.model_copy(update=update)
         async with self.as_only_writer(vm, _former_hosts(described, lost), confirm):
             await self.register(
@@ -157,7 +155,32 @@ class Takeovers:
         if described.surrender is not None:
             log.warning("taking over VM because %s", described.surrender.why, extra={"vm": vm.name})
         elif lost:
+            name = self._catalog.name_of(lost)
             log.warning("taking over VM from lost node %s", name, extra={"vm": vm.name})
+
+    def _taken_from(self, node: str, described: Description, replica_at: float | None) -> Taken:
+        return Taken(
+            node=node,
+            node_name=self._catalog.name_of(node),
+            at=time.time(),
+            replica_at=replica_at,
+            why=described.surrender.why if described.surrender else "",
+        )
+
+    def awaited_for(self, described: Description) -> WriteFence | None:
+        """Return what this node must wait for before it uses the VM's shared directories."""
+        names = [pool.name for pool in shared_directories(self._pools, described.machine)]
+        return described.awaited(names) if names else None
+
+    def check_sees_locks(self, vm: Vm, awaited: WriteFence | None) -> None:
+        """Raise VmUnavailableError if this host could take a held lock for a free one."""
+        for name in awaited.locks if awaited else ():
+            if why := self._fence.guards.fences.why_no_own_locks(name):
+                raise VmUnavailableError(
+                    f"{vm.name} cannot run on this node",
+                    why=f"the locks in pool {name} are its fence, and on this host {why}",
+                    remedy="mount the pool as docs/guide/shared-storage.md shows",
+                )
 
     def _writers(self, vm: Vm) -> list[Writers]:
         names = transfer.owned_pools(vm)
@@ -196,6 +219,8 @@ class Takeovers:
             await self._pools.working_copies.discard(*working_copies(vm))
         # The generation is fixed by now, so a node that takes the VM after this has a later one.
         confirm()
+        if working_copies(vm):
+            await driver_for(self._pools, vm.pool).discard_unfinished_saves(id)
         # Also for a VM that stays stopped. A start insists on it.
         with contained("blocklist the former Ceph clients of a VM", vm.name):
             await fence_other_nodes(self._pools, vm)
@@ -365,6 +390,7 @@ class Takeovers:
                     vm, Purpose.FAIL_OVER, runs=runs, usable_pools=storage.pools
                 )
                 await self._check_volumes(described.machine)
+                self.check_sees_locks(vm, self.awaited_for(described))
             else:
                 await self.check_admission(vm, runs=runs)
                 await self.check_storage(described)
@@ -412,6 +438,7 @@ class Takeovers:
                     vm, f"pool {name} has a different identity here than on the VM's node"
                 )
         await self._check_volumes(vm)
+        self.check_sees_locks(vm, self.awaited_for(described))
         for writers in self._writers(vm):
             writers.check_takeover(is_off=is_off)
         for name, stamp in described.pool_stamps.items():

@@ -11,9 +11,11 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.files.stored import Stored
 from novacron.orchestration.fence import MARK_KIND
 from novacron.orchestration.fence.engine import Failover
+from novacron.orchestration.fence.guards import VmGuards
 from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.record_size import why_too_large
+from novacron.orchestration.host.write_fences import Fencing
 from novacron.orchestration.vms.replica_status import ReplicationStatus
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
@@ -50,7 +52,9 @@ class ClusterFence:
         inventory: Inventory,
         pools: Pools,
         replication: ReplicationStatus,
+        guards: VmGuards,
     ) -> None:
+        self.guards = guards
         self._records = records
         self._inventory = inventory
         self._pools = pools
@@ -150,6 +154,9 @@ class ClusterFence:
         if self.engine is None:
             return "this node is not connected to a cluster"
         return self.engine.why_unavailable() or self.engine.why_unprotected(vm.id)
+
+    def fencing_of(self, vm: Vm) -> Fencing | None:
+        return self.guards.fencing_of(vm)
 
     def doubt(self, id: str) -> str:
         """Return why this node cannot tell whether it still owns the VM, or an empty string."""

@@ -16,6 +16,7 @@ from novacron.errors import NovaCronError
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored
 from novacron.observe import Gauge
 from novacron.orchestration.catalog.service import VmCatalog
+from novacron.orchestration.fence import awaited
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.fence.late_writes import LateWrites
 from novacron.orchestration.fence.ownership import VmOwnership
@@ -33,7 +34,7 @@ from novacron.orchestration.vms.replica_status import Replicated
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.processes import is_frozen
-from novacron.vm.spec import Image, Vm
+from novacron.vm.spec import Image, Vm, WriteFence
 from novacron.vm.storage import transfer
 from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
@@ -86,11 +87,22 @@ class Description(Stored):
     in_round: bool = False
     """Whether a round to another site is changing its shared volumes, which may be ahead of it."""
     surrender: Annotated[Surrender | None, OMITTED_IF_EMPTY] = None
+    fence: Annotated[WriteFence | None, OMITTED_IF_EMPTY] = None
+    """What ends the writes of :attr:`node` in the VM's shared directories, if anything does."""
 
     @property
     def has_late_writes(self) -> bool:
         """Whether a former host, not only the last one, may still write to the VM's volumes."""
         return any(one and one.late_writes for one in (self.surrender, self.machine.taken))
+
+    def awaited(self, directories: Collection[str]) -> WriteFence | None:
+        """Return what the next node must wait for, given the names of those *directories*."""
+        earlier = awaited.still_awaited(self.machine, directories)
+        if self.surrender is not None and not self.surrender.late_writes:
+            return earlier
+        is_cut_off = self.surrender is not None
+        latest = awaited.awaited_from(self.node, self.fence, directories, is_cut_off=is_cut_off)
+        return awaited.both(earlier, latest)
 
     def encode(self) -> bytes:
         """Serialise the VM spec so that a release too old for its settings refuses to start it."""
@@ -212,6 +224,7 @@ class HostedVms:
             node=self._own.id,
             in_round=bool(pools) and yields_to_failover(self._tasks.busy(id)),
             surrender=surrender,
+            fence=self._fence.guards.promise(vm) if pools else None,
         ).encode()
 
     def failover_obstacle(self, vm: Vm) -> str:
@@ -308,7 +321,7 @@ class HostedVms:
     async def start_if_desired(self, id: str) -> None:
         self.awaiting_start.add(id)
         try:
-            # Before its turn, or the copies of large disks would hold up all other starts.
+            # Before its turn, or the wait for one VM's fence would hold up all other starts.
             await self._late_writes.shut_out_if_wanted(id)
             await self._start_in_turn(id)
         finally:
@@ -365,7 +378,7 @@ class HostedVms:
         vm = self._inventory.vms.get(id)
         guest = self._power.guests.get(id)
         if guest is not None:
-            # Kill it at once, so that it cannot flush cached writes.
+            # It must not flush cached writes. A guarded QEMU stays frozen until its requests end.
             await guest.kill()
         if vm is not None and vm.replicate_seconds:
             await self._trash_superseded(vm)

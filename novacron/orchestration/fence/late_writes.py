@@ -1,21 +1,33 @@
-"""Keeps a VM that another host has surrendered from using files which that host may still write."""
+"""Keeps a VM that this node has taken over from its files while a former host may write to them.
+
+docs/internals/shared-directory-fencing.md explains why each of the waits ends those writes.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import logging
-from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from typing import Final
 from weakref import WeakValueDictionary
 
 import trio
 
+from novacron.errors import NovaCronError
+from novacron.orchestration.fence.awaited import still_awaited
+from novacron.orchestration.fence.former_hosts import FormerHostWrites
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.fence import CopyInterruptedError, check_same_stay
+from novacron.orchestration.host.fence import (
+    ShutOutInterruptedError,
+    check_same_stay,
+)
+from novacron.orchestration.host.write_fences import reset_wait_seconds
+from novacron.pacing import stalls
 from novacron.vm.devices.registry import state_files, writable_disks
-from novacron.vm.errors import VmConflictError
-from novacron.vm.spec import Vm
-from novacron.vm.storage.drivers import driver_for
+from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.qemu.guards import notice_path
+from novacron.vm.spec import Vm, WriteFence
+from novacron.vm.storage.directory.fence import DirectoryFence
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import owned_pools, volumes_of
 
@@ -23,41 +35,56 @@ log = logging.getLogger("novacron.failover")
 
 PARALLEL_COPIES: Final = 8
 POLL_SECONDS: Final = 0.25
+LOCK_POLL_SECONDS: Final = 0.5
+REMOVE_SECONDS: Final = 2.0
 ENDING_TASKS: Final = ("vm.stop", "vm.delete")
 
 
-async def exposed_volumes(pools: Pools, vm: Vm) -> dict[str, list[str]]:
-    """Return what a former host may write, by the pools that cannot lock it out. Raises VmError."""
-    written = [(disk.pool, disk.file) for disk in writable_disks(vm)]
-    written += [(file.pool, file.file) for file in state_files(vm)]
-    found = defaultdict(list)
-    for pool, name in written:
-        if not pools.get(pool).capabilities.fences_writers:
-            found[pool].append(name)
-    named = {volume.name for volume in volumes_of(vm)}
-    # A pool may hold only snapshots, after a disk has moved out of it.
-    for pool in sorted(owned_pools(vm) | {*found}):
-        if pools.get(pool).capabilities.fences_writers:
-            continue
-        present = await driver_for(pools, pool).vm_volume_names(vm.id)
-        if not named.issuperset(present):
-            # An unfinished snapshot or merge writes below the volumes that the record names.
-            found[pool] += sorted(set(present).difference(found[pool]))
-    return found
+async def exposed_volumes(pools: Pools, vm: Vm, pool: str) -> tuple[list[str], list[str]]:
+    """Return the files in *pool* that the VM writes to, and the others that a former host may.
+
+    Raises VmError.
+    """
+    active = [disk.file for disk in writable_disks(vm) if disk.pool == pool]
+    active += [file.file for file in state_files(vm) if file.pool == pool]
+    present = await DirectoryFence(pools, pool, vm.id).volume_names()
+    if {volume.name for volume in volumes_of(vm)}.issuperset(present):
+        return active, []
+    # An unfinished snapshot or merge writes below the volumes that the record names.
+    return active, sorted(set(present).difference(active))
 
 
 class LateWrites:
     """*confirm_lease* takes a VM's id and name, and raises VmError if another node may have it."""
 
-    def __init__(self, host: Host, confirm_lease: Callable[[str, str], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        host: Host,
+        confirm_lease: Callable[[str, str], Awaitable[None]],
+        former_hosts: FormerHostWrites,
+    ) -> None:
+        self._events = host.events
         self._inventory = host.inventory
         self._pools = host.pools
         self._power = host.power
         self._tasks = host.tasks
         self._hypervisor = host.hypervisor
         self._confirm_lease = confirm_lease
+        self._former_hosts = former_hosts
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
         self._copies = trio.CapacityLimiter(PARALLEL_COPIES)
+        self._exposed_since: dict[str, float] = {}
+        """By VM id: a time at which its former host's lease had ended. No stored one is trusted."""
+        for vm in host.inventory.vms.values():
+            self._note_exposure(None, vm)
+        host.inventory.observers.append(self._note_exposure)
+
+    def _note_exposure(self, before: Vm | None, vm: Vm | None) -> None:
+        if vm is not None and vm.has_late_writes:
+            if before is None or before.taken != vm.taken:
+                self._exposed_since[vm.id] = trio.current_time()
+        elif before is not None:
+            self._exposed_since.pop(before.id, None)
 
     def _exposed_vm(self, id: str) -> Vm | None:
         vm = self._inventory.vms.get(id)
@@ -75,20 +102,20 @@ class LateWrites:
         while (vm := self._exposed_vm(id)) is not None and vm.wanted == "running":
             try:
                 await self.shut_out(id)
-            except CopyInterruptedError:
+            except ShutOutInterruptedError:
                 await trio.sleep(POLL_SECONDS)
 
     async def shut_out(self, id: str) -> None:
         """Make the VM's volumes safe from its former host, if necessary. Raises VmError."""
         if (vm := self._exposed_vm(id)) is None:
             return
-        failure: Exception | None = CopyInterruptedError(
-            f"did not finish copying the disks of {vm.name}",
-            why="the VM was stopped or deleted, or has failed over",
-            remedy="start the VM, which copies them again",
+        failure: Exception | None = ShutOutInterruptedError(
+            f"a former host may still write to the disks of {vm.name}",
+            why="the VM was stopped or deleted, or has failed over, before that host was shut out",
+            remedy="start the VM, which tries again",
         )
 
-        async def copy() -> None:
+        async def work() -> None:
             nonlocal failure
             try:
                 await self._shut_out_once(id)
@@ -99,8 +126,8 @@ class LateWrites:
 
         async with trio.open_nursery() as nursery:
             if not self._is_ending(vm):
-                nursery.start_soon(copy)
-            # A copy can take hours, and a stop must not wait for it.
+                nursery.start_soon(work)
+            # It can take hours, and a stop must not wait for it.
             while not self._is_ending(vm):  # noqa: ASYNC110 - no event for this
                 await trio.sleep(POLL_SECONDS)
             nursery.cancel_scope.cancel()
@@ -111,37 +138,124 @@ class LateWrites:
         async with self._locks.setdefault(id, trio.Lock()):
             if (vm := self._exposed_vm(id)) is None:
                 return
+            # Also one that is no longer declared shared: that changes nothing for the former host.
+            pools = map(self._pools.get, sorted(owned_pools(vm)))
+            directories = [one.name for one in pools if not one.capabilities.fences_writers]
+            awaited = still_awaited(vm, directories)
+            assert awaited is not None
             try:
-                await self._replace_volumes(vm)
+                await self._end_writes(vm, awaited, directories)
             finally:
                 self._power.waiting.pop(id, None)
+            has_locks = {*directories} <= {*awaited.locks}
             # The record and its cache must not come to differ.
             with trio.CancelScope(shield=True):
-                await self._inventory.modify(id, lambda now: _without_late_writes(now, vm))
+                await self._inventory.modify(id, lambda now: _made_safe(now, vm, has_locks))
 
-    async def _replace_volumes(self, vm: Vm) -> None:
-        assert vm.taken is not None
+    async def _confirm(self, vm: Vm) -> None:
+        await self._confirm_lease(vm.id, vm.name)
+        check_same_stay(self._inventory.vms.get(vm.id), vm)
 
-        async def confirm() -> None:
-            await self._confirm_lease(vm.id, vm.name)
-            check_same_stay(self._inventory.vms.get(vm.id), vm)
+    def _report(self, vm: Vm, why: str) -> None:
+        if self._power.waiting.get(vm.id) != why:
+            self._power.waiting[vm.id] = why
+            self._events.publish("vm", vm.id, vm.name, state="stopped", why=why)
+            log.warning("%s", why, extra={"vm": vm.name})
 
-        await confirm()
+    async def _end_writes(self, vm: Vm, awaited: WriteFence, directories: list[str]) -> None:
+        await self._confirm(vm)
         if await self._hypervisor.find_own(vm.id) is not None:
-            # It would keep writing to the files that are replaced.
+            # It would keep its locks, or keep writing to the files that are replaced.
             raise VmConflictError(
                 f"{vm.name} is already running",
                 remedy=f"stop it first: novacron vm stop --force {vm.name}",
             )
-        for pool, names in (await exposed_volumes(self._pools, vm)).items():
-            why = f"copying the VM's disks in pool {pool}, since {vm.taken.node_name} may still write to them"
-            self._power.waiting[vm.id] = why
-            log.warning("%s", why, extra={"vm": vm.name})
-            async with self._copies:
-                await driver_for(self._pools, pool).shut_out_late_writes(vm.id, names, confirm)
+        await self._pools.require_present(directories)
+        fences = [DirectoryFence(self._pools, name, vm.id) for name in directories]
+        notices = [notice_path(one.pool.path, vm.id, vm.current_generation()) for one in fences]
+        try:
+            for fence, notice in zip(fences, notices, strict=True):
+                try:
+                    await fence.notify(notice)
+                except VmError as exc:  # A full pool only delays the end of the former QEMU.
+                    text = "cannot notify the VM's former host through the pool: %s"
+                    log.warning(text, exc, extra={"vm": vm.name})
+            for pool in awaited.locks:
+                await self._wait_for_locks(vm, pool)
+            if awaited.reset_seconds:
+                await self._wait_for_reset(vm, awaited.reset_seconds)
+            if awaited.copies:
+                await self._copy_until_ended(vm, awaited)
+            # The locks may have come free only because a later owner's QEMU has ended.
+            await self._confirm(vm)
+        finally:
+            with stalls.move_on_after(REMOVE_SECONDS, shield=True):
+                for fence, notice in zip(fences, notices, strict=True):
+                    with contextlib.suppress(NovaCronError):
+                        await fence.withdraw(notice)
+
+    async def _wait_for_locks(self, vm: Vm, pool: str) -> None:
+        assert vm.taken is not None
+        fence = DirectoryFence(self._pools, pool, vm.id)
+        why = (
+            f"waiting for the locks of its disks in pool {pool}, which {vm.taken.node_name} "
+            "holds until its QEMU has ended or its NFS lease expires"
+        )
+        self._report(vm, why)  # First, because a delegation makes the question itself wait.
+        while True:
+            try:
+                # In each round: a merge of the former host may still create or delete a volume.
+                if not await fence.is_locked(*await exposed_volumes(self._pools, vm, pool)):
+                    return
+                self._report(vm, why)
+            except VmError as exc:
+                self._report(vm, f"{why}; cannot ask for them: {exc.why or exc.what}")
+            await trio.sleep(LOCK_POLL_SECONDS)
+
+    async def _wait_for_reset(self, vm: Vm, timeout_seconds: float) -> None:
+        assert vm.taken is not None
+        seconds = reset_wait_seconds(timeout_seconds)
+        end = self._exposed_since[vm.id] + seconds
+        if trio.current_time() < end:
+            what = f"the watchdog of {vm.taken.node_name} to end its writes"
+            self._report(vm, f"waiting for {what}, which takes {seconds:g} s")
+            await trio.sleep_until(end)
+
+    async def _copy_until_ended(self, vm: Vm, awaited: WriteFence) -> None:
+        """Replace the volumes by copies, unless their former hosts' writes end first."""
+        failure: Exception | None = None
+
+        async def ask() -> None:
+            await self._former_hosts.wait_ended(vm.id, awaited.copies, awaited.copied_from)
+            log.info("the former host's writes have ended", extra={"vm": vm.name})
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask)
+            try:
+                for pool in awaited.copies:
+                    await self._copy(vm, pool)
+            except Exception as exc:
+                failure = exc  # Raised below: the nursery would wrap it in a group.
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+
+    async def _copy(self, vm: Vm, pool: str) -> None:
+        assert vm.taken is not None
+        active, others = await exposed_volumes(self._pools, vm, pool)
+        former = vm.taken.node_name
+        self._report(
+            vm, f"copying the VM's disks in pool {pool}, since {former} may still write to them"
+        )
+        async with self._copies:
+            fence = DirectoryFence(self._pools, pool, vm.id)
+            await fence.replace_files([*active, *others], lambda: self._confirm(vm))
 
 
-def _without_late_writes(now: Vm, before: Vm) -> Vm:
+def _made_safe(now: Vm, before: Vm, has_locks: bool) -> Vm:
+    """With *has_locks*, QEMU never starts without them: they are also the fence of this host."""
     check_same_stay(now, before)
-    taken = now.taken and now.taken.model_copy(update={"late_writes": False})
-    return now.model_copy(update={"taken": taken})
+    assert now.taken is not None
+    update = {"late_writes": False, "awaited": None, "locks": has_locks or now.taken.locks}
+    return now.model_copy(update={"taken": now.taken.model_copy(update=update)})

@@ -20,6 +20,8 @@ from novacron.orchestration.fence.cluster_fence import (
     ClusterFence,
 )
 from novacron.orchestration.fence.engine import Failover
+from novacron.orchestration.fence.former_hosts import FormerHostWrites
+from novacron.orchestration.fence.guards import VmGuards
 from novacron.orchestration.fence.hosted import HostedVms
 from novacron.orchestration.fence.late_writes import ENDING_TASKS, LateWrites
 from novacron.orchestration.fence.ownership import VmOwnership
@@ -53,9 +55,11 @@ class FenceServices(FeatureServices):
         self._context = context
         self._wait_for_peer = wait_for_peer
         status = vms.replica_status
-        self.fence = ClusterFence(host.records, host.inventory, host.pools, status)
+        self.guards = VmGuards(host, context)
+        self.fence = ClusterFence(host.records, host.inventory, host.pools, status, self.guards)
         self.catalog = VmCatalog(host, context.own, context.peers, status.holder, context.cluster)
-        self.late_writes = LateWrites(host, Fence(context.hooks).confirm_lease)
+        former_hosts = FormerHostWrites(host, context.peers, context.own.id)
+        self.late_writes = LateWrites(host, Fence(context.hooks).confirm_lease, former_hosts)
         self.ownership = VmOwnership(
             host,
             context.own,
@@ -88,6 +92,7 @@ class FenceServices(FeatureServices):
             self.catalog.controller,
             self.catalog.pool_controller,
             self.ownership.controller,
+            self.guards.controller,
         )
 
     async def _hold_lease(self) -> None:
@@ -164,9 +169,11 @@ class FenceServices(FeatureServices):
 
     def fencing_limits(self) -> JsonObject:
         """Return the failures that fencing on this host misses, if any local VM relies on it."""
-        if all(one.on_node_loss == "wait" for one in self._host.inventory.vms.values()):
+        vms = [one for one in self._host.inventory.vms.values() if one.on_node_loss != "wait"]
+        if not vms:
             return {}
-        return {"not_fenced_against": fencing_gaps(self._hypervisor)}
+        is_unfenced = any(one and one.risk for one in map(self.guards.fencing_of, vms))
+        return {"not_fenced_against": fencing_gaps(self._hypervisor, is_unfenced=is_unfenced)}
 
     def suspect_nodes(self) -> Collection[str]:
         """Return the ids of silent nodes that an operator must confirm off: too many are silent."""

@@ -53,15 +53,15 @@ def notes_on_protection(vm: Vm, images: Mapping[str, Image], pools: Sequence[Poo
     return [f"{vm.name} cannot fail over: {why}"] if why else []
 
 
-def fencing_gaps(hypervisor: str) -> list[str]:
+def fencing_gaps(hypervisor: str, *, is_unfenced: bool) -> list[str]:
     """List the cases in which fencing cannot stop a failed-over VM from running or writing here.
 
-    *hypervisor* is what this host itself runs on; ``none`` means bare metal.
+    *hypervisor* is what this host itself runs on; ``none`` means bare metal. A VM
+    *is_unfenced* in a shared directory that has neither locks nor a watchdog as its fence.
     """
-    found = [
-        "a freeze of both node and launcher while the VM keeps running",
-        "writes that take more than 3 s to reach a shared directory",
-    ]
+    found = ["a freeze of both node and launcher while the VM keeps running"]
+    if is_unfenced:
+        found.append("writes that take more than 3 s to reach a shared directory")
     if hypervisor != "none":
         found.append(f"a pause of this host, which is itself a VM ({hypervisor})")
     return found

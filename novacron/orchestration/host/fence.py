@@ -10,12 +10,16 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.qemu.guards import Guard
+from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pools import Pools, PoolUnavailableError
+from novacron.vm.storage.volumes import owned_pools
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.orchestration.host.hooks import Hooks
     from novacron.orchestration.host.inventory import Inventory
+    from novacron.orchestration.host.write_fences import Fencing
     from novacron.tasks.queue import Task
     from novacron.vm.qemu.launch_attempts import Deadline
     from novacron.vm.spec import Vm
@@ -28,8 +32,8 @@ LAUNCH_SECONDS: Final = 5.0
 """How much of a lease QEMU needs at its launch: only that of a running VM is renewed."""
 
 
-class CopyInterruptedError(VmConflictError):
-    """A VM was stopped or deleted, or has left, during the copy that shuts out its late writes."""
+class ShutOutInterruptedError(VmConflictError):
+    """A VM was stopped or deleted, or has left, before its former host's writes were shut out."""
 
 
 def check_same_stay(now: Vm | None, before: Vm) -> None:
@@ -48,6 +52,18 @@ def _now() -> float:
 
 def _shares_volumes(vm: Vm) -> bool:
     return vm.on_node_loss == "restart" and not vm.replicate_seconds
+
+
+def shared_directories(pools: Pools, vm: Vm) -> list[Pool]:
+    """Return the shared pools with files of *vm* that cannot lock a host out by themselves."""
+    names = owned_pools(vm)
+    return [one for one in pools.all() if one.is_shared_directory and one.name in names]
+
+
+def guard_of(pools: Pools, vm: Vm) -> Guard | None:
+    """Return what the launcher must know to end the QEMU of *vm* safely, if it needs a guard."""
+    roots = [pool.path for pool in shared_directories(pools, vm)] if _shares_volumes(vm) else []
+    return Guard(tuple(roots), vm.current_generation()) if roots else None
 
 
 class Fence:
@@ -164,8 +180,8 @@ class Fence:
         await (await self._hooks.ownership.use()).confirm(id, starting=starting)
 
     async def shut_out_late_writes(self, id: str) -> None:
-        """Make the copy that a start would make, unless a stop or a lost pool ends it."""
-        with contextlib.suppress(CopyInterruptedError, PoolUnavailableError):
+        """Wait for the VM's fence as a start would, unless a stop or a lost pool ends that."""
+        with contextlib.suppress(ShutOutInterruptedError, PoolUnavailableError):
             await self.confirm_owner(id, starting=True)
 
     async def before_task(self, task: Task) -> None:
@@ -185,6 +201,15 @@ class Fence:
         if (leases := self._hook.loaded) is not None:
             return leases.exposed(vm)
         return self._hook.unavailable_error().what if vm.on_node_loss == "restart" else ""
+
+    def fencing_of(self, vm: Vm) -> Fencing | None:
+        """Return what would shut this host's writes out, if *vm* fails over on the same volumes."""
+        leases = self._hook.loaded
+        return None if leases is None else leases.fencing_of(vm)
+
+    def risks_of(self, vm: Vm) -> list[str]:
+        """Return the warning for an operator who gives *vm* fail-over in a pool without a fence."""
+        return [fencing.risk] if (fencing := self.fencing_of(vm)) and fencing.risk else []
 
     def doubt(self, vm: Vm) -> str:
         """Return why *vm*, which does not run here, may run on another node, or an empty string."""

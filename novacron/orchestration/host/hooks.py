@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from novacron import responses
     from novacron.cluster.fence.owners import Owner
+    from novacron.orchestration.host.write_fences import Fencing
     from novacron.orchestration.requests import CreateVm
     from novacron.security import Principal
     from novacron.tasks.queue import Task, TaskContext
@@ -115,6 +116,8 @@ class Leases(Protocol):
     async def share(self, vm: Vm) -> None: ...
 
     def exposed(self, vm: Vm) -> str: ...
+
+    def fencing_of(self, vm: Vm) -> Fencing | None: ...
 
     def doubt(self, id: str) -> str: ...
 

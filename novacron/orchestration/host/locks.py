@@ -2,12 +2,26 @@
 
 from __future__ import annotations
 
+import logging
+from typing import Final
+
+import trio
+
+from novacron.orchestration.containment import contained
+from novacron.orchestration.host.in_progress import mark_in_progress
+from novacron.orchestration.host.inventory import Inventory
+from novacron.tasks.queue import Tasks
 from novacron.vm.devices.registry import drive_of, state_files, writable_disks
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import Volume, owned_pools
+
+log = logging.getLogger("novacron.vm")
+
+RETRY_SECONDS: Final = 5.0
+MAX_RETRY_SECONDS: Final = 300.0
 
 
 async def locked_volume(pools: Pools, vm: Vm) -> Volume | None:
@@ -31,3 +45,44 @@ async def acquire_locks(pools: Pools, vm: Vm, guest: Guest) -> bool:
         if not await driver_for(pools, pool).acquire_qemu_image_locks(guest, own):
             return False
     return True
+
+
+class MissingLocks:
+    """Acquires the locks that a fail-over has skipped, once the former QEMU's are gone."""
+
+    def __init__(self, inventory: Inventory, pools: Pools, tasks: Tasks) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._tasks = tasks
+        self.acquiring: dict[str, trio.Event] = {}
+        """VMs whose QEMU is acquiring its locks; each event is set when done."""
+
+    async def acquire_when_free(self, guest: Guest) -> None:
+        delay_seconds = RETRY_SECONDS
+        while True:
+            with trio.move_on_after(delay_seconds):
+                await guest.ended.wait()
+                return
+            # Back off only after an error, so that errors do not flood the log.
+            delay_seconds = min(2 * delay_seconds, MAX_RETRY_SECONDS)
+            with contained("restore the image locks of a VM", guest.name):
+                if await self._try_acquire(guest):
+                    return
+                delay_seconds = RETRY_SECONDS
+
+    async def _try_acquire(self, guest: Guest) -> bool:
+        vm = self._inventory.vms.get(guest.id)
+        if vm is None or vm.taken is None or vm.taken.locks:
+            return True
+        if self._tasks.busy(vm.id) or vm.id in self.acquiring:
+            return False
+        migrating = vm.move is not None and vm.move.state != "arrived"
+        # A QEMU frozen by fencing shows as paused, but does not respond.
+        if migrating or guest.freeze_reason or guest.state not in ("running", "paused"):
+            return False
+        with mark_in_progress(self.acquiring, vm.id):
+            if not await acquire_locks(self._pools, vm, guest):
+                return False
+            await self._inventory.update(vm.id, taken=vm.taken.model_copy(update={"locks": True}))
+        log.info("VM reacquired its image locks", extra={"vm": vm.name})
+        return True

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from novacron.orchestration.host.hooks import Hooks, PeerRelease
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
-from novacron.vm.versions import SPEC_VERSION, check_receiver, required_version
+from novacron.vm.versions import FENCE_SPEC_VERSION, SPEC_VERSION, check_receiver, required_version
 
 
 class MixedReleases:
@@ -42,6 +42,14 @@ class MixedReleases:
                     why=f"the release on {peer.name} has neither replicas nor fail-over",
                     remedy=f"upgrade {peer.name} first, or {_how_to_give_up(vm)}",
                 )
+        if vm.wanted == "running" and vm.taken is not None and not vm.taken.locks:
+            for peer in self._peers():
+                if peer.id == node_id and peer.spec_version < FENCE_SPEC_VERSION:
+                    raise VmConflictError(
+                        f"cannot migrate {vm.name} to {peer.name} yet",
+                        why=f"the file server still has the locks of {vm.taken.node_name}, and the release on {peer.name} cannot run the VM without them",
+                        remedy=f"wait until those locks have expired, or upgrade {peer.name}",
+                    )
 
     async def all_support(self, version: int) -> bool | None:
         """Return whether a VM may get, unasked, what needs spec *version*.

@@ -16,11 +16,11 @@ from novacron.orchestration.host import cold_starts
 from novacron.orchestration.host.admission import Purpose, VmAdmission
 from novacron.orchestration.host.claims import DiskClaims
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.fence import Fence, guard_of
 from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.in_progress import mark_in_progress
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.host.locks import acquire_locks, locked_volume
+from novacron.orchestration.host.locks import MissingLocks, locked_volume
 from novacron.orchestration.host.ports import check_forwarding
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
 from novacron.orchestration.host.state_saver import StateSaver
@@ -44,8 +44,6 @@ MAX_BACKOFF_SECONDS = 300.0
 STABLE_UPTIME_SECONDS = 600.0
 """Uptime after which the restart back-off is reset."""
 POLL_INTERVAL_SECONDS = 0.25
-LOCK_INTERVAL_SECONDS = 5.0
-"""Retry interval for image locks that a lost node's QEMU still held at fail-over."""
 SETTLE_SECONDS = 10.0
 """How long a cancellation waits for the clean-up after QEMU's exit, which a lost pool can block."""
 PRESS_INTERVAL_SECONDS = 5.0
@@ -64,7 +62,7 @@ class VmPower:
         hypervisor: Hypervisor,
         admission: VmAdmission,
     ) -> None:
-        self._fence = Fence(context.hooks)
+        self.fence = Fence(context.hooks)
         self._live_restores = context.hooks.live_restores
         self.live_imports = context.hooks.live_imports
         self._inventory = inventory
@@ -74,7 +72,7 @@ class VmPower:
         self._settings = context.settings
         self._tasks = tasks
         self._pools = pools
-        self.state_saver = StateSaver(inventory, pools, self._fence)
+        self.state_saver = StateSaver(inventory, pools, self.fence)
         self._nursery: trio.Nursery | None = None
         self.connect_port = Ports(context.hooks).connect
         self.hold = ShutdownHold()
@@ -94,8 +92,7 @@ class VmPower:
         """VMs being started that are not yet in :attr:`guests`; each event is set when done."""
         self._automatic_starts: dict[str, trio.Event] = {}
         """VMs that the node is starting outside of a task; each event is set when done."""
-        self._locking: dict[str, trio.Event] = {}
-        """VMs whose QEMU is acquiring its image locks; each event is set when done."""
+        self._missing_locks = MissingLocks(inventory, pools, tasks)
         self._only_disks: set[str] = set()
         """VMs whose QEMU has only opened the disks and runs no guest."""
         inventory.observers.append(self._forget_departed)
@@ -210,7 +207,7 @@ class VmPower:
     async def _confirm_owner(self, vm: Vm) -> tuple[Vm, Vm | None]:
         """Confirm the owner, and re-enable image locks after a fail-over; also return the record."""
         saved = current = self._inventory.vms.get(vm.id)
-        await self._fence.confirm_owner(vm.id, starting=True)
+        await self.fence.confirm_owner(vm.id, starting=True)
         if saved is not None:
             # Raises if the VM was given up meanwhile.
             current = self._inventory.find_vm(vm.id)
@@ -279,9 +276,10 @@ class VmPower:
         disks_only: bool = False,
     ) -> Guest:
         await self.claims.end_view(vm.id, "a start")
-        deadline = await self._fence.deadline_at_launch(vm, saved, self._inventory)
+        deadline = await self.fence.deadline_at_launch(vm, saved, self._inventory)
         mode = {"incoming": incoming, "paused": paused, "disks_only": disks_only}
-        return await self._hypervisor.start(vm, self._inventory.images, deadline=deadline, **mode)  # type: ignore[arg-type]
+        images, guard = self._inventory.images, guard_of(self._pools, vm)
+        return await self._hypervisor.start(vm, images, deadline=deadline, guard=guard, **mode)
 
     async def _wait_for_qemu_start(self, vm: Vm, guest: Guest) -> None:
         await disk_setup.finish_start(self._hypervisor, guest, vm)
@@ -300,40 +298,9 @@ class VmPower:
         self._nursery.start_soon(self._supervise, guest, self._runs[guest.id])
         vm = self._inventory.vms.get(guest.id)
         if vm is not None and vm.taken is not None and not vm.taken.locks:
-            self._nursery.start_soon(self._restore_locks, guest)
+            self._nursery.start_soon(self._missing_locks.acquire_when_free, guest)
         if vm is not None and (copies := state_files.working_copies(vm)):
             self._nursery.start_soon(self.state_saver.follow, guest, copies)
-
-    async def _restore_locks(self, guest: Guest) -> None:
-        """Acquire the image locks skipped at fail-over, retrying until the old QEMU has exited."""
-        delay_seconds = LOCK_INTERVAL_SECONDS
-        while True:
-            with trio.move_on_after(delay_seconds):
-                await guest.ended.wait()
-                return
-            # Back off only after an error, so that errors do not flood the log.
-            delay_seconds = min(2 * delay_seconds, MAX_BACKOFF_SECONDS)
-            with contained("restore the image locks of a VM", guest.name):
-                if await self._try_acquire_image_locks(guest):
-                    return
-                delay_seconds = LOCK_INTERVAL_SECONDS
-
-    async def _try_acquire_image_locks(self, guest: Guest) -> bool:
-        vm = self._inventory.vms.get(guest.id)
-        if vm is None or vm.taken is None or vm.taken.locks:
-            return True
-        if self._tasks.busy(vm.id) or vm.id in self._locking:
-            return False
-        migrating = vm.move is not None and vm.move.state != "arrived"
-        # A QEMU frozen by fencing shows as paused, but does not respond.
-        if migrating or guest.freeze_reason or guest.state not in ("running", "paused"):
-            return False
-        with mark_in_progress(self._locking, vm.id):
-            if not await acquire_locks(self._pools, vm, guest):
-                return False
-            await self._inventory.update(vm.id, taken=vm.taken.model_copy(update={"locks": True}))
-        log.info("VM reacquired its image locks", extra={"vm": vm.name})
-        return True
 
     async def _supervise(self, guest: Guest, run: int) -> None:
         """Supervise *guest* until it exits, then apply its restart policy."""
@@ -449,7 +416,7 @@ class VmPower:
                     # Without a slot: an unreachable Ceph takes seconds to be recognized.
                     await self._pools.probe_new_servers(pools_of(vm, self._inventory.images))
                     if vm.has_late_writes and not self._report_if_blocked(vm):
-                        await self._fence.shut_out_late_writes(id)  # It can take hours.
+                        await self.fence.shut_out_late_writes(id)  # It can take hours.
                 async with slots:
                     vm = self._vm_needing_start(id, run)
                     if vm is None:
@@ -497,7 +464,9 @@ class VmPower:
 
     async def wait_automatic_start(self, id: str) -> None:
         """Wait until the node is neither autostarting the VM nor restoring its image locks."""
-        while (over := self._automatic_starts.get(id, self._locking.get(id))) is not None:
+        while (
+            over := self._automatic_starts.get(id, self._missing_locks.acquiring.get(id))
+        ) is not None:
             await over.wait()
 
     def is_launching(self, id: str) -> bool:
@@ -532,7 +501,7 @@ class VmPower:
         with trio.CancelScope(shield=True):
             if is_frozen(guest.process.pid):
                 try:
-                    self._fence.deadline(vm.id, vm.name)
+                    self.fence.deadline(vm.id, vm.name)
                 except VmUnavailableError:
                     # Fenced, even if that is not reported yet: it must not flush its disks.
                     await guest.kill()

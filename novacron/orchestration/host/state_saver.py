@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.fence import Fence, check_same_stay
 from novacron.orchestration.host.inventory import Inventory
 from novacron.pacing import stalls
 from novacron.vm.devices import state_files
@@ -42,7 +43,7 @@ class StateSaver:
                 saved = all([await self._try_save(copy) for copy in copies])
                 with trio.move_on_after(POLL_INTERVAL_SECONDS if saved else RETRY_INTERVAL_SECONDS):
                     await guest.ended.wait()
-            # A write of the VM's former node may have arrived late, as after a hung mount.
+            # A save of a former node with release 290191266 or older may have arrived late.
             saved = all([await self._try_save(copy, even_if_unchanged=True) for copy in copies])
         finally:
             self._finished.pop(guest).set()
@@ -72,7 +73,8 @@ class StateSaver:
                         break
                     if not self._fence.is_settling(id):
                         self._fence.deadline(id, vm.name)
-                        await state_files.write_back(self._pools, vm, copy, content)
+                        confirm = partial(self._check_still_owned, vm)
+                        await state_files.write_back(self._pools, vm, copy, content, confirm)
                         break
                 # Wait without the lock, and then check all again: the VM may have left meanwhile.
                 await self._fence.confirm_lease(id, vm.name)
@@ -84,6 +86,10 @@ class StateSaver:
             return False
         self._failing.discard(copy)
         return True
+
+    def _check_still_owned(self, vm: Vm) -> None:
+        check_same_stay(self._inventory.vms.get(vm.id), vm)
+        self._fence.deadline(vm.id, vm.name)
 
     def _settled_vm(self, id: str) -> Vm | None:
         """Return the VM, unless the other node of a migration may be running it."""

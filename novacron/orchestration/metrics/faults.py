@@ -36,6 +36,11 @@ _exposed = Gauge(
     "1 while a VM that should fail over to another node could not.",
     ("vm",),
 )
+_unfenced = Gauge(
+    "novacron_vm_unfenced",
+    "1 while a VM would fail over in a shared directory that has no fence against late writes.",
+    ("vm",),
+)
 _copied = Gauge(
     "novacron_vm_replica_timestamp_seconds",
     "The point in time of a VM's replica; 0 until the first copy is complete.",
@@ -87,7 +92,7 @@ class FaultMetrics:
         _kvm_lost.set(int(accelerator is not None and accelerator.lost))
 
     def _update_vm_gauges(self) -> None:
-        for gauge in (_down, _crashed, _taken, _exposed, _copied, _interval):
+        for gauge in (_down, _crashed, _taken, _exposed, _unfenced, _copied, _interval):
             gauge.values.clear()
         busy = self._tasks.all_busy()
         for id, vm in self._inventory.vms.items():
@@ -99,10 +104,12 @@ class FaultMetrics:
             if id in self._power.crashed_at:
                 _crashed.set(self._power.crashed_at[id], name)
             # Not one from before a migration: this node would raise the alert anew.
-            if vm.taken:
+            if vm.taken and vm.taken.at != (vm.earlier_takeover and vm.earlier_takeover.at):
                 _taken.set(vm.taken.at, name)
             if self._fence.exposed(vm) or self._releases.why_exposed(vm):
                 _exposed.set(1, name)
+            if self._fence.risks_of(vm):
+                _unfenced.set(1, name)
             if replica := self._fence.replica(vm):
                 _copied.set(replica["copied_at"] or 0, name)
                 _interval.set(vm.replicate_seconds, name)

@@ -87,11 +87,14 @@ class StorageMapping:
     def local_vm(self) -> Vm:
         """Return the VM's spec with this node's pools and images."""
         machine = self._offer.machine
+        # The dead host's locks outlast the migration, and would keep the new QEMU from running.
+        lacks_locks = machine.taken is not None and not machine.taken.locks
+        is_in_place = not volumes.owned_pools(machine).isdisjoint(self.shared_pools)
         return machine.model_copy(
             update=self._local_disks_and_boot_images(machine)
             | {
                 "pool": self.pool(machine.pool),
-                "taken": None,
+                "taken": machine.taken if lacks_locks and is_in_place else None,
                 "earlier_takeover": machine.last_takeover(),
                 "snapshots": tuple(self._map_snapshot_to_local(one) for one in machine.snapshots),
             }

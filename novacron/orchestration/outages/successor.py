@@ -13,6 +13,7 @@ from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.fence.late_writes import exposed_volumes
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.fence import shared_directories
 from novacron.orchestration.outages.calls import (
     EXPECT,
     EXPECT_TIMEOUT_SECONDS,
@@ -71,12 +72,15 @@ class Successor:
         """Return the VMs whose disks could not be copied, to shut out late writes."""
         refusals, needed = {}, Counter[str]()
         for id, spec in specs.items():
-            if not (described := Description.decode(spec)).has_late_writes:
-                continue
+            described = Description.decode(spec)
             vm, own = described.machine, Counter[str]()
+            awaited = described.awaited([one.name for one in shared_directories(self._pools, vm)])
+            if awaited is None or not awaited.copies:
+                continue
             try:
-                for pool, names in (await exposed_volumes(self._pools, vm)).items():
-                    own[pool] = await driver_for(self._pools, pool).used_bytes(names)
+                for pool in awaited.copies:
+                    active, others = await exposed_volumes(self._pools, vm, pool)
+                    own[pool] = await driver_for(self._pools, pool).used_bytes([*active, *others])
                     await self._pools.require_space(
                         self._pools.get(pool),
                         needed[pool] + own[pool],

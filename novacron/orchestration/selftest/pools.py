@@ -1,10 +1,11 @@
-"""Snapshots, restores, resizes and moves a guest's disk in every pool, and tests their locks."""
+"""Snapshots, restores, resizes and moves a guest's disk in every pool, and tests its fence."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, TAKEOVER_MARGIN_SECONDS
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.selftest.guests import DISK_MIB, STORAGE_REMEDY, Guest, Guests, Pattern
 from novacron.orchestration.selftest.migrations import migrate
@@ -19,6 +20,13 @@ if TYPE_CHECKING:
 
 SNAPSHOT: Final = "test"
 FILLED_MIB: Final = 8
+FAIL_OVER_SECONDS: Final = LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS + HEARTBEAT_SECONDS
+"""From a host's loss until another node has taken its VMs over."""
+FENCES: Final = {
+    "locks": "the next host waits for the lost host's NFS locks",
+    "watchdog": "the next host waits for the lost host's watchdog",
+    "storage": "the storage rejects the lost host's writes",
+}
 
 
 async def check_locks(run: Run) -> None:
@@ -44,6 +52,22 @@ async def check_locks(run: Run) -> None:
                 untested = run.results.check("locks", subject=pool.name)
                 untested.end("left_out", "locks.untested", cause)
         run.results.advance()
+
+
+async def check_fences(run: Run) -> None:
+    """Name what keeps a lost host's writes out of each shared pool, and how long that takes."""
+    storage = await run.orchestration.feature(Storage).use()
+    for pool in run.orchestration.host.pools.all() if run.context.peers.all_nodes() else ():
+        if not pool.shared or pool.why_no_failover():
+            continue
+        with run.results.check("fence", subject=pool.name) as check:
+            fencing = storage.pools.fences.of_pool(pool)
+            if fencing.kind == "none":
+                summary, _, remedy = fencing.risk.partition(". To fence it, ")
+                check.end("warning", "fence.none", summary, remedy)
+                continue
+            check.figures["seconds"] = seconds = FAIL_OVER_SECONDS + fencing.seconds
+            check.passed(f"{FENCES[fencing.kind]}; a fail-over takes up to {seconds:.0f} s")
 
 
 async def check_pools(run: Run, guests: Guests) -> None:

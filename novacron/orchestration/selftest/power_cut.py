@@ -31,7 +31,7 @@ OPERATOR_SECONDS: Final = 1800.0
 """For the way to the host, and for its boot."""
 FAIL_OVER_SECONDS: Final = hang_timeout(300.0)
 SLOW_SECONDS: Final = 75.0
-"""Over twice a usual fail-over, and below the 90 s for which NFS honours a dead host's delegation."""
+"""Over twice a usual fail-over with its boot. The wait for the pool's fence comes on top."""
 NOTICE_SECONDS: Final = 2.0
 RECHECK_SECONDS: Final = 5.0
 POLL_LIMIT_SECONDS: Final = 3.0
@@ -49,8 +49,9 @@ async def check_power_cut(run: Run, guests: Guests, reference: str) -> None:
     usable = [one for one in shared if not (one["why"] or one.get("no_failover"))]
     pool = usable[0]["name"] if usable else None
     kind = f"shared {usable[0].get('driver', 'directory')}" if usable else "replica"
+    fence_seconds = usable[0].get("fence_seconds", 0.0) if usable else 0.0
     with run.results.check("fail-over", host.name, subject=pool or "", kind=kind) as check:
-        await _fail_over(run, guests, check, host, pool)
+        await _fail_over(run, guests, check, host, pool, fence_seconds)
     if await _is_up(run, host):
         return
     run.results.announce(f"Switch {host.name} on again.")
@@ -123,7 +124,7 @@ async def _is_up(run: Run, host: HostStatus) -> bool:
 
 
 async def _fail_over(
-    run: Run, guests: Guests, check: Check, host: HostStatus, pool: str | None
+    run: Run, guests: Guests, check: Check, host: HostStatus, pool: str | None, fence_seconds: float
 ) -> None:
     run.results.announce(f"starting a guest with fail-over on {host.name}")
     guest = await _create_guest(run, guests, host, pool)
@@ -134,12 +135,14 @@ async def _fail_over(
     await _wait_until_protected(run, guest, is_replicated=pool is None)
     await _require_still_harmless(run, host)
     # Read first, because the operator may cut the power at once.
-    confirmed = await _confirmed_writes(guest)
+    confirmed, limit_seconds = await _confirmed_writes(guest), FAIL_OVER_SECONDS + fence_seconds
     run.results.announce(
         f"Cut the power of {host.name} now, at its plug or BMC, unless it serves storage or anything else."
     )
     try:
-        confirmed, last_seen_at = await _watch_until_taken_over(run, guest, confirmed)
+        confirmed, last_seen_at = await _watch_until_taken_over(
+            run, guest, confirmed, limit_seconds
+        )
     except CheckError:
         # The result is printed only after the cleanup, and the command shows only the latest step.
         run.results.announce(f"Do NOT cut the power of {host.name} any more.")
@@ -161,7 +164,9 @@ async def _fail_over(
     if pool is None:
         data = f"its replica, which lacks the last {lost} of {confirmed} writes"
     summary = f"after {seconds} s the guest ran on {guest.host.name}, with {data}"
-    if seconds > SLOW_SECONDS:
+    if fence_seconds:
+        summary += f"; up to {fence_seconds:.0f} s of that are the wait for the pool's fence"
+    if seconds > SLOW_SECONDS + fence_seconds:
         remedy = "on an NFS server, turn off delegations; see docs/guide/shared-storage.md"
         check.end("warning", "failover.slow", summary, remedy)
     else:
@@ -216,11 +221,13 @@ async def _wait_until_protected(run: Run, guest: Guest, *, is_replicated: bool) 
         await trio.sleep(PAUSE_SECONDS)
 
 
-async def _watch_until_taken_over(run: Run, guest: Guest, confirmed: int) -> tuple[int, float]:
+async def _watch_until_taken_over(
+    run: Run, guest: Guest, confirmed: int, limit_seconds: float
+) -> tuple[int, float]:
     """Return the last confirmed write that the guest reported, and when it did."""
     asked_at = trio.current_time()
     seen_at, checked_at, why = asked_at, asked_at, ""
-    while (now := trio.current_time()) - seen_at < FAIL_OVER_SECONDS:
+    while (now := trio.current_time()) - seen_at < limit_seconds:
         if seen_at - asked_at > OPERATOR_SECONDS:
             raise CheckError(
                 "failover.no_cut",
@@ -247,6 +254,6 @@ async def _watch_until_taken_over(run: Run, guest: Guest, confirmed: int) -> tup
         await trio.sleep(PAUSE_SECONDS)
     raise CheckError(
         "failover.not_taken",
-        f"no node took the guest over within {FAIL_OVER_SECONDS:g} s: {why}",
+        f"no node took the guest over within {limit_seconds:g} s: {why}",
         "a host that was shut down keeps its VMs; otherwise see `novacron nodes` and `novacron cluster status`",
     )

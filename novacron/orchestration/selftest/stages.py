@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Run", "run_stages"]
 
-GUESTLESS_CHECKS: Final = ("fsync", "locks", "path")
+GUESTLESS_CHECKS: Final = ("fsync", "locks", "fence", "path")
 NO_ROOM_CODES: Final = ("room.", "node.cordoned")
 
 
@@ -67,6 +67,7 @@ async def _run_parts(run: Run, guests: Guests, parts: set[str], fsync: FsyncTime
             await check_fsync(run, fsync)
     if "locks" in parts:
         await pools.check_locks(run)
+        await pools.check_fences(run)
     if "paths" in parts:
         with check("path"):
             await check_paths(run)

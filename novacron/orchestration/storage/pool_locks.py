@@ -87,13 +87,17 @@ class PoolLocks:
         }
 
     async def probe(
-        self, pool: str, unreachable: Mapping[Node, NovaCronError] | None = None
+        self,
+        pool: str,
+        unreachable: Mapping[Node, NovaCronError] | None = None,
+        only: Sequence[Node] | None = None,
     ) -> LockReport:
         """Test the locks of a shared directory on all nodes. A failure is a result, never raised.
 
-        Nodes that have just proved *unreachable* are not waited for again.
+        Nodes that have just proved *unreachable* are not waited for again. *only* limits the
+        test to this node and them.
         """
-        nodes = [self._own, *self._peers.all_nodes()]
+        nodes = [self._own, *(self._peers.all_nodes() if only is None else only)]
         skipped = unreachable or {}
         rounds: list[Round] = [{node.id: _untested(error) for node, error in skipped.items()}]
         waiting = [node.id for node in nodes if node not in skipped]

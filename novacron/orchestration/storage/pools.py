@@ -13,6 +13,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.pool_sharing import PoolSharing
+from novacron.orchestration.host.write_fences import WriteFences
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.store import TrashStore
@@ -47,6 +48,8 @@ class PoolService:
         self._trash = trash
         self._sharing = sharing
         self._proofs = proofs
+        self._has_peers = context.peers.all_nodes
+        self.fences = WriteFences(context)
         self._peers = context.peers
         self._fence = Fence(context.hooks)
 
@@ -106,6 +109,10 @@ class PoolService:
         }
         if refusal := pool.why_no_failover():
             shown["no_failover"] = refusal
+        elif pool.shared and self._has_peers():
+            fencing = self.fences.of_pool(pool)
+            shown["fence"], shown["fence_seconds"] = fencing.kind, fencing.seconds
+            shown["fence_risk"] = fencing.risk
         if not pool.capabilities.thin_overlays:
             shown["full_size"] = True
         return shown

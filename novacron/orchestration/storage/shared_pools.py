@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import time
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
@@ -26,6 +27,7 @@ from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequ
 from novacron.orchestration.host.wiring import SAVED_POOL_KIND, SavedPool, load_saved_pools
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage, ask_each
 from novacron.orchestration.peers import Node, UnknownRequestError
+from novacron.orchestration.storage.fence_reports import FenceReports
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.requests import AddSharedPool
 from novacron.vm.errors import VmConflictError
@@ -51,6 +53,8 @@ class SharedPool(SharedRecord):
     id: str
     """The pool's identity; empty once it is removed. A missing record means that the state was lost."""
     stamp: str = ""
+    asked_at: float = 0.0
+    """When ``pool add`` last ran, which makes every node test its locks again."""
 
 
 class CheckRequest(PeerMessage):
@@ -81,6 +85,7 @@ class SharedPools:
         self._peers = context.peers
         self._cluster = cluster = context.cluster
         self._settings = context.vm_settings
+        self.reports = FenceReports(host, context, locks, self._asked_at)
         self._saved: dict[str, SavedPool] = {}
         self._saving = trio.Lock()
         self._problems: dict[str, str] = {}
@@ -100,6 +105,10 @@ class SharedPools:
     @property
     def health_problem(self) -> str:
         return next(iter(self._problems.values()), "")
+
+    def _asked_at(self, name: str) -> float:
+        record = self._cluster.view(SHARED_POOLS).get(name)
+        return record.asked_at if record else 0.0
 
     def has(self, name: str) -> bool:
         """Return whether *name* was added as a shared directory, even if this node lacks it."""
@@ -137,7 +146,7 @@ class SharedPools:
         def replace(old: SharedPool | None) -> SharedPool:
             if old is not None and old.id not in ("", id, before and before.id):
                 raise VmConflictError(what, why="it was just added with another directory")
-            return SharedPool(path=path, id=id, stamp=stamp)
+            return SharedPool(path=path, id=id, stamp=stamp, asked_at=time.time())
 
         await collections.update(SHARED_POOLS, name, replace)
         await self._save(SavedPool(name=name, path=path, id=id, stamp=stamp))
@@ -158,9 +167,12 @@ class SharedPools:
             for node in waiting.values()
         ]
         nodes = sorted(node.name for node in (self._own, *checked) if node.id not in waiting)
-        view = await self._service.describe_pool(self._pools.configured()[name])
         # Last: it refuses nothing, and a node clears a crash's probe file only from a saved pool.
         locks = await self._locks().probe(name, unreachable)
+        self.reports.refresh()
+        await self.reports.wait_reported(name, [self._own, *checked])
+        self._service.fences.forget()
+        view = await self._service.describe_pool(self._pools.configured()[name])
         return {
             **view,
             "nodes": nodes,
@@ -275,6 +287,7 @@ class SharedPools:
             await self._save(
                 SavedPool(name=name, path=record.path, id=record.id, stamp=record.stamp)
             )
+        self.reports.refresh()
         return None
 
     async def _verify(self, name: str, record: SharedPool) -> None:

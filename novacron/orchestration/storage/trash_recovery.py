@@ -190,7 +190,7 @@ def _as_new_vm(old: Vm, vm_id: str, parted_at: float) -> Vm:
         "on_node_loss": "wait",
         "replicate_seconds": 0,
         "restart_needed": False,
-        "taken": None,
+        "taken": old.taken if old.has_late_writes else None,  # They follow the files.
         "earlier_takeover": None,
         "move": None,
         "managed_by": {},

@@ -82,4 +82,5 @@ class StorageServices(FeatureServices):
             self.temporary_snapshots.controller,
             self.trash.controller,
             self.shared_pools.controller,
+            self.shared_pools.reports.controller,
         )

@@ -122,6 +122,7 @@ class VmProvisioner:
             notes.append("the VM has no NIC, because its project has no network")
         if arguments.note:
             notes.append(arguments.note)
+        notes += self._power.fence.risks_of(vm)
         result: responses.NewVmResult = {"vm": shown}
         await self._inventory.modify(
             vm.id,

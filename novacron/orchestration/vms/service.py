@@ -173,6 +173,9 @@ class VmService:
         shown["pending_rollback"] = describe_pending(pending) if pending else ""
         shown["exposed"] = self._fence.exposed(vm) or self._admission.releases.why_exposed(vm)
         shown["replica"] = self._fence.replica(vm)
+        if (fencing := self._fence.fencing_of(vm)) is not None:
+            shown["fence"], shown["fence_seconds"] = fencing.kind, fencing.seconds
+            shown["fence_risk"] = fencing.risk
 
     async def create(
         self,
@@ -309,8 +312,9 @@ class VmService:
         shown = await self.view(id)
         if grown is not None:
             shown["grown"] = grown
-        if note:
-            shown["notes"] = [note]
+        risks = self._fence.risks_of(saved) if before.on_node_loss != saved.on_node_loss else []
+        if notes := [*filter(None, [note]), *risks]:
+            shown["notes"] = notes
         return shown
 
     def _apply_if_unchanged(self, before: Vm, after: Vm, current: Vm) -> Vm:

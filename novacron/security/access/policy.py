@@ -372,6 +372,7 @@ RULES: dict[str, Rule] = {
     "gateway.hand_over": Rule(None, node=True),
     "host.reach": Rule(None, node=True),
     "vm.expect": Rule(None, node=True),
+    "vm.writes_ended": Rule(None, node=True),
     "balance.read": Rule(None, node=True),
     "balance.start": Rule(None, node=True),
     "balance.progress": Rule(None, node=True),

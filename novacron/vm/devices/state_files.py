@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 
 import trio
@@ -135,8 +135,17 @@ async def flush(pools: Pools, vm: Vm) -> None:
                 await write_back(pools, vm, copy, content)
 
 
-async def write_back(pools: Pools, vm: Vm, copy: WorkingCopy, content: bytes) -> None:
-    """Write a working copy to the pool that *vm* has now. The caller holds the copy's lock."""
+async def write_back(
+    pools: Pools,
+    vm: Vm,
+    copy: WorkingCopy,
+    content: bytes,
+    confirm: Callable[[], None] = lambda: None,
+) -> None:
+    """Write a working copy to the pool that *vm* has now. The caller holds the copy's lock.
+
+    *confirm* raises VmError if the VM may be another node's by now.
+    """
     for file in (one for one in state_files(vm) if one.working_copy == copy):
-        await write(pools, file, content)
+        await driver_for(pools, file.pool).save_state(vm.id, file.file, content, confirm)
         await pools.working_copies.mark_saved(copy, content)

@@ -195,22 +195,18 @@ class PoolDriver(PoolStorage, ABC):
     async def drop_queued_requests(self) -> None:
         """Keep the requests of cancelled calls from reaching the server once it is back."""
 
-    async def vm_volume_names(self, vm_id: str) -> Collection[str]:
-        """Like :meth:`list_vm_volumes`, but without opening a volume."""
-        return await self.list_vm_volumes(vm_id)
-
-    async def shut_out_late_writes(
-        self, vm_id: str, names: Sequence[str], confirm: Callable[[], Awaitable[None]]
+    async def save_state(
+        self, vm_id: str, name: str, content: bytes, confirm: Callable[[], None]
     ) -> None:
-        """Keep what a killed QEMU's host has queued from reaching these volumes.
+        """Like :meth:`write_file`, while another node may take the VM over.
 
-        Only for a shared pool without ``fences_writers``. *confirm* raises VmError if the VM may
-        be another node's by now.
+        *confirm* raises VmError if the VM may be another node's by now.
         """
-        raise VmConflictError(
-            f"cannot keep another host from writing to pool {self.pool.name}",
-            remedy="switch the VM's former host off, and restore the VM from a backup",
-        )
+        confirm()
+        await self.write_file(name, content)
+
+    async def discard_unfinished_saves(self, vm_id: str) -> None:
+        """Keep each :meth:`save_state` that another node has begun from taking effect."""
 
     def client_config(self) -> str:
         """Return the text of the file ``Pool.client_config``, if QEMU needs one."""

@@ -15,31 +15,37 @@ FSTAB = Path("/etc/fstab")
 UNIT_DIRECTORIES = (Path("/etc/systemd/system"), Path("/run/systemd/system"))
 
 
-class _Mount(Record):
+class Mount(Record):
     parent_id: str
     device: str
     root: Path  # the directory of the file system that is shown at the mount point
     point: Path
     type: str
+    source: str
+    options: tuple[str, ...]  # of the file system
 
 
-def _read_mounts() -> dict[str, _Mount]:
-    mounts: dict[str, _Mount] = {}
+def _read_mounts() -> dict[str, Mount]:
+    mounts: dict[str, Mount] = {}
     for line in _read_file_lines(MOUNTINFO):
         id, parent_id, device, root, point, *rest = line.split(" ")
-        type = rest[rest.index("-") + 1]
-        mounts[id] = _Mount(
-            parent_id, device, _unescape_mount_path(root), _unescape_mount_path(point), type
-        )
+        type, source, options = [*rest[rest.index("-") + 1 :], "", ""][:3]
+        paths = unescape_mount_path(root), unescape_mount_path(point)
+        mounts[id] = Mount(parent_id, device, *paths, type, source, tuple(options.split(",")))
     return mounts
+
+
+def mount_of(directory: Path) -> Mount | None:
+    """Return the mount that contains *directory*; None if unknown."""
+    real = Path(os.path.realpath(directory))
+    # A later mount hides an earlier one at the same point.
+    by_point = {mount.point: mount for mount in _read_mounts().values()}
+    return next((by_point[path] for path in (real, *real.parents) if path in by_point), None)
 
 
 def file_system_of(directory: Path) -> str:
     """Return the type of the file system that contains *directory*; empty if unknown."""
-    real = Path(os.path.realpath(directory))
-    # A later mount hides an earlier one at the same point.
-    types = {mount.point: mount.type for mount in _read_mounts().values()}
-    return next((types[path] for path in (real, *real.parents) if path in types), "")
+    return mount.type if (mount := mount_of(directory)) else ""
 
 
 def mount_points() -> set[Path]:
@@ -74,7 +80,7 @@ def _mounts_in_fstab_and_systemd() -> Iterator[tuple[Path, Path]]:
     for line in _read_file_lines(FSTAB):
         fields = line.split()
         if len(fields) >= 2 and not fields[0].startswith("#"):
-            yield _unescape_mount_path(fields[1]), FSTAB
+            yield unescape_mount_path(fields[1]), FSTAB
     for directory in UNIT_DIRECTORIES:
         for unit in directory.glob("*.mount"):
             for line in _read_file_lines(unit):
@@ -82,7 +88,7 @@ def _mounts_in_fstab_and_systemd() -> Iterator[tuple[Path, Path]]:
                     yield Path(where[1].replace("%%", "%")), unit
 
 
-def _is_bind_mount_onto_itself(mount: _Mount, parent: _Mount | None) -> bool:
+def _is_bind_mount_onto_itself(mount: Mount, parent: Mount | None) -> bool:
     return (
         parent is not None
         and parent.device == mount.device
@@ -97,5 +103,5 @@ def _read_file_lines(path: Path) -> list[str]:
     return []
 
 
-def _unescape_mount_path(field: str) -> Path:
+def unescape_mount_path(field: str) -> Path:
     return Path(re.sub(r"\\([0-7]{3})", lambda escape: chr(int(escape[1], 8)), field))

@@ -77,6 +77,11 @@ class Pool(Record):
     why_no_failover: Callable[[], str] = str  # why it cannot keep a lost host from writing, if so
 
     @property
+    def is_shared_directory(self) -> bool:
+        """Whether other hosts write to it too, and it cannot lock one of them out."""
+        return self.shared and not self.capabilities.fences_writers
+
+    @property
     def images(self) -> Path:
         """The directory that holds the pool's images."""
         return self.path / "images"

@@ -183,12 +183,13 @@ def strip_backing_prefix(path: Path, prefix: str) -> bool:
 def is_in_use(path: Path) -> bool:
     """Return whether a QEMU process, on any host that shares locks, has the file open.
 
-    If a dead NFS client has a write delegation of the file, this blocks until its lease ends.
+    If a dead NFS client has a delegation of the file, this blocks until its lease ends.
     """
     if path.name.endswith(LINKED_SUFFIX):
         return False  # The lock may be another VM's; this VM's shows on the overlay.
     try:
-        with open(path, "rb") as file:
+        # Only a writer recalls a read delegation, under which a host keeps its locks to itself.
+        with open(path, "r+b" if os.access(path, os.W_OK) else "rb") as file:
             return _is_locked_by_qemu(file, fcntl.F_OFD_GETLK)
     except FileNotFoundError:
         return False

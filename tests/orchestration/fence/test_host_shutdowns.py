@@ -238,7 +238,7 @@ def test_a_node_with_fail_over_vms_confirms_no_lease_before_it_has_an_engine():
 
     @site.play
     async def story(nursery):
-        fence = ClusterFence(None, SimpleNamespace(vms={}, observers=[]), None, None)
+        fence = ClusterFence(None, SimpleNamespace(vms={}, observers=[]), None, None, None)
         last.departures._leases.loaded = fence
         assert await first.departures.extend_all_leases() == []
         fence.marked = set(last.records)

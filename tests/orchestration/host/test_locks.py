@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from novacron.orchestration.host import power
+from novacron.orchestration.host import locks
 from novacron.orchestration.host.locks import acquire_locks
 from novacron.orchestration.requests import OfVm
 from novacron.orchestration.storage.requests import AddDisk, DeleteSnapshot, TakeSnapshot
@@ -48,7 +48,7 @@ async def snapshot(parts, name):
 @pytest.mark.slow
 @pytest.mark.parametrize("snapshot_meanwhile", [False, True])
 async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, snapshot_meanwhile):
-    monkeypatch.setattr(power, "LOCK_INTERVAL_SECONDS", 0.05)
+    monkeypatch.setattr(locks, "RETRY_SECONDS", 0.05)
     async with host.running() as parts:
         await create(parts, "db", start=False, firmware="uefi")
         data = AddDisk(vm="db", name="data", size_bytes=MIB)
@@ -93,4 +93,4 @@ async def test_a_frozen_qemu_is_not_asked_to_take_its_locks(host):
         vm = await create(parts, "db", start=False)
         await parts.inventory.update(vm.id, taken=Taken(node="a", node_name="a", at=1.0))
         without_monitor = SimpleNamespace(id=vm.id, state="paused", freeze_reason="no quorum")
-        assert not await parts.power._try_acquire_image_locks(without_monitor)
+        assert not await parts.power._missing_locks._try_acquire(without_monitor)

@@ -90,8 +90,8 @@ async def test_a_launch_goes_by_the_lease_of_its_moment(host, monkeypatch, meanw
             launched.append(described.deadline)
             return await launch_now(described)
 
-        monkeypatch.setattr(parts.power._fence, "deadline", deadline)
-        monkeypatch.setattr(parts.power._fence, "is_settling", lambda id: False)
+        monkeypatch.setattr(parts.power.fence, "deadline", deadline)
+        monkeypatch.setattr(parts.power.fence, "is_settling", lambda id: False)
         monkeypatch.setattr(access, "prepare_start", prepare_slowly)
         monkeypatch.setattr(launcher, "start", launch)
         with pytest.raises(VmError, match=refusal) if refusal else contextlib.nullcontext():

@@ -112,7 +112,9 @@ async def test_a_recovery_whose_copy_fails_says_where_the_vm_is_and_what_to_do(
         await a.stop()
         request = RecoverVm(name="db", node_is_off=True)
         error = await failure(b.parts, await b.failover.recovery.submit(vm.id, request, "test"))
-        assert error["what"].startswith("db was recovered on b, but its disks could not be copied")
+        assert error["what"].startswith(
+            "db was recovered on b, but its former host may still write"
+        )
         assert error["why"].endswith("No space left on device")
         assert "novacron vm start db" in error["remedy"]
         assert b.parts.inventory.find_vm("db").has_late_writes

@@ -1369,6 +1369,9 @@ type Vm struct {
 	RunningCpus            *int64              `json:"running_cpus,omitzero"`
 	RunningMemoryBytes     *int64              `json:"running_memory_bytes,omitzero"`
 	Exposed                *string             `json:"exposed,omitzero"`
+	Fence                  *string             `json:"fence,omitzero"`
+	FenceSeconds           *float64            `json:"fence_seconds,omitzero"`
+	FenceRisk              *string             `json:"fence_risk,omitzero"`
 	Replica                *ReplicaView        `json:"replica,omitzero"`
 	TakenFrom              *string             `json:"taken_from,omitzero"`
 	TakenAt                *float64            `json:"taken_at,omitzero"`
@@ -1482,6 +1485,9 @@ type VmSummary struct {
 	RunningCpus        *int64              `json:"running_cpus,omitzero"`
 	RunningMemoryBytes *int64              `json:"running_memory_bytes,omitzero"`
 	Exposed            *string             `json:"exposed,omitzero"`
+	Fence              *string             `json:"fence,omitzero"`
+	FenceSeconds       *float64            `json:"fence_seconds,omitzero"`
+	FenceRisk          *string             `json:"fence_risk,omitzero"`
 	Replica            *ReplicaView        `json:"replica,omitzero"`
 	TakenFrom          *string             `json:"taken_from,omitzero"`
 	TakenAt            *float64            `json:"taken_at,omitzero"`

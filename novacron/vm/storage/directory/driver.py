@@ -6,7 +6,7 @@ import contextlib
 import json
 import os
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -81,16 +81,15 @@ class DirectoryDriver(PoolDriver):
         with files.translate_pool_os_errors(self.pool):
             return await trio.to_thread.run_sync(ask, abandon_on_cancel=True, limiter=own_thread)
 
-    async def vm_volume_names(self, vm_id: str) -> Collection[str]:
-        with files.translate_pool_os_errors(self.pool):
-            return await late_writes.list_volumes(self.pool, directory_of(vm_id))
-
-    async def shut_out_late_writes(
-        self, vm_id: str, names: Sequence[str], confirm: Callable[[], Awaitable[None]]
+    async def save_state(
+        self, vm_id: str, name: str, content: bytes, confirm: Callable[[], None]
     ) -> None:
         async with self._changing():
-            reserved_bytes = self._pools.reserved_bytes
-            await late_writes.replace_files(self.pool, vm_id, names, confirm, reserved_bytes)
+            await late_writes.replace_content(self.pool, vm_id, name, content, confirm)
+
+    async def discard_unfinished_saves(self, vm_id: str) -> None:
+        remove = partial(late_writes.remove_unfinished, vm_id=vm_id)
+        await self._pools.in_thread(self.pool, remove, on_volumes=True)
 
     async def publish(self, path: Path, name: str, *, written: bool, replace: bool = False) -> None:
         move = partial(publish, self.pool, path, name, written=written, replace=replace)

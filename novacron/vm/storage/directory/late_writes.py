@@ -1,7 +1,8 @@
 """Shuts out the writes that another host still has queued for a VM's files.
 
 An NFS client resends the writes of a killed process once its link returns. They name the file by
-its inode, so the file is replaced by a copy. docs/internals/outages.md has the whole argument.
+its inode, so the file is replaced by a copy. A rename that is queued there fails once its source is
+gone. docs/internals/shared-directory-fencing.md has the whole argument.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import contextlib
 import errno
 import fcntl
 import os
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -19,7 +20,7 @@ import trio
 
 from novacron.pacing import stalls
 from novacron.units import MIB
-from novacron.vm.storage.pool import Pool, publish
+from novacron.vm.storage.pool import Pool, finish_file, move_into_place, publish, revalidate
 
 Result = TypeVar("Result")
 
@@ -40,33 +41,52 @@ async def replace_files(
 
     No copy takes the last *reserved_bytes* of the pool, which its running guests need.
     """
-    await _in_own_thread(partial(_remove_copies, pool, vm_id))
+    await in_own_thread(partial(remove_unfinished, pool, vm_id))
     for name in names:
-        copy = Path(f"{pool.new_temp_path()}.{vm_id}")
-        try:
-            if await _in_own_thread(partial(_copy, pool.path_of(name), copy, reserved_bytes)):
+        async with _unfinished_file(pool, vm_id) as copy:
+            if await in_own_thread(partial(_copy, pool.path_of(name), copy, reserved_bytes)):
                 # Only now: whoever takes the VM later finds the copy, and so stops this rename.
                 await confirm()
                 move = partial(publish, pool, copy, name, written=True, replace=True)
                 await trio.to_thread.run_sync(move)
-        finally:
-            with stalls.move_on_after(REMOVE_SECONDS, shield=True), contextlib.suppress(OSError):
-                await _in_own_thread(copy.unlink)
 
 
-async def list_volumes(pool: Pool, directory: str) -> list[str]:
-    """Opens no file, which would wait for the former host's NFS delegation. Raises OSError."""
-    paths = await _in_own_thread(lambda: sorted(pool.path_of(directory).glob("*.qcow2")))
-    return [f"{directory}/{path.name}" for path in paths]
+async def replace_content(
+    pool: Pool, vm_id: str, name: str, content: bytes, confirm: Callable[[], None]
+) -> None:
+    """Replace a small file, if *confirm* finds the VM still this node's. Raises OSError."""
+
+    def write(path: Path) -> None:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(content)
+        finish_file(path, written=True)
+
+    async with _unfinished_file(pool, vm_id) as path:
+        await in_own_thread(partial(write, path))
+        confirm()  # Only now, as for a copy.
+        await trio.to_thread.run_sync(partial(move_into_place, pool, path, name, replace=True))
 
 
-async def _in_own_thread(function: Callable[[], Result]) -> Result:
+@contextlib.asynccontextmanager
+async def _unfinished_file(pool: Pool, vm_id: str) -> AsyncIterator[Path]:
+    """Yield a temporary path by which :func:`remove_unfinished` finds the file on any host."""
+    path = Path(f"{pool.new_temp_path()}.{vm_id}")
+    try:
+        yield path
+    finally:
+        with stalls.move_on_after(REMOVE_SECONDS, shield=True), contextlib.suppress(OSError):
+            await in_own_thread(path.unlink)
+
+
+async def in_own_thread(function: Callable[[], Result]) -> Result:
     """A mount that hangs must hold up neither a cancellation nor the node's other threads."""
     limiter = trio.CapacityLimiter(1)
     return await trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=limiter)
 
 
-def _remove_copies(pool: Pool, vm_id: str) -> None:
+def remove_unfinished(pool: Pool, vm_id: str) -> None:
+    """Delete what any node is about to rename over a file of the VM. Call it in a Trio thread."""
+    revalidate(pool.incoming)
     for path in pool.incoming.glob(f"*.{vm_id}"):
         trio.from_thread.check_cancelled()  # By then it may be the copy of a later attempt.
         path.unlink(missing_ok=True)

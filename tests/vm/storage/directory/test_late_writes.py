@@ -83,3 +83,30 @@ async def test_a_link_that_qemu_has_planted_is_not_followed(pool, tmp_path):
     pool.path_of(DISK).symlink_to(tmp_path / "secret")
     with pytest.raises(OSError, match="symbolic links"):
         await late_writes.replace_files(pool, VM, [DISK], trio.lowlevel.checkpoint)
+
+
+async def test_a_save_that_a_takeover_has_overtaken_replaces_nothing(pool, monkeypatch):
+    """The former node has checked its lease, and its rename hangs until the next one has saved."""
+    name, next_node = "machines/vm-1/tpm.state", pool._replace(node="c")
+    move_into_place = late_writes.move_into_place
+
+    def rename_late(*arguments, **options):
+        late_writes.remove_unfinished(next_node, VM)
+        pool.path_of(name).write_bytes(b"new")
+        move_into_place(*arguments, **options)
+
+    monkeypatch.setattr(late_writes, "move_into_place", rename_late)
+    with pytest.raises(FileNotFoundError):
+        await late_writes.replace_content(pool, VM, name, b"old", lambda: None)
+    assert pool.path_of(name).read_bytes() == b"new"
+
+
+async def test_a_save_asks_for_the_lease_only_once_a_takeover_would_find_its_file(pool):
+    def refuse():
+        assert [path.read_bytes() for path in pool.incoming.glob(f"*.{VM}")] == [b"state"]
+        raise VmConflictError("the VM has left")
+
+    with pytest.raises(VmConflictError):
+        await late_writes.replace_content(pool, VM, DISK, b"state", refuse)
+    assert pool.path_of(DISK).read_bytes() == CONTENT
+    assert not list(pool.incoming.iterdir())

@@ -148,6 +148,12 @@ export function replicaState({ replica }) {
 /** Describe what would happen to a VM listed by /cluster/forecast. */
 export const describeForecast = ({ restarts_on, why }) => (restarts_on ? `Restarts on ${restarts_on}` : `Waits: ${why}`);
 
+function describeFence({ fence, fence_seconds, fence_risk }) {
+  if (fence === "none") return `None: ${fence_risk}`;
+  if (fence === "storage") return "The storage rejects the former host's writes";
+  return `Waits up to ${duration(fence_seconds)} for the former host's ${fence === "locks" ? "NFS locks" : "watchdog"}`;
+}
+
 /** Render a VM's fail-over status. `losses` are the nodes from /cluster/forecast. */
 export function failoverFacts(vm, losses = []) {
   const forecast = losses.flatMap((node) => node.vms).find((one) => one.id === vm.id);
@@ -157,6 +163,7 @@ export function failoverFacts(vm, losses = []) {
     [`If ${vm.node} fails`]: !vm.stranded && (enabled ? forecast && describeForecast(forecast) : "Waits for the node"),
     Replication: vm.replicate_seconds ? `Every ${exactInterval(vm.replicate_seconds)}` : "Off",
     Replica: vm.replica && replicaState(vm),
+    Fence: vm.fence && describeFence(vm),
     "Possible data loss": vm.possible_loss_seconds != null && `Writes of the last ${duration(vm.possible_loss_seconds)}`,
     "On host shutdown": vm.on_host_shutdown === "migrate" ? "Migrates to another node" : "Stays on the host",
     "Last fail-over": vm.taken_from && `From ${vm.taken_from}, ${dateTime(vm.taken_at)}${vm.taken_why ? `, because ${vm.taken_why}` : ""}`,

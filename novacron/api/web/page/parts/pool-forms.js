@@ -38,8 +38,8 @@ export function addSharedDirectory() {
     field("Directory", "path", { required: true, parse: parseDirectory, hint: "The same on all hosts, and writable by the user novacron" }),
   ];
   openForm("Add shared directory", "Add", fields, async (request) => {
-    const { name, nodes = [], notes = [], warnings = [] } = await post("/shared-pools", request);
-    openNotification(`Add pool ${name}`)("done", note(nodes.length > 0 && `In use on ${nodes.join(", ")}`), [...warnings, ...notes].map((text) => warning(text)));
+    const { name, nodes = [], notes = [], warnings = [], fence_risk } = await post("/shared-pools", request);
+    openNotification(`Add pool ${name}`)("done", note(nodes.length > 0 && `In use on ${nodes.join(", ")}`), [...warnings, fence_risk, ...notes].filter(Boolean).map((text) => warning(text)));
   });
 }
 

@@ -11,7 +11,7 @@ import { badge, errorBanner, link, note } from "./widgets.js";
 
 const FAILOVER_NEWS_SECONDS = 86400;
 /** What these say is read from the VM itself, which is more recent. */
-const ALERTS_OF_THE_STATE = ["NovaCronVmDown", "NovaCronVmTakenOver", "NovaCronVmExposed"];
+const ALERTS_OF_THE_STATE = ["NovaCronVmDown", "NovaCronVmTakenOver", "NovaCronVmExposed", "NovaCronVmUnfenced"];
 const hasFailedOver = (vm) => vm.taken_at > Date.now() / 1000 - FAILOVER_NEWS_SECONDS;
 
 export async function loadProblems() {
@@ -23,7 +23,7 @@ export async function loadProblems() {
 }
 
 function faultsOf(vm) {
-  const { state, why, wanted, last_exit, exposed, taken_from, taken_at, taken_replica_at } = vm;
+  const { state, why, wanted, last_exit, exposed, fence_risk, taken_from, taken_at, taken_replica_at } = vm;
   const at = (seconds) => shortTime(new Date(1000 * seconds));
   const lost = taken_replica_at ? `, with its disks as of ${at(taken_replica_at)}` : "";
   return [
@@ -35,6 +35,7 @@ function faultsOf(vm) {
     state === "stopped" && wanted === "running" && ["critical", `Not running: ${why || last_exit || "it has not started yet"}`],
     hasFailedOver(vm) && ["warning", `Failed over from ${taken_from} at ${at(taken_at)}${lost}`],
     exposed && state !== "unknown" && ["warning", `Cannot fail over: ${exposed}`],
+    fence_risk && ["warning", `A fail-over is not safe: ${fence_risk}`],
   ]
     .filter(Boolean)
     .map(([severity, text]) => ({ severity, text }));

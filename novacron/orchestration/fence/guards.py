@@ -1,0 +1,142 @@
+"""Has the launcher guard the QEMUs of fail-over VMs in shared directories, and says what fences each."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final
+from weakref import WeakKeyDictionary, WeakSet
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.controller import Controller
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.fence import guard_of, shared_directories
+from novacron.orchestration.host.write_fences import (
+    Fencing,
+    WriteFences,
+    reset_wait_seconds,
+    unfenced,
+)
+from novacron.orchestration.watches import watch_events, whole
+from novacron.record import Record
+from novacron.vm.qemu.guards import Guard
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Vm, WriteFence
+
+POLL_SECONDS: Final = 2.5
+"""Reports of other nodes and the state of the watchdog raise no event here."""
+GATHER_SECONDS: Final = 0.1
+
+
+class _Cover(Record):
+    """What the launcher has confirmed of one QEMU."""
+
+    guard: Guard
+    is_guarded: bool
+    host_seconds: float
+    """The timeout of the host's watchdog at that time."""
+    watchdog_seconds: float
+
+
+class VmGuards:
+    def __init__(self, host: Host, context: NodeContext) -> None:
+        self._events = host.events
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._power = host.power
+        self._hypervisor = host.hypervisor
+        self._peers = context.peers
+        self.fences = WriteFences(context)
+        self._covers: WeakKeyDictionary[Guest, _Cover] = WeakKeyDictionary()
+        self._adopted: WeakSet[Guest] = WeakSet(host.power.guests.values())
+        self._shown: dict[str, Fencing] = {}
+        self.controller = Controller(
+            "guard VMs in shared directories",
+            self._reconcile,
+            watches=[watch_events(host.events, "vm", whole, gather_seconds=GATHER_SECONDS)],
+            resync=POLL_SECONDS,
+        )
+
+    async def _reconcile(self, key: str) -> None:
+        """Guard what has no guard, such as a QEMU of an earlier release, and announce changes."""
+        for guest in list(self._power.guests.values()):
+            vm = self._inventory.vms.get(guest.id)
+            # A QEMU whose VM has left, or has given up fail-over, keeps the guard that it has.
+            if vm is not None and (guard := guard_of(self._pools, vm)) is not None:
+                await self._guard(guest, guard)
+        before, self._shown = self._shown, {}
+        for id, vm in self._inventory.vms.items():
+            if (fencing := self.fencing_of(vm)) is not None:
+                self._shown[id] = fencing
+                if before.get(id, fencing) != fencing:
+                    # It makes the engine publish the spec, and other nodes list the VM anew.
+                    self._events.publish("vm", id, vm.name, fence=fencing.kind)
+
+    async def _guard(self, guest: Guest, guard: Guard) -> None:
+        host_seconds, known = self._hypervisor.host_watchdog.seconds, self._covers.get(guest)
+        if known and known[:3] == (guard, True, host_seconds):
+            return
+        cover = _Cover(guard, False, host_seconds, 0.0)
+        with contextlib.suppress(NovaCronError):
+            if await self._hypervisor.set_guard(guest.id, guard):
+                seconds = await self._hypervisor.watchdog_seconds(guest.id)
+                cover = _Cover(guard, True, host_seconds, seconds)
+        self._covers[guest] = cover
+
+    def _cover_of(self, vm: Vm) -> tuple[bool, float]:
+        """Return whether the VM's QEMU is guarded, and the timeout of the watchdog that covers it."""
+        guest = self._power.guests.get(vm.id)
+        if guest is not None and (cover := self._covers.get(guest)) is not None:
+            return cover.is_guarded, cover.watchdog_seconds
+        if guest in self._adopted:
+            return False, 0.0
+        # A QEMU that this run of the node launches is guarded from its start.
+        return True, self._hypervisor.host_watchdog.seconds
+
+    def promise(self, vm: Vm) -> WriteFence | None:
+        """Return what the node that takes *vm* over must wait for, if anything ends its writes."""
+        pools = shared_directories(self._pools, vm)
+        is_guarded, watchdog_seconds = self._cover_of(vm)
+        if not pools or not is_guarded:
+            return None
+        fences = {pool.name: self.fences.of_pool(pool) for pool in pools}
+        locks = [name for name, one in fences.items() if one.kind == "locks"]
+        locks = locks if _has_locks(vm, set(fences)) else []
+        is_left = len(locks) < len(pools)
+        seconds = watchdog_seconds if is_left and not self.fences.older_node() else 0.0
+        return WriteFence(locks=tuple(locks), reset_seconds=seconds) if locks or seconds else None
+
+    def fencing_of(self, vm: Vm) -> Fencing | None:
+        """Return the weakest fence among the pools of *vm*; None if it does not fail over in place."""
+        if vm.on_node_loss != "restart" or vm.replicate_seconds or not self._peers.all_nodes():
+            return None
+        if not (pools := shared_directories(self._pools, vm)):
+            is_shared = any(one.shared and one.name == vm.pool for one in self._pools.all())
+            return Fencing("storage") if is_shared else None
+        if vm.wanted != "running" and vm.id not in self._power.guests:
+            vm = vm.model_copy(update={"taken": None})  # Its next start takes the locks.
+        promise = self.promise(vm) or WriteFence()
+        fences = {pool.name: self.fences.of_pool(pool) for pool in pools}
+        lease_seconds = max((fences[name].seconds for name in promise.locks), default=0.0)
+        if (name := next((one for one in fences if one not in promise.locks), None)) is None:
+            return Fencing("locks", lease_seconds)
+        if promise.reset_seconds:
+            return Fencing(
+                "watchdog", max(lease_seconds, reset_wait_seconds(promise.reset_seconds))
+            )
+        if fences[name].kind == "none":
+            return fences[name]
+        if fences[name].kind == "locks" and not _has_locks(vm, set(fences)):
+            why = f"{vm.name} has failed over without its locks, and does not have them back yet"
+            return unfenced(name, why, "wait until the former host's NFS lease has ended")
+        why = f"the QEMU of {vm.name} was started before the fence could cover it"
+        return unfenced(name, why, f"migrate or restart {vm.name}")
+
+
+def _has_locks(vm: Vm, pools: set[str]) -> bool:
+    """Return whether the VM's QEMU holds the locks of its files, or will from its start."""
+    if vm.taken is None or vm.taken.locks:
+        return True
+    return (
+        vm.has_late_writes and vm.taken.awaited is not None and pools <= {*vm.taken.awaited.locks}
+    )
