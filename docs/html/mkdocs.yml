@@ -191,6 +191,7 @@ nav:
       - internals/state.md
       - internals/shutdown.md
       - internals/outages.md
+      - internals/shared-directory-fencing.md
       - internals/lvm-fencing.md
       - internals/projects.md
       - internals/trust.md
