@@ -403,6 +403,8 @@ class Hypervisor:
         await driver_for(self._pools, disk.pool).prepare_writing(disk.file)
         node = registry.drive_of(disk).qemu_blockdev_arguments(vm, self._pools, io)
         assert node is not None
+        if io.is_direct and self._pools.get(disk.pool).is_shared_directory:
+            node["cache"] = {"direct": True}  # This QEMU can get its fail-over back by an edit.
         return node
 
     async def hardware(self, vm: Vm) -> Hardware:

@@ -388,7 +388,7 @@ class WriteFence(Stored):
     locks: tuple[str, ...] = ()
     """The pools in which they have ended once the locks of the VM's files are free."""
     reset_seconds: float = 0.0
-    """In the others, that host's watchdog has reset it this long after its lease."""
+    """In all of them, that host's watchdog has reset it this long after its lease."""
     copies: tuple[str, ...] = ()
     """The pools without either, in which the VM's files are replaced by copies."""
     copied_from: tuple[str, ...] = ()

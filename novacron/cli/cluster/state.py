@@ -59,6 +59,7 @@ def show_cluster_status(args: argparse.Namespace) -> int:
     document: dict[str, object] = {**cluster}
     vms: list[responses.VmSummary] = []
     losses: list[responses.NodeLoss] = []
+    pool_risks: list[str] = []
     # Show the status even if listing VMs is denied or fails.
     with suppress(NodeBusyError, NodeDeniedError, ResourceMissingError, NodeRefusedError):
         listed: responses.ClusterVms = client.get("cluster/vms")
@@ -67,9 +68,12 @@ def show_cluster_status(args: argparse.Namespace) -> int:
         document["vms"] = [{name: vm.get(name) for name in _VM_FIELDS} for vm in vms]
         forecast: responses.LossForecast = client.get("cluster/forecast")
         document["forecast"] = losses = forecast["nodes"]
+        if any(map(_is_on_older_node, vms)):
+            pools: responses.PoolList = client.get("pools")
+            pool_risks = [risk for one in pools["pools"] if (risk := one.get("fence_risk"))]
     blocks = (
         _format_cluster(args, cluster),
-        _format_failover_vms(vms, losses) if vms else "",
+        _format_failover_vms(vms, losses, pool_risks) if vms else "",
         "\n".join(_format_node_failure_forecast(node) for node in losses if node["vms"]),
     )
     return print_result(args, document, "\n\n".join(filter(None, blocks)))
@@ -108,7 +112,14 @@ def _format_node_failure_forecast(node: responses.NodeLoss) -> str:
     return f"{text}; cannot restart {', '.join(waiting)}." if waiting else f"{text}."
 
 
-def _format_failover_vms(vms: list[responses.VmSummary], losses: list[responses.NodeLoss]) -> str:
+def _is_on_older_node(vm: responses.VmSummary) -> bool:
+    """Release 290191266 and older name no fence for a VM that would fail over in its pool."""
+    return not (vm.get("fence") or vm.get("replica") or vm.get("exposed") or vm.get("stranded"))
+
+
+def _format_failover_vms(
+    vms: list[responses.VmSummary], losses: list[responses.NodeLoss], pool_risks: list[str]
+) -> str:
     """Format what would happen to each fail-over or replicated VM if its node failed."""
     rows, notes, risks = [], [], dict[str, list[str]]()
     reasons = {vm["id"]: vm["why"] for node in losses for vm in node["vms"]}
@@ -120,6 +131,10 @@ def _format_failover_vms(vms: list[responses.VmSummary], losses: list[responses.
         elif risk := vm.get("fence_risk"):
             loss = "possible"
             risks.setdefault(risk, []).append(vm["name"])
+        elif pool_risks and _is_on_older_node(vm):
+            loss = "possible"
+            for risk in pool_risks:
+                risks.setdefault(f"if its disks are there, {risk}", []).append(vm["name"])
         down = vm["state"] == "unknown"
         why = vm["why"] if down else vm.get("exposed") or reasons.get(vm["id"])
         fate = "restarts" if vm.get("on_node_loss") == "restart" and not why else "waits"

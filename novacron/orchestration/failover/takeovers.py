@@ -142,7 +142,7 @@ class Takeovers:
         update: dict[str, object] = {"generation": next_generation(generation)}
         awaited = self.awaited_for(described)
         # A node that is back has deleted the record that names it, but its writes may be under way.
-        if former := lost or (described.node if awaited and vm.taken is None else ""):
+        if former := lost or (described.node if awaited and not vm.has_late_writes else ""):
             vm = vm.model_copy(update={"taken": self._taken_from(former, described, replica_at)})
         if awaited is not None and vm.taken is not None:
             pending = {"late_writes": True, "awaited": awaited, "locks": False}

@@ -29,7 +29,7 @@ def awaited_from(
     promise = promise or WriteFence()
     locks = tuple(sorted({*promise.locks} & {*directories}))
     rest = tuple(sorted({*directories} - {*locks}))
-    if rest and promise.reset_seconds:
+    if promise.reset_seconds:
         return WriteFence(locks=locks, reset_seconds=promise.reset_seconds)
     if rest and is_cut_off:
         return WriteFence(locks=locks, copies=rest, copied_from=(node,))

@@ -7,7 +7,7 @@ from typing import Final
 from weakref import WeakKeyDictionary, WeakSet
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.controller import Controller
+from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import guard_of, shared_directories
@@ -22,6 +22,8 @@ from novacron.record import Record
 from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm, WriteFence
+from novacron.vm.storage import killed_writers
+from novacron.vm.storage.directory.fence import DirectoryFence
 
 POLL_SECONDS: Final = 2.5
 """Reports of other nodes and the state of the watchdog raise no event here."""
@@ -44,6 +46,7 @@ class VmGuards:
         self._inventory = host.inventory
         self._pools = host.pools
         self._power = host.power
+        self._tasks = host.tasks
         self._hypervisor = host.hypervisor
         self._peers = context.peers
         self.fences = WriteFences(context)
@@ -56,6 +59,24 @@ class VmGuards:
             watches=[watch_events(host.events, "vm", whole, gather_seconds=GATHER_SECONDS)],
             resync=POLL_SECONDS,
         )
+        self.barrier_controller = Controller(
+            "wait for the writes of a killed qemu-img",
+            self._wait_for_killed_writer,
+            keys=lambda: killed_writers.vm_ids & host.inventory.vms.keys(),
+            resync=POLL_SECONDS,
+            workers=UNLIMITED,
+            expected=(NovaCronError,),
+        )
+
+    async def _wait_for_killed_writer(self, id: str) -> None:
+        if (vm := self._inventory.vms.get(id)) is None or self._tasks.busy(id):
+            return
+        names = [pool.name for pool in shared_directories(self._pools, vm)]
+        await self._pools.require_present(names)
+        for name in names:
+            await DirectoryFence(self._pools, name, id).wait_for_own_writes()
+        if not self._tasks.busy(id):
+            killed_writers.vm_ids.discard(id)
 
     async def _reconcile(self, key: str) -> None:
         """Guard what has no guard, such as a QEMU of an earlier release, and announce changes."""
@@ -97,13 +118,13 @@ class VmGuards:
         """Return what the node that takes *vm* over must wait for, if anything ends its writes."""
         pools = shared_directories(self._pools, vm)
         is_guarded, watchdog_seconds = self._cover_of(vm)
-        if not pools or not is_guarded:
+        if not pools or not is_guarded or vm.id in killed_writers.vm_ids:
             return None
         fences = {pool.name: self.fences.of_pool(pool) for pool in pools}
         locks = [name for name, one in fences.items() if one.kind == "locks"]
         locks = locks if _has_locks(vm, set(fences)) else []
-        is_left = len(locks) < len(pools)
-        seconds = watchdog_seconds if is_left and not self.fences.older_node() else 0.0
+        # Also beside locks: those end with a QEMU that crashes while its write is queued.
+        seconds = 0.0 if self.fences.older_node() else watchdog_seconds
         return WriteFence(locks=tuple(locks), reset_seconds=seconds) if locks or seconds else None
 
     def fencing_of(self, vm: Vm) -> Fencing | None:
@@ -117,15 +138,17 @@ class VmGuards:
             vm = vm.model_copy(update={"taken": None})  # Its next start takes the locks.
         promise = self.promise(vm) or WriteFence()
         fences = {pool.name: self.fences.of_pool(pool) for pool in pools}
-        lease_seconds = max((fences[name].seconds for name in promise.locks), default=0.0)
+        waits = [fences[name].seconds for name in promise.locks]
+        seconds = max([*waits, reset_wait_seconds(promise.reset_seconds)])
         if (name := next((one for one in fences if one not in promise.locks), None)) is None:
-            return Fencing("locks", lease_seconds)
+            return Fencing("locks", seconds)
         if promise.reset_seconds:
-            return Fencing(
-                "watchdog", max(lease_seconds, reset_wait_seconds(promise.reset_seconds))
-            )
+            return Fencing("watchdog", seconds)
         if fences[name].kind == "none":
             return fences[name]
+        if vm.id in killed_writers.vm_ids:
+            why = f"a task on {vm.name} was interrupted, and its last writes may still be queued"
+            return unfenced(name, why, "restore this host's connection to the pool")
         if fences[name].kind == "locks" and not _has_locks(vm, set(fences)):
             why = f"{vm.name} has failed over without its locks, and does not have them back yet"
             return unfenced(name, why, "wait until the former host's NFS lease has ended")

@@ -237,7 +237,9 @@ class HostedVms:
         await self._fence.unmark_for_failover(id)
 
     async def set_watchdog(self, ids: Collection[str], until: float | None) -> Collection[str]:
-        running = [id for id in ids if self.is_running(id)]
+        # The launcher also holds a crashed QEMU to its deadline, until its writes have ended.
+        is_armed = bool(self._hypervisor.host_watchdog.seconds)
+        running = [id for id in ids if is_armed or self.is_running(id)]
         return await self._hypervisor.set_watchdog(running, until) if running else ()
 
     def report_lost_nodes(
@@ -323,6 +325,10 @@ class HostedVms:
         try:
             # Before its turn, or the wait for one VM's fence would hold up all other starts.
             await self._late_writes.shut_out_if_wanted(id)
+            if (vm := self._inventory.vms.get(id)) and self._fence.guards.promise(vm):
+                # The published spec is still the former node's, and says nothing of this QEMU.
+                with contextlib.suppress(VmUnavailableError):  # The start checks the lease itself.
+                    await self._fence.share(vm)
             await self._start_in_turn(id)
         finally:
             self.awaiting_start.discard(id)

@@ -6,8 +6,10 @@ docs/internals/shared-directory-fencing.md explains why each of the waits ends t
 from __future__ import annotations
 
 import contextlib
+import itertools
 import logging
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -36,6 +38,7 @@ log = logging.getLogger("novacron.failover")
 PARALLEL_COPIES: Final = 8
 POLL_SECONDS: Final = 0.25
 LOCK_POLL_SECONDS: Final = 0.5
+NOTICE_RETRY_SECONDS: Final = 2.0
 REMOVE_SECONDS: Final = 2.0
 ENDING_TASKS: Final = ("vm.stop", "vm.delete")
 
@@ -173,26 +176,35 @@ class LateWrites:
         await self._pools.require_present(directories)
         fences = [DirectoryFence(self._pools, name, vm.id) for name in directories]
         notices = [notice_path(one.pool.path, vm.id, vm.current_generation()) for one in fences]
+        failure: Exception | None = None
         try:
-            for fence, notice in zip(fences, notices, strict=True):
+            async with trio.open_nursery() as nursery:
+                for fence, notice in zip(fences, notices, strict=True):
+                    nursery.start_soon(_notify, fence, notice, vm.name)
                 try:
-                    await fence.notify(notice)
-                except VmError as exc:  # A full pool only delays the end of the former QEMU.
-                    text = "cannot notify the VM's former host through the pool: %s"
-                    log.warning(text, exc, extra={"vm": vm.name})
-            for pool in awaited.locks:
-                await self._wait_for_locks(vm, pool)
-            if awaited.reset_seconds:
-                await self._wait_for_reset(vm, awaited.reset_seconds)
-            if awaited.copies:
-                await self._copy_until_ended(vm, awaited)
-            # The locks may have come free only because a later owner's QEMU has ended.
-            await self._confirm(vm)
+                    await self._wait(vm, awaited, fences)
+                except Exception as exc:
+                    failure = exc  # Raised below: the nursery would wrap it in a group.
+                nursery.cancel_scope.cancel()
         finally:
             with stalls.move_on_after(REMOVE_SECONDS, shield=True):
                 for fence, notice in zip(fences, notices, strict=True):
                     with contextlib.suppress(NovaCronError):
                         await fence.withdraw(notice)
+        if failure is not None:
+            raise failure
+
+    async def _wait(self, vm: Vm, awaited: WriteFence, fences: list[DirectoryFence]) -> None:
+        for pool in awaited.locks:
+            await self._wait_for_locks(vm, pool)
+        if awaited.reset_seconds:
+            await self._wait_for_reset(vm, awaited.reset_seconds)
+        # A node that had the VM in between may have queued the rename of its copy.
+        await self._confirm(vm)
+        for fence in fences:
+            await fence.remove_unfinished()
+        if awaited.copies:
+            await self._copy_until_ended(vm, awaited)
 
     async def _wait_for_locks(self, vm: Vm, pool: str) -> None:
         assert vm.taken is not None
@@ -251,6 +263,19 @@ class LateWrites:
         async with self._copies:
             fence = DirectoryFence(self._pools, pool, vm.id)
             await fence.replace_files([*active, *others], lambda: self._confirm(vm))
+
+
+async def _notify(fence: DirectoryFence, notice: Path, name: str) -> None:
+    """Keep trying, as in a full pool: a host whose node hangs has no other way to learn."""
+    for attempt in itertools.count():
+        try:
+            await fence.notify(notice)
+            return
+        except VmError as exc:
+            if not attempt:
+                text = "cannot notify the VM's former host through the pool: %s"
+                log.warning(text, exc, extra={"vm": name})
+        await trio.sleep(NOTICE_RETRY_SECONDS)
 
 
 def _made_safe(now: Vm, before: Vm, has_locks: bool) -> Vm:

@@ -29,7 +29,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, keeps_failover, use_of_task
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import fencing_gaps
-from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.fence import Fence, guard_of
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.vms.wiring import VmServices
@@ -93,6 +93,7 @@ class FenceServices(FeatureServices):
             self.catalog.pool_controller,
             self.ownership.controller,
             self.guards.controller,
+            self.guards.barrier_controller,
         )
 
     async def _hold_lease(self) -> None:
@@ -150,7 +151,11 @@ class FenceServices(FeatureServices):
                     continue
                 self.fence.deadline(id, task.subject)
                 assert self.fence.engine is not None
-                if not keeps_failover(task.kind, vm):
+                # Without QEMU, qemu-img would change the volumes, and nothing fences that.
+                is_unfenced = (
+                    vm and guard_of(self._host.pools, vm) and id not in self._host.power.guests
+                )
+                if is_unfenced or not keeps_failover(task.kind, vm):
                     await self._release_for_task(id, task.subject)
                 elif vm is not None and not vm.replicate_seconds:
                     # A node that takes it over must know that its volumes are changing.
@@ -172,8 +177,8 @@ class FenceServices(FeatureServices):
         vms = [one for one in self._host.inventory.vms.values() if one.on_node_loss != "wait"]
         if not vms:
             return {}
-        is_unfenced = any(one and one.risk for one in map(self.guards.fencing_of, vms))
-        return {"not_fenced_against": fencing_gaps(self._hypervisor, is_unfenced=is_unfenced)}
+        fences = {one.kind for one in map(self.guards.fencing_of, vms) if one}
+        return {"not_fenced_against": fencing_gaps(self._hypervisor, fences)}
 
     def suspect_nodes(self) -> Collection[str]:
         """Return the ids of silent nodes that an operator must confirm off: too many are silent."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Image, Vm
@@ -53,14 +53,14 @@ def notes_on_protection(vm: Vm, images: Mapping[str, Image], pools: Sequence[Poo
     return [f"{vm.name} cannot fail over: {why}"] if why else []
 
 
-def fencing_gaps(hypervisor: str, *, is_unfenced: bool) -> list[str]:
+def fencing_gaps(hypervisor: str, fences: Collection[str]) -> list[str]:
     """List the cases in which fencing cannot stop a failed-over VM from running or writing here.
 
-    *hypervisor* is what this host itself runs on; ``none`` means bare metal. A VM
-    *is_unfenced* in a shared directory that has neither locks nor a watchdog as its fence.
+    *hypervisor* is what this host itself runs on; ``none`` means bare metal. *fences* are the kinds
+    that its VMs have. A VM that is only left running still answers on its network.
     """
     found = ["a freeze of both node and launcher while the VM keeps running"]
-    if is_unfenced:
+    if "none" in fences:
         found.append("writes that take more than 3 s to reach a shared directory")
     if hypervisor != "none":
         found.append(f"a pause of this host, which is itself a VM ({hypervisor})")

@@ -138,6 +138,13 @@ class Fence:
         check_still_here()  # Before the preparations, which fence other nodes.
         return current
 
+    def is_open_to_takeover(self, vm: Vm) -> bool:
+        """Return whether another node would take the volumes of *vm* if this one were lost now."""
+        try:
+            return _shares_volumes(vm) and self.deadline(vm.id, vm.name) is not None
+        except VmUnavailableError:
+            return True
+
     async def check_volumes_ours(self, vm: Vm) -> float | None:
         """Like :meth:`deadline_for_start`, but only if a takeover of *vm* uses the same volumes."""
         return await self.deadline_for_start(vm.id, vm.name) if _shares_volumes(vm) else None

@@ -60,13 +60,18 @@ class Fencing(Record):
     kind: responses.FenceKind
     seconds: float = 0.0
     """How long a takeover waits for it at most."""
-    risk: str = ""
-    """Without a fence: the cause, what can happen, and the remedy."""
+    danger: str = ""
+    """Without a fence: the cause, and what can happen."""
+    remedy: str = ""
+
+    @property
+    def risk(self) -> str:
+        return self.danger and f"{self.danger}. To fence it, {self.remedy}"
 
 
 def reset_wait_seconds(timeout_seconds: float) -> float:
     """Return how long to wait for a watchdog: it is no precise clock, and requests are under way."""
-    return math.ceil(1.1 * timeout_seconds + 2.0)
+    return math.ceil(1.1 * timeout_seconds + 2.0) if timeout_seconds else 0.0
 
 
 def unfenced(pool: str, why: str, remedy: str = REMEDY) -> Fencing:
@@ -74,7 +79,7 @@ def unfenced(pool: str, why: str, remedy: str = REMEDY) -> Fencing:
         "After a fail-over, a late write of the former host can corrupt a disk, and a VM whose "
         "host loses only the pool is down until its disks are copied"
     )
-    return Fencing("none", risk=f"pool {pool} has no fence: {why}. {harm}. To fence it, {remedy}")
+    return Fencing("none", 0.0, f"pool {pool} has no fence: {why}. {harm}", remedy)
 
 
 class WriteFences:
@@ -125,12 +130,12 @@ def judge(pool: str, reports: Mapping[str, HostReport]) -> Fencing:
     """Return the fence of *pool*, given the reports of the nodes that have it, by name. Pure."""
     mounts = {name: one.pools.get(pool, MountReport()) for name, one in sorted(reports.items())}
     failed = {name: one.why_no_locks for name, one in mounts.items() if one.why_no_locks}
+    reset_seconds = reset_wait_seconds(max(one.watchdog_seconds for one in reports.values()))
     if not failed:
-        return Fencing("locks", max(one.lease_seconds for one in mounts.values()))
+        return Fencing("locks", max(reset_seconds, *(one.lease_seconds for one in mounts.values())))
     lacking = [name for name in mounts if not reports[name].watchdog_seconds]
     if not lacking:
-        timeout_seconds = max(one.watchdog_seconds for one in reports.values())
-        return Fencing("watchdog", reset_wait_seconds(timeout_seconds))
+        return Fencing("watchdog", reset_seconds)
     # A fault of a mount explains why the others have found nobody to test their locks with.
     first = min(failed, key=lambda name: (not mounts[name].problem, name))
     why = f"on {first}, {failed[first]}"

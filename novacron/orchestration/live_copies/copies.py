@@ -169,6 +169,7 @@ class LiveCopies(ABC):
         elif vm.on_node_loss == "restart":
             # Another node may take its disks despite their locks; only a guest's QEMU is fenced.
             self._problems[id] = "a VM that fails over is copied only while it runs; start it"
+            await self._stop_copier(id)  # It may be from before the VM got its fail-over.
             return False
         else:
             step = await self._copy_while_stopped(vm, disks[0])

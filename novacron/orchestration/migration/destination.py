@@ -519,8 +519,10 @@ class MigrationDestination:
         generation = arrival.origin.generation(arrival.offer)
         vm = vm.model_copy(update=arrived | {"generation": generation})
         receipt = arrival.origin.receipt(move.id, vm.id)
+        store = partial(self._receipts.store, receipt)
+        # The start of QEMU may have found the locks that the VM lacked.
         await self._inventory.modify(
-            vm.id, lambda _: vm, store=partial(self._receipts.store, receipt)
+            vm.id, lambda now: vm.model_copy(update={"taken": now.taken}), store=store
         )
         if arrival.was_running and arrival.offer.running:
             # Until the announcement, the network sends the guest's traffic to the source.

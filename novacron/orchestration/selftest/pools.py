@@ -63,8 +63,7 @@ async def check_fences(run: Run) -> None:
         with run.results.check("fence", subject=pool.name) as check:
             fencing = storage.pools.fences.of_pool(pool)
             if fencing.kind == "none":
-                summary, _, remedy = fencing.risk.partition(". To fence it, ")
-                check.end("warning", "fence.none", summary, remedy)
+                check.end("warning", "fence.none", fencing.danger, fencing.remedy)
                 continue
             check.figures["seconds"] = seconds = FAIL_OVER_SECONDS + fencing.seconds
             check.passed(f"{FENCES[fencing.kind]}; a fail-over takes up to {seconds:.0f} s")

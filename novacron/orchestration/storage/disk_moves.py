@@ -136,7 +136,7 @@ class DiskMoves:
             if _has_left_home(vm):
                 await self._move_files(task, vm, self._power.guests.get(vm.id), pool)
             result = {"id": vm.id, "name": vm.name, "disk": disk.name, "pool": pool}
-            warnings = []
+            warnings = self._power.fence.risks_of(vm)
             if disk.pool != pool and any(disk.id in one.disks for one in vm.snapshots):
                 warnings.append(
                     "the disk's snapshots and trash entries stay in their pool, and restoring one takes the disk back there"

@@ -382,6 +382,9 @@ class Disks:
         **more: Unpack[responses.DiskChange],
     ) -> None:
         result: responses.DiskResult = {"id": vm.id, "name": vm.name, "disk": disk.name, **more}
+        fence = self._overlays.fence
+        if (risks := fence.risks_of(change(vm))) and not fence.risks_of(vm):
+            result["warning"] = risks[0]
         await self._inventory.modify(vm.id, change, partial(context.commit, result=result))
 
 

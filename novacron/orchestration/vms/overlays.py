@@ -108,7 +108,9 @@ class Overlays:
     async def _owner(self, id: str, pool: str, guest: Guest | None) -> _VolumeOwner:
         vm = self._inventory.find_vm(id)
         kept = await self._volumes_of_twins(vm, pool) | await self._volumes_being_read(vm, pool)
-        return _VolumeOwner(self._inventory, id, pool, guest, kept)
+        owner = _VolumeOwner(self._inventory, id, pool, guest, kept)
+        owner.is_open_to_takeover = self.fence.is_open_to_takeover(vm)
+        return owner
 
     async def _volumes_being_read(self, vm: Vm, pool: str) -> set[str]:
         """Return the whole backing chains of the temporary snapshots of *vm* in *pool*."""
@@ -329,6 +331,8 @@ class Overlays:
 
 class _VolumeOwner:
     """The interface through which a pool's storage driver accesses a VM."""
+
+    is_open_to_takeover = False
 
     def __init__(
         self, inventory: Inventory, id: str, pool: str, guest: Guest | None, kept: set[str]

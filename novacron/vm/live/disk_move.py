@@ -329,9 +329,10 @@ async def open_state_files(
     for file in registry.state_files(vm):
         if file.node in nodes and _state_node(file, move) not in nodes:
             await driver_for(pools, file.pool).prepare_raw(file.file)
+            was_direct = (await guest.disk_io()).is_direct and pools.get(file.pool).shared
             node = {
                 "node-name": _state_node(file, move),
-                "cache": {"direct": vm.on_node_loss == "restart"},
+                "cache": {"direct": vm.on_node_loss == "restart" or was_direct},
             }
             async with device_volumes.mapped(pools, [file]):
                 node |= state_file_protocol(pools, file)

@@ -30,6 +30,8 @@ class DiskIo(Record):
 
     aio: Mapping[str, str] = {}
     """The mode for the files of each directory."""
+    is_direct: bool = False
+    """Whether a running QEMU was started with a disk that bypasses the page cache."""
 
     def file_options(self, path: str) -> dict[str, Any]:
         """Return the additional options of the block node that opens the disk file *path*."""
@@ -64,8 +66,9 @@ def of_process(pid: int) -> DiskIo:
     try:
         argv = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
         options = itertools.pairwise(argv)
-        files = [json.loads(value)["file"] for name, value in options if name == "-blockdev"]
+        nodes = [json.loads(value) for name, value in options if name == "-blockdev"]
+        files = [node["file"] for node in nodes]
         aio = {os.path.dirname(file["filename"]): file["aio"] for file in files if "aio" in file}
     except (OSError, ValueError, LookupError, TypeError):
         return DiskIo()
-    return DiskIo(aio)
+    return DiskIo(aio, any("cache" in node and node["cache"].get("direct") for node in nodes))

@@ -77,6 +77,9 @@ class VolumeOwner(Protocol):
     def guest(self) -> RunningVm | None:
         """The VM's QEMU; None while it is stopped."""
 
+    is_open_to_takeover: bool
+    """Whether another node may take the volumes over meanwhile. Only QEMU is fenced then."""
+
     def needed(self) -> Collection[str]:
         """Return the volumes in this pool that the VM's disks and snapshots refer to."""
 

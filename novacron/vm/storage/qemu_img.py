@@ -34,6 +34,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
+from novacron.vm.storage import killed_writers
 from novacron.vm.storage.pool import Pool
 
 PROGRAM = "qemu-img"
@@ -138,7 +139,7 @@ async def run(
     if sandbox is not None:
         command = sandbox.wrap(command)
     try:
-        with stalls.fail_after(stall_seconds) as scope:
+        with stalls.fail_after(stall_seconds) as scope, killed_writers.noting(arguments):
             code, output, stderr = await _run_qemu_img_process(
                 command, variables, descriptors, limits, progress, scope, stall_seconds
             )

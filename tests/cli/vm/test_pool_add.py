@@ -38,3 +38,10 @@ def test_a_warning_goes_to_standard_error_and_the_command_succeeds(add: Run) -> 
 def test_json_has_the_warning(add: Run) -> None:
     status, out, err = add({"warnings": [WARNING]}, "--json")
     assert (status, json.loads(out)["warnings"], err) == (0, [WARNING], "")
+
+
+def test_the_fence_is_named_with_its_time_and_its_lack_is_a_warning(add: Run) -> None:
+    line = "a fail-over waits up to 90 s for the lost host's NFS locks\n"
+    assert add({"fence": "locks", "fence_seconds": 90.0, "fence_risk": ""}) == (0, LINE + line, "")
+    unfenced = {"fence": "none", "fence_seconds": 0.0, "fence_risk": "it has no fence"}
+    assert add(unfenced) == (0, LINE, "novacron: warning: it has no fence\n")

@@ -6,6 +6,7 @@ The directory only claims to be NFS 4. tests/lab/nfs/ has the same on a real ser
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 from pathlib import Path
@@ -20,16 +21,21 @@ from novacron.orchestration.host import locks
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, StopVm
 from novacron.orchestration.storage import fence_reports
-from novacron.orchestration.storage.requests import AddSharedPool, RestoreTrashEntry
+from novacron.orchestration.storage.requests import AddDisk, AddSharedPool, RestoreTrashEntry
+from novacron.orchestration.vms import overlays
+from novacron.vm.errors import VmUnresponsiveError
 from novacron.vm.spec import Taken, WriteFence
+from novacron.vm.storage import killed_writers, qemu_img
 from novacron.vm.storage.directory import late_writes as copies
-from novacron.vm.storage.directory import nfs_mounts
+from novacron.vm.storage.directory import nfs_mounts, takeover_notices
+from novacron.vm.storage.directory.merging import OverlayMerger
 from novacron.vm.storage.directory.nfs_mounts import LockMount
 from novacron.vm.storage.qcow2 import LOCK_REQUEST, is_in_use
 from tests.orchestration.failover.test_failover import etcd as etcd
 from tests.orchestration.failover.test_failover import sharing
 from tests.orchestration.migration.test_migrations import runs
 from tests.orchestration.qemu_host import create, disk_path, do, ended, state, until
+from tests.orchestration.replicas import write
 from tests.orchestration.sharing import cluster_of
 
 pytestmark = pytest.mark.slow
@@ -54,7 +60,7 @@ def dead_hosts_locks(path):
 
 async def until_promised(node, vm, fence):
     store = (await node.host.state.service()).store
-    while Description.decode((await store.get(SPEC_PREFIX + vm.id)).value).fence != fence:  # noqa: ASYNC110
+    while Description.decode((await store.get(SPEC_PREFIX + vm.id)).value).fence != fence:
         await trio.sleep(0.1)
 
 
@@ -68,7 +74,7 @@ def taken_awaiting(**fence):
 
 @pytest.mark.usefixtures("on_nfs_4")
 async def test_the_pool_tells_a_host_without_a_quorum_and_the_next_qemu_waits_for_the_locks(
-    new_data_directory, tmp_path, etcd
+    new_data_directory, tmp_path, etcd, monkeypatch
 ):
     async with sharing(new_data_directory, tmp_path, etcd) as ((lost, *others), _):
         vm = lost.parts.inventory.find_vm("web")
@@ -77,6 +83,14 @@ async def test_the_pool_tells_a_host_without_a_quorum_and_the_next_qemu_waits_fo
         assert (shown["fence"], shown["fence_seconds"], shown["fence_risk"]) == ("locks", 20, "")
         former, disk = lost.parts.power.guests[vm.id], disk_path(lost.parts, vm.disks[0])
         inode = disk.stat().st_ino
+        write_notice, failures = takeover_notices.write, [OSError(errno.ENOSPC, "it is full")]
+
+        def write_once_there_is_room(notice):
+            if failures:
+                raise failures.pop()
+            write_notice(notice)
+
+        monkeypatch.setattr(takeover_notices, "write", write_once_there_is_room)
         with dead_hosts_locks(disk):
             lost.cut = True
             await until(former.ended.is_set, "the end of the former QEMU")
@@ -119,17 +133,21 @@ async def test_pools_and_vms_name_their_fence_as_the_hosts_mounts_change(
             assert Description.decode(a.parts.fencing.hosted.encode_spec(vm.id)).fence is None
 
 
+@pytest.mark.parametrize("are_free_before", [False, True])
 async def test_a_vm_that_lacks_its_locks_migrates_and_gets_them_on_its_next_host(
-    new_data_directory, tmp_path, monkeypatch
+    new_data_directory, tmp_path, monkeypatch, are_free_before
 ):
-    monkeypatch.setattr(locks, "RETRY_SECONDS", 0.05)
+    monkeypatch.setattr(locks, "RETRY_SECONDS", 3600 if are_free_before else 0.05)
     async with cluster_of("ab", new_data_directory, tmp_path) as nodes:
         a, b = (one.parts for one in nodes)
         vm = await create(a, "db", pool="team", start=False)
         await a.inventory.update(vm.id, taken=Taken(node="c", node_name="c", at=1.0))
         disk = disk_path(a, vm.disks[0])
-        with dead_hosts_locks(disk):
+        with contextlib.ExitStack() as held:
+            held.enter_context(dead_hosts_locks(disk))
             await do(a, a.commands.start, OfVm(vm="db"))
+            if are_free_before:
+                held.close()
             await ended(a, await a.migration.migrate(MigrateVm(vm="db", to="b"), "test"))
             assert await runs(b)
         await until(lambda: b.inventory.find_vm("db").taken.locks, "the locks")
@@ -181,6 +199,8 @@ async def test_the_copy_ends_once_the_former_host_has_its_pool_and_no_qemu(
         vm = await create(b, "db", pool="team", start=False)
         taken = taken_awaiting(copies=("team",), copied_from=("a",))
         await b.inventory.update(vm.id, wanted="running", taken=taken)
+        # A node that had the VM in between has queued the rename of this.
+        (queued := tmp_path / f"team/incoming/c.0123.{vm.id}").touch()
         asked = []
 
         async def find_lingering_qemu(id):
@@ -195,3 +215,75 @@ async def test_the_copy_ends_once_the_former_host_has_its_pool_and_no_qemu(
                 await until(lambda: len(asked) > 1, "a second question")
                 assert not b.power.guests
         assert await runs(b)
+        assert not queued.exists()
+
+
+@contextlib.asynccontextmanager
+async def fenced_vm(new_data_directory, tmp_path):
+    async with cluster_of("ab", new_data_directory, tmp_path, failover=True) as (node, _):
+        parts = node.parts
+        vm = await create(parts, "db", pool="team", on_node_loss="restart")
+        await until(lambda: state(parts, "db")["fence"] == "locks", "its fence")
+        await until(lambda: not parts.fence.exposed(vm), "its fail-over")
+        yield parts, vm
+
+
+@pytest.mark.usefixtures("on_nfs_4")
+async def test_a_killed_qemu_img_suspends_the_promise_until_its_writes_have_ended(
+    new_data_directory, tmp_path, monkeypatch
+):
+    async def be_killed(*arguments):
+        raise trio.TooSlowError
+
+    async with fenced_vm(new_data_directory, tmp_path) as (parts, vm):
+        with monkeypatch.context() as patch:
+            patch.setattr(qemu_img, "_run_qemu_img_process", be_killed)
+            for command, is_promised in (("info", True), ("commit", False)):
+                with pytest.raises(VmUnresponsiveError):
+                    await qemu_img.run(
+                        command, disk_path(parts, vm.disks[0]), what="", sandbox=None
+                    )
+                assert bool(parts.fencing.guards.promise(vm)) == is_promised
+        assert "was interrupted" in state(parts, "db")["fence_risk"]
+        await until(lambda: vm.id not in killed_writers.vm_ids, "the end of its writes")
+        assert state(parts, "db")["fence"] == "locks"
+
+
+@pytest.mark.usefixtures("on_nfs_4")
+async def test_a_round_whose_qemu_has_ended_leaves_its_merge_to_a_task_without_fail_over(
+    new_data_directory, tmp_path, monkeypatch
+):
+    async with fenced_vm(new_data_directory, tmp_path) as (parts, vm):
+        consolidate, were_marked = parts.overlays.consolidate, []
+
+        async def lose_qemu_first(*arguments, **options):
+            await parts.power.stop(vm, force=True, timeout_seconds=0)
+            return await consolidate(*arguments, **options)
+
+        def noting(merge):
+            async def note(*arguments):
+                were_marked.append(vm.id in parts.fence.marked)
+                await merge(*arguments)
+
+            return note
+
+        for name in ("_commit_offline", "_stream_offline"):
+            monkeypatch.setattr(OverlayMerger, name, noting(getattr(OverlayMerger, name)))
+        monkeypatch.setattr(parts.overlays, "consolidate", lose_qemu_first)
+        monkeypatch.setattr(overlays, "FIRST_RETRY_SECONDS", 0.1)
+        async with parts.temporary_snapshots.reading(vm, "site-1"):
+            await parts.temporary_snapshots.create(vm, "site-1", "", "")
+            await write(parts, "write -P 1 0 64k")
+        await until(lambda: were_marked, "the merge")
+        assert were_marked == [False]
+
+
+@pytest.mark.usefixtures("on_nfs_4")
+async def test_a_disk_that_is_added_while_fail_over_is_off_still_bypasses_the_page_cache(
+    new_data_directory, tmp_path
+):
+    async with fenced_vm(new_data_directory, tmp_path) as (parts, vm):
+        await parts.vms.edit(EditVm(vm="db", on_node_loss="wait"))
+        await do(parts, parts.disks.add, AddDisk(vm="db", name="data", size_bytes=1 << 20))
+        disks = await parts.power.guests[vm.id].execute("query-block")
+        assert [one["inserted"]["cache"]["direct"] for one in disks] == [True, True]

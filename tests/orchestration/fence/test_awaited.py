@@ -10,6 +10,7 @@ VM = Vm(name="db", memory_bytes=64 << 20)
 CUT_OFF = Surrender(why="", lacking=(), to="b", at=0)
 FLUSHED = CUT_OFF.model_copy(update={"late_writes": False})
 LOCKS, RESET = WriteFence(locks=("new", "old")), WriteFence(reset_seconds=30)
+LOCKS_AND_RESET = WriteFence(locks=LOCKS.locks, reset_seconds=30)
 ONE_LOCKED = WriteFence(locks=("new",))
 
 
@@ -33,6 +34,7 @@ def pending(fence):
         (LOCKS, FLUSHED, None),
         (RESET, None, RESET),
         (RESET, CUT_OFF, RESET),
+        (LOCKS_AND_RESET, CUT_OFF, LOCKS_AND_RESET),
         (ONE_LOCKED, None, ONE_LOCKED),
         (ONE_LOCKED, CUT_OFF, WriteFence(locks=("new",), copies=("old",), copied_from=("a",))),
     ],
@@ -44,7 +46,7 @@ def test_only_a_cut_off_host_that_nothing_fences_gets_the_copy(fence, surrender,
 def test_a_wait_that_has_not_ended_passes_to_the_next_takeover():
     assert awaited(taken=pending(RESET)) == RESET
     assert awaited(LOCKS, FLUSHED, pending(RESET)) == RESET
-    assert awaited(LOCKS, taken=pending(RESET)) == WriteFence(locks=LOCKS.locks, reset_seconds=30)
+    assert awaited(LOCKS, taken=pending(RESET)) == LOCKS_AND_RESET
     copy = WriteFence(copies=("old",), copied_from=("z",))
     assert awaited(None, CUT_OFF, pending(copy)).copied_from == ("a", "z")
 

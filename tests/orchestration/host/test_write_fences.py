@@ -18,9 +18,10 @@ def host(mount, watchdog_seconds=0.0):
     return HostReport(pools={"team": mount}, watchdog_seconds=watchdog_seconds)
 
 
-def test_locks_fence_for_the_longest_lease_even_beside_a_watchdog():
+def test_locks_fence_for_the_longest_lease_or_watchdog():
     slower = PASSED.model_copy(update={"lease_seconds": 90})
-    assert judge("team", {"a": host(PASSED, 10), "b": host(slower, 10)}) == ("locks", 90, "")
+    assert judge("team", {"a": host(PASSED, 10), "b": host(slower, 10)})[:2] == ("locks", 90)
+    assert judge("team", {"a": host(PASSED, 42), "b": host(PASSED)}).seconds > 42
 
 
 @pytest.mark.parametrize(

@@ -51,7 +51,7 @@ class Owner:
 
     def __init__(self, driver, blocks=64):
         self.driver = driver
-        self.guest = None
+        self.guest, self.is_open_to_takeover = None, False
         self.disk = new_name(VM, "root")
         self.expected = {self.disk: bytes(blocks * BLOCK)}
 

@@ -54,6 +54,9 @@ class DirectoryFence:
 
         return await self._call(ask)
 
+    async def remove_unfinished(self) -> None:
+        await self._call(partial(late_writes.remove_unfinished, self.pool, self._vm_id))
+
     async def replace_files(
         self, names: Sequence[str], confirm: Callable[[], Awaitable[None]]
     ) -> None:

@@ -201,6 +201,14 @@ class OverlayMerger:
     async def _merge_overlay_pair(self, merge: Merge) -> None:
         lower, upper = merge
         guest = self._owner.guest
+        changed = {lower, upper, *overlays_of(self._tree).get(upper, ())}
+        if self._owner.is_open_to_takeover and not changed <= self._nodes.keys():
+            # No fence stops qemu-img, or the rename that follows it.
+            raise VmConflictError(
+                f"cannot merge {upper} now",
+                why="QEMU does not have its files open, and another node may take the VM over",
+                remedy="the node merges it later, in a task of its own",
+            )
         if guest is None or lower not in self._nodes:
             await self._check_unused(lower)
             commit = await self._is_free_commit(merge) or await self._should_commit(merge)
