@@ -21,7 +21,7 @@ from tests.model.operations.disks import AddDisk, LimitDisk, MoveDisk, RemoveDis
 from tests.model.operations.operation import Operation
 from tests.model.operations.pools import RepairPools
 from tests.model.operations.power import ForceStop, Restart, Start
-from tests.model.operations.snapshots import DeleteSnapshot, Restore, Snapshot
+from tests.model.operations.snapshots import DeleteSnapshot, Restore, Revert, Snapshot
 from tests.model.operations.trash import PurgeTrash, RestoreTrash, ReviveVm
 from tests.model.operations.vms import Delete, Migrate, MigrateOffline, PlanMigration
 from tests.model.steps import Steps
@@ -29,6 +29,7 @@ from tests.model.steps import Steps
 _CHAPTERS = (
     (Snapshot, Snapshot, DeleteSnapshot),
     (Snapshot, Restore, RestoreTrash),
+    (Snapshot, Revert),
     (RemoveDisk, AddDisk, PurgeTrash),
     (PlanMigration, Migrate),
     (MigrateOffline,),

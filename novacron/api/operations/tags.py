@@ -24,7 +24,7 @@ TAGS: Final = (
         "VMs: their settings, power state, migrations, clones and usage.",
     ),
     Tag("disks", "vm.disk vm.cdrom", "The disks and CD-ROM drives of a VM."),
-    Tag("snapshots", "vm.snapshot vm.restore", "The snapshots of a VM."),
+    Tag("snapshots", "vm.snapshot vm.restore vm.revert", "The snapshots of a VM."),
     Tag(
         "networks",
         "network vm.nic vm.firewall",

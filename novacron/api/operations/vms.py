@@ -186,6 +186,14 @@ class VmOperations(Group):
             await (await self._use(Storage)).snapshots.restore(request, str(caller))
         )
 
+    # Not a field of vm.restore: over gRPC, release 290191266 would ignore that in silence.
+    @operation("vm.revert", "POST /vms/{vm}/revert")
+    @members("vm:vm snapshot")
+    async def revert(self, caller: Caller, request: RestoreSnapshot) -> responses.TaskStarted:
+        """Restore a VM from a snapshot, and permanently delete later writes and disks."""
+        snapshots = (await self._use(Storage)).snapshots
+        return self._task_response(await snapshots.restore(request, str(caller), discard=True))
+
     @operation("vm.snapshot.delete", "DELETE /vms/{vm}/snapshots/{snapshot}")
     @members("vm:vm snapshot")
     async def delete_snapshot(

@@ -8,15 +8,36 @@ from typing import TYPE_CHECKING
 from novacron.cli.calls import Start
 from novacron.cli.client import NodeRefusedError, client_for
 from novacron.cli.command import Command
-from novacron.cli.options import TASK, argument, flag, option
+from novacron.cli.options import TASK, YES, argument, flag, option
 from novacron.cli.output.progress import format_size
-from novacron.cli.output.result import print_result
-from novacron.cli.output.tables import table
+from novacron.cli.output.result import can_ask, confirmed, print_result
+from novacron.cli.output.tables import cell, table
+from novacron.cli.stored import ArgumentError
 from novacron.cli.times import format_time
 from novacron.cli.vm.arguments import VM, fetch_vm, parse_name
 
 if TYPE_CHECKING:
     from novacron import responses
+
+
+def restore(args: argparse.Namespace) -> int:
+    route, done = "POST /vms/{name}/restore", "restored {subject} to snapshot {snapshot}"
+    if args.discard:
+        _confirm_discard(args)
+        route, done = "POST /vms/{name}/revert", f"{done}, and discarded its former state"
+    return Start(route, done, lambda args: {"snapshot": args.snapshot}, notes=True)(args)
+
+
+def _confirm_discard(args: argparse.Namespace) -> None:
+    question = (
+        f"Restore {cell(args.name)} to {cell(args.snapshot)}, and permanently delete its present "
+        "state, with any disks that were added since?"
+    )
+    if not args.yes and not (can_ask(args) and confirmed(question)):
+        raise ArgumentError(
+            f"{args.name} was not restored",
+            remedy="a discarded state cannot be brought back; confirm with --yes",
+        )
 
 
 def list_or_delete_snapshots(args: argparse.Namespace) -> int:
@@ -39,12 +60,13 @@ def _snapshot_row(one: responses.SnapshotView) -> list[object]:
 COMMANDS = [
     Command(
         "snapshot - Create a snapshot of a VM",
-        "Create a snapshot of a VM's disks and, if it is running, its memory. The VM is paused while the last changes to its memory are saved, which takes long if it is large and busy.",
+        "Create a snapshot of a VM's disks and, if it is running, its memory. The VM is paused while the last changes to its memory are saved, which takes long if it is large and busy.\nIn a pool whose snapshots take their full size, it warns if a restore would not fit.",
         {"novacron vm snapshot web before-upgrade": "revert with `novacron vm restore`"},
         Start(
             "POST /vms/{name}/snapshots",
             "created snapshot {snapshot}; restore it with `novacron vm restore {subject} {snapshot}`",
             lambda args: {"name": args.snapshot, "memory": not args.no_memory},
+            notes=True,
         ),
         VM,
         argument("SNAPSHOT", "snapshot name", type=parse_name),
@@ -56,15 +78,19 @@ COMMANDS = [
     Command(
         "restore - Restore a VM to a snapshot",
         "Restore a VM to a snapshot. Later writes and disks move to the trash; other snapshots are kept.\nIf the snapshot includes memory, the VM resumes from that point.",
-        {"novacron vm restore web before-upgrade": "undo the upgrade"},
-        Start(
-            "POST /vms/{name}/restore",
-            "restored {subject} to snapshot {snapshot}",
-            lambda args: {"snapshot": args.snapshot},
-            notes=True,
-        ),
+        {
+            "novacron vm restore web before-upgrade": "undo the upgrade",
+            "novacron vm restore web before-upgrade --discard": "ask, and keep nothing in the trash",
+        },
+        restore,
         VM,
         argument("SNAPSHOT", "snapshot name"),
+        flag(
+            "--discard",
+            "permanently delete later writes and disks; in an LVM pool, the restore then needs no room for another disk",
+        ),
+        YES,
+        TASK,
     ),
     Command(
         "snapshots - List or delete a VM's snapshots",

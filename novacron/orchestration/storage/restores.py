@@ -1,9 +1,9 @@
-"""Restoring a VM to a snapshot or trash entry. The replaced state goes to the trash."""
+"""Restoring a VM to a snapshot or trash entry. The replaced state goes to the trash, or is discarded."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -16,9 +16,11 @@ from novacron.orchestration.host.device_limits import remembering_removed, retur
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.record_size import check_room_for_snapshot
+from novacron.orchestration.storage.volume_reuse import FinishReuse, VolumeReuse
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_restore
 from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
 from novacron.orchestration.vms.power_commands import StartTask
+from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.trash.entries import (
     displaced_state,
     trash_entries_of_vm,
@@ -26,13 +28,20 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry, pools_of_vm
+from novacron.pacing import stalls
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.firmware import firmware_of, variables_file
 from novacron.vm.devices.registry import writable_disks
-from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
+from novacron.vm.errors import (
+    ProjectQuotaError,
+    VmCapacityError,
+    VmConflictError,
+    VmError,
+    VmNotFoundError,
+)
 from novacron.vm.live import saved_memory
 from novacron.vm.spec import Disk, Hardware, Nic, Snapshot, Vm
 from novacron.vm.storage import allocation, trash
@@ -43,6 +52,8 @@ if TYPE_CHECKING:
 
 MAX_TRASH_ENTRIES_PER_VM: Final = 500
 """Entries are part of the VM's record, which must fit in one message to a peer."""
+FINISH_SECONDS: Final = 60.0
+"""How long a cancelled restore that cannot be rolled back may take to finish."""
 
 
 class CleanUpTask(TaskArguments):
@@ -80,11 +91,15 @@ class VmRestores:
         self._tasks = host.tasks
         self._overlays = overlays
         self._trash = trash_store
+        self._reuse = VolumeReuse(host, overlays)
         host.tasks.register(CleanUpTask, self._run_clean_up_task, despite_rollback=True)
         host.tasks.register_undo(UndoRestore, self._roll_back)
+        host.tasks.register_undo(FinishReuse, self._roll_forward, safe_later=True)
 
-    async def check(self, vm: Vm, target: Snapshot) -> None:
+    async def check(self, vm: Vm, target: Snapshot, *, discard: bool = False) -> None:
         """Raise VmError if *vm* cannot be restored to *target* now."""
+        if discard and (added := [one for one in writable_disks(vm) if one.id not in target.disks]):
+            check_unprotected(vm, f"discard disk {added[0].name}, which {target.name} lacks")
         memory = target.memory is not None
         try:
             await self._admission.admit(
@@ -99,13 +114,13 @@ class VmRestores:
             clone = f"novacron vm clone {vm.name} NEW --snapshot {target.name}"
             remedy = "; ".join(filter(None, (exc.remedy, f"or copy the snapshot's disks: {clone}")))
             raise type(exc)(exc.what, why=exc.why, remedy=remedy, key=exc.key) from exc
-        if target.displaced is None:
-            check_room_in_trash(f"cannot restore {vm.name}", vm)
-        if disks := allocation.thick_disks(self._pools, vm_at_snapshot(vm, target).disks):
-            await self._admission.projects.check(
-                self._claimed(vm, target), f"cannot restore {vm.name}"
-            )
-            await allocation.require_room(self._pools, disks, f"a restore of {vm.name}")
+        try:
+            await self._check_room(vm, target, discard=discard)
+        except (VmCapacityError, ProjectQuotaError) as exc:
+            if discard or target.displaced is not None:
+                raise
+            remedy = await self._remedy_for_room(vm, target, exc)
+            raise type(exc)(exc.what, why=exc.why, remedy=remedy, key=exc.key) from exc
         home = driver_for(self._pools, vm.pool)
         for file in target.saved_files():
             if not await home.exists(file):
@@ -116,14 +131,57 @@ class VmRestores:
                     missing="volume",
                 )
 
-    async def run(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
-        """Restore *vm* to *target* and commit the task. A restored trash entry is consumed."""
-        await self.check(vm, target)
-        async with self._admission.claiming(self._claimed(vm, target), Purpose.RESTORE):
-            await self._restore(context, vm, target)
+    async def _check_room(self, vm: Vm, target: Snapshot, *, discard: bool) -> None:
+        if target.displaced is None and not discard:
+            check_room_in_trash(f"cannot restore {vm.name}", vm)
+        if disks := allocation.thick_disks(self._pools, vm_at_snapshot(vm, target).disks):
+            await self._admission.projects.check(
+                self._claimed(vm, target, discard=discard), f"cannot restore {vm.name}"
+            )
+            if discard:
+                await self._reuse.plan(vm, disks, f"a restore of {vm.name}")
+            else:
+                await allocation.require_room(self._pools, disks, f"a restore of {vm.name}")
 
-    def _claimed(self, vm: Vm, target: Snapshot) -> Vm:
+    async def _remedy_for_room(self, vm: Vm, target: Snapshot, refusal: VmError) -> str:
+        """Return the remedy of *refusal*, after the option to discard if that would fit."""
+        try:
+            await self._check_room(vm, target, discard=True)
+        except VmError:
+            return refusal.remedy
+        command = f"novacron vm restore {vm.name} {target.name} --discard"
+        option = f"discard the VM's present state instead of keeping it in the trash: {command}"
+        return "; or ".join(filter(None, (option, refusal.remedy)))
+
+    async def notes_on_room(self, vm: Vm, snapshot: Snapshot) -> list[str]:
+        """Return a warning if a restore of *vm* to its new *snapshot* would not fit now."""
+        try:
+            await self._check_room(vm, snapshot, discard=False)
+        except (VmCapacityError, ProjectQuotaError) as exc:
+            remedy = await self._remedy_for_room(vm, snapshot, exc)
+            cause = f"{exc.what}: {exc.why}"
+            return [f"the snapshot cannot be restored for now ({cause}); to restore it, {remedy}"]
+        except VmError as exc:
+            return [f"it is not known whether a restore of this snapshot would fit: {exc.what}"]
+        return []
+
+    async def run(
+        self, context: TaskContext, vm: Vm, target: Snapshot, *, discard: bool = False
+    ) -> None:
+        """Restore *vm* to *target* and commit the task. A restored trash entry is consumed.
+
+        With *discard*, the present state is deleted, and the task must not resume: that would also
+        delete what the restored guest has written since.
+        """
+        await self.check(vm, target, discard=discard)
+        claimed = self._claimed(vm, target, discard=discard)
+        async with self._admission.claiming(claimed, Purpose.RESTORE):
+            await self._restore(context, vm, target, discard=discard)
+
+    def _claimed(self, vm: Vm, target: Snapshot, *, discard: bool) -> Vm:
         """Return *vm* as it counts against its quota once it is restored to *target*."""
+        if discard:
+            return vm_at_snapshot(vm, target)
         replaced = self._displaced(vm, target, new_id())
         if target.displaced is not None:  # That entry goes, so the VM has no more volumes.
             replaced = replaced.model_copy(update={"thick_bytes": 0})
@@ -136,10 +194,13 @@ class VmRestores:
         sizes = (disk.size_bytes for disk in allocation.thick_disks(self._pools, staying))
         return entry.model_copy(update={"thick_bytes": sum(sizes)})
 
-    async def _restore(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
+    async def _restore(
+        self, context: TaskContext, vm: Vm, target: Snapshot, *, discard: bool
+    ) -> None:
         earlier = await self._reserve_earlier_nics(vm, target)
         lower = earlier.disks
         context.progress("preparing disks")
+        planned = await self._reuse.plan(vm, lower, f"a restore of {vm.name}") if discard else {}
         upper = await self._overlays.name_overlays(vm, lower)
         restored = earlier.model_copy(update={"disks": tuple(upper)})
         undo = UndoRestore(
@@ -151,13 +212,13 @@ class VmRestores:
             entry=new_id(),
         )
         await context.record_undo(undo)
-        await self._overlays.create(lower, upper)
+        reuses = await self._reuse.create_overlays(lower, upper, planned)
         await self._power.stop(vm, force=True, timeout_seconds=0)
 
         copies = state_files.snapshot_copies(vm, undo.entry)
         await state_files.save(self._pools, vm, copies)
         entry = None
-        if await self._has_changes(vm, target):
+        if not discard and await self._has_changes(vm, target):
             entry = self._displaced(vm, target, undo.entry)
             entry = entry.model_copy(update={"state_files": copies})
         wanted = "running" if target.memory is not None else vm.wanted
@@ -169,18 +230,17 @@ class VmRestores:
             ).model_copy(update={"current": target.id, "wanted": wanted, "restart_needed": False}),
         )
         await state_files.restore(self._pools, vm, restored, target.state_files)
-        await self._start_restored_vm(context, restored, target)
 
         unused = [] if entry else list(copies.values())
         unused += state_files.left_by_firmware(vm, restored)
         if target.displaced is not None:
             unused += target.saved_files()
-        if unused or not entry or target.displaced is not None:
-            await self.clean_up_later(vm, [] if entry else _writable_volumes(vm), unused)
-        trashed = [one for one in trash_entries_of_vm(restored) if one.id == undo.entry]
-        remaining_ids = {disk.id for disk in hardware.disks}
+        gone = [] if entry else _writable_volumes(vm)
+        gone += [(one.pool, one.backing) for one in reuses if one.backing]
         notes = notes_on_restore(vm, target.hardware or vm, restored)
         notes += notes_on_protection(restored, self._inventory.images, self._pools.all())
+        trashed = [one for one in trash_entries_of_vm(restored) if one.id == undo.entry]
+        remaining_ids = {disk.id for disk in hardware.disks}
         result: responses.SnapshotRestoreResult = {
             "id": vm.id,
             "name": vm.name,
@@ -191,13 +251,65 @@ class VmRestores:
             "trash": [one.summary() for one in trashed],
             **as_warning(notes),
         }
-        await self._inventory.modify(
-            vm.id,
-            lambda now: without_snapshot(now, target.id) if target.displaced else now,
-            partial(context.commit, result=result),
-        )
+        async with contextlib.AsyncExitStack() as stack:
+            if reuses:
+                await self._reuse.check(restored, reuses)
+                step = FinishReuse(id=vm.id, reuses=reuses, gone=tuple(gone), files=tuple(unused))
+                await stack.enter_async_context(self._past_return(context, step, result))
+                await self._reuse.move(reuses)
+            await self._start_restored_vm(context, restored, target)
+            if unused or not entry or target.displaced is not None:
+                await self.clean_up_later(vm, gone, unused)
+            await self._inventory.modify(
+                vm.id,
+                lambda now: without_snapshot(now, target.id) if target.displaced else now,
+                partial(context.commit, result=result),
+            )
         for one in trashed:
             log_new_trash_entry(one)
+
+    @contextlib.asynccontextmanager
+    async def _past_return(
+        self, context: TaskContext, step: FinishReuse, result: responses.SnapshotRestoreResult
+    ) -> AsyncIterator[None]:
+        """Enclose the part that cannot be rolled back. Whatever ends the task in it says so."""
+        await context.record_undo(step)
+        try:
+            yield
+        except VmError as exc:
+            raise VmConflictError(
+                f"{result['name']} has returned to the disks of snapshot {result['snapshot']} and "
+                "lost its former state, but the restore has not finished",
+                why=": ".join(filter(None, (exc.what, exc.why))),
+                remedy=exc.remedy or "if the VM is to run, the node boots it from those disks",
+                key=exc.key,
+            ) from exc
+        except trio.Cancelled:
+            if context.cancelled and context.task.state == "running":
+                late = "the cancellation came too late; if the VM is to run, it boots afresh"
+                notes = [*filter(None, [result.get("warning")]), late]
+                with (
+                    stalls.move_on_after(FINISH_SECONDS, shield=True),
+                    contextlib.suppress(VmError),  # The rollback tries again.
+                ):
+                    await self._roll_forward(step)
+                    await context.commit(result={**result, **as_warning(notes)})
+            raise
+
+    async def _roll_forward(self, step: FinishReuse) -> None:
+        """Leave the VM on the snapshot's disks. ``_roll_back`` then finds nothing to return to."""
+        if (vm := self._inventory.vms.get(step.id)) is None:
+            return
+        await self._trash.require_pools(pools_of_vm(vm))
+        written = _writable_volumes(vm)
+        if reuses := [one for one in step.reuses if (one.pool, one.overlay) in written]:
+            await self._overlays.fence.check_volumes_ours(vm)
+            await self._power.stop(vm, force=True, timeout_seconds=0)
+            await self._reuse.move(reuses)
+        retired = [(one.pool, one.retired) for one in step.reuses]
+        await self.clean_up_later(vm, [*step.gone, *retired], step.files)
+        if vm.wanted == "running" and vm.id not in self._power.guests:
+            await self._tasks.enqueue(StartTask(id=vm.id), vm.name, holds=[vm.id], resumes=True)
 
     async def _reserve_earlier_nics(self, vm: Vm, target: Snapshot) -> Vm:
         """Return *vm* as at *target*, with the NICs that were removed since reserved again."""

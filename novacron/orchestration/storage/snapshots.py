@@ -6,16 +6,17 @@ import contextlib
 import logging
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 import trio
 
-from novacron.files.stored import new_id
+from novacron.files.stored import OMITTED_IF_EMPTY, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import reader_of
 from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
+from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.entries import with_snapshot_added, without_snapshot
 from novacron.orchestration.vms.trash.store import pools_of_vm
@@ -54,6 +55,7 @@ class RestoreTask(TaskArguments):
     KIND = "vm.restore"
     id: str
     snapshot: str
+    discard: Annotated[bool, OMITTED_IF_EMPTY] = False
 
 
 class DeleteSnapshotTask(TaskArguments):
@@ -217,12 +219,17 @@ class Snapshots:
                     "padded_ram": padded,
                 }
             )
+        notes = []
+        if snapshot.thick_bytes:
+            taken = with_snapshot_added(self._inventory.find_vm(vm.id), snapshot)
+            notes = await self._restores.notes_on_room(taken, snapshot)
         result = {
             "id": vm.id,
             "name": vm.name,
             "snapshot": snapshot.name,
             "memory_bytes": snapshot.memory_bytes,
             "paused_seconds": round(snapshot.paused_seconds, 3),
+            **as_warning(notes),
         }
         await self._inventory.modify(
             vm.id,
@@ -236,15 +243,20 @@ class Snapshots:
         """Delete a snapshot's saved memory or state file from its pool."""
         await driver_for(self._pools, step.pool).delete(step.file)
 
-    async def restore(self, request: RestoreSnapshot, caller: str) -> Task:
-        """Queue a task that restores a snapshot; later writes go to the trash. Raises VmError."""
+    async def restore(
+        self, request: RestoreSnapshot, caller: str, *, discard: bool = False
+    ) -> Task:
+        """Queue a task that restores a snapshot. Raises VmError.
+
+        Later writes go to the trash, or with *discard* are deleted.
+        """
         vm = self._inventory.find_vm(request.vm)
         snapshot = self.find(vm, request.snapshot)
         _check_not_export_snapshot(vm, snapshot, "restore")
-        await self._restores.check(vm, snapshot)
-        arguments = RestoreTask(id=vm.id, snapshot=snapshot.id)
+        await self._restores.check(vm, snapshot, discard=discard)
+        arguments = RestoreTask(id=vm.id, snapshot=snapshot.id, discard=discard)
         return await self._tasks.enqueue(
-            arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
+            arguments, vm.name, caller=caller, holds=[vm.id], resumes=not discard
         )
 
     async def _run_restore_task(self, context: TaskContext, arguments: RestoreTask) -> None:
@@ -252,7 +264,7 @@ class Snapshots:
         snapshot = next((one for one in vm.snapshots if one.id == arguments.snapshot), None)
         if snapshot is None:
             raise _snapshot_deleted_error(vm, "restore")
-        await self._restores.run(context, vm, snapshot)
+        await self._restores.run(context, vm, snapshot, discard=arguments.discard)
 
     async def delete(self, request: DeleteSnapshot, caller: str) -> Task:
         """Queue a task that deletes a snapshot and merges its overlays while the VM runs."""

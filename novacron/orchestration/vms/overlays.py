@@ -24,10 +24,10 @@ from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import overlays
+from novacron.vm.live.overlays import OverlaySwitch
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import allocation
-from novacron.vm.storage.driver import OverlaySwitch
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.volumes import Volume, new_name, owned_pools, volumes_of

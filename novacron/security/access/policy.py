@@ -90,6 +90,7 @@ RULES: dict[str, Rule] = {
             "snapshot",
             "snapshot.delete",
             "restore",
+            "revert",
             "clone",
             "migrate",
             "recover",

@@ -177,6 +177,7 @@ ACTIVITIES: Final = {
     "vm.restart": "restarting a VM",
     "vm.restore": "restoring a snapshot",
     "vm.resume": "resuming a VM",
+    "vm.revert": "restoring a snapshot without the trash",
     "vm.snapshot": "taking a snapshot",
     "vm.snapshot.delete": "deleting a snapshot",
     "vm.start": "starting a VM",

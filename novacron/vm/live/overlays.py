@@ -12,16 +12,25 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.pacing import stalls
+from novacron.record import Record
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage import block_nodes
-from novacron.vm.storage.driver import OverlaySwitch
+from novacron.vm.storage.driver import PoolDriver
 
 POLL_SECONDS = 0.05
 IO_TIMEOUT_SECONDS = 60.0
 """How long QEMU may make no progress during a command that waits for a disk."""
 PAUSE_MARKER = "held"
 RESUME_WAIT_SECONDS = 20.0
+
+
+class OverlaySwitch(Record):
+    """A request to switch a running VM's writes from *current* to *overlay*."""
+
+    driver: PoolDriver
+    current: str
+    overlay: str
 
 
 async def mark_paused(guest: Guest, *, leaving: bool = False) -> bool:

@@ -32,6 +32,7 @@ from novacron.vm.storage.nbd import Extent
 from novacron.vm.storage.pool import Pool, revalidate
 from novacron.vm.storage.pools import PoolStorage
 from novacron.vm.storage.qemu_img import Progress
+from novacron.vm.storage.reuse import ReusesVolumes
 from novacron.vm.storage.trash import PoolTrash
 from novacron.vm.storage.volumes import INDEX_SUFFIX, Volume, directory_of
 
@@ -321,6 +322,10 @@ class PoolDriver(PoolStorage, ABC):
         """Return the space that a new disk or overlay of this size takes at once. No I/O."""
         return 0 if self.capabilities.thin_overlays else size_bytes
 
+    def reuse(self) -> ReusesVolumes | None:
+        """Return the way to give an overlay the space of a discarded volume, if there is one."""
+        return None
+
     async def chain_bytes(self, name: str) -> int:
         """Return the space that a standalone copy of a disk volume takes, roughly."""
         await self.prepare(name)
@@ -589,11 +594,3 @@ class PoolDriver(PoolStorage, ABC):
     @abstractmethod
     async def write_file(self, name: str, content: bytes) -> None:
         """Create or atomically replace a small state file."""
-
-
-class OverlaySwitch(Record):
-    """A request to switch a running VM's writes from *current* to *overlay*."""
-
-    driver: PoolDriver
-    current: str
-    overlay: str

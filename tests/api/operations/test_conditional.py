@@ -150,7 +150,7 @@ async def walk_vm(admin: Visitor) -> None:
     await change("vm.edit", cpus=2, same=True)
     await change("vm.stop", same=True)
     await change("vm.stop", force=True, same=True)
-    for name in ("vm.snapshot", "vm.restore", "vm.snapshot.delete"):
+    for name in ("vm.snapshot", "vm.restore", "vm.revert", "vm.snapshot.delete"):
         await change(name, same=True, **{"name" if name == "vm.snapshot" else "snapshot": "s"})
     await change("vm.disk.add", name="data", size_bytes=MIB)
     await change("vm.disk.resize", disk="data", size_bytes=2 * MIB)

@@ -348,6 +348,7 @@ async def vms(call: Rest) -> None:
     await call.task("vm.snapshot", vm="web", name="before")
     assert (await call("vm.snapshot.read", vm="web", snapshot="before"))["current"]
     await call.task("vm.restore", vm="web", snapshot="before")
+    await call.task("vm.revert", vm="web", snapshot="before")
     for name in ("vm.read", "vm.log", "vm.cloud_init", "vm.usage", "vm.place"):
         await call(name, vm="web")
     await call("vm.usage", vm="web", span="year")

@@ -84,7 +84,7 @@ async def test_a_member_cannot_get_around_the_limit_of_a_disk(
     await run(bob, "POST /vms/copy/disks", name="other", size_bytes=MIB)
     assert (await iops("copy"))["other"] == (100, 100)
     await run(bob, "POST /vms/db/restore", snapshot="bare")
-    await run(bob, "POST /vms/db/restore", snapshot="free")
+    await run(bob, "POST /vms/db/revert", snapshot="free")
     assert await iops() == limited
 
     await run(admin, "POST /vms/shop_db/disks", name="theirs", size_bytes=MIB)

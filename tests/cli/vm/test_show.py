@@ -161,6 +161,12 @@ def test_a_name_that_is_none_is_answered_by_the_node(
             "restored web to snapshot before",
         ),
         (
+            "restore web before --discard --yes",
+            "web/revert",
+            {"snapshot": "before"},
+            "restored web to snapshot before, and discarded its former state",
+        ),
+        (
             "disk add web data 100G",
             "web/disks",
             {"name": "data", "size_bytes": 100 * 1024**3},
@@ -174,6 +180,14 @@ def test_what_is_started_and_said(
     ends(rest, f"{VMS}/{path}")
     assert run("vm", *line.split(), *at(node)) == (0, f"{said}\n", "")
     assert rest.posted == [(f"{VMS}/{path}", body)]
+
+
+def test_a_restore_discards_nothing_without_a_confirmation(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    status, _, err = run("vm", "restore", "web", "before", "--discard", *at(node))
+    assert (status, rest.posted) == (1, [])
+    assert "confirm with --yes" in err
 
 
 @pytest.mark.parametrize(

@@ -36,6 +36,8 @@ class Change(NamedTuple):
     """Its result is saved, and is the start of every attempt."""
     is_live: bool = False
     """Whether web runs."""
+    is_full: bool = False
+    """Whether only the pool's reserve is free during the change."""
 
 
 def driver_of(parts):
@@ -142,6 +144,19 @@ def _replace_state_file(size_bytes: int) -> Change:
     return Change(write, lambda state: state | {"web variables": content_of(content)}, _use_uefi)
 
 
+def _revert(*, is_full: bool, is_live: bool = False) -> Change:
+    async def revert(parts):
+        request = requests.RestoreSnapshot(vm="web", snapshot="s1")
+        return await parts.snapshots.restore(request, "test", discard=True)
+
+    return Change(
+        revert,
+        lambda state: state | {"web root": state["web@s1 root"]},
+        is_live=is_live,
+        is_full=is_full,
+    )
+
+
 async def _grow_group(parts) -> None:
     await parts.lvm.pools.grow(POOL)
 
@@ -161,6 +176,8 @@ CHANGES = {
         ),
         lambda state: state | {"web root": state["web@s1 root"], "displaced": state["web root"]},
     ),
+    "revert": _revert(is_full=False),
+    "revert_in_full_pool": _revert(is_full=True),
     "resize": _resize(is_live=False),
     "clone": Change(
         lambda parts: parts.clones.clone(requests.CloneVm(vm="web", name="new"), "test"),
@@ -183,5 +200,6 @@ CHANGES = {
     "live_snapshot_with_memory": Change(_snapshot, _with_snapshot, is_live=True),
     "live_merge_down": _delete_snapshot("s1", is_live=True),
     "live_merge_up": _delete_snapshot("s2", is_live=True),
+    "live_revert_in_full_pool": _revert(is_full=True, is_live=True),
     "live_resize": _resize(is_live=True),
 }

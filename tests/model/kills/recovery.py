@@ -11,6 +11,7 @@ from novacron.vm.devices.registry import writable_disks
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.lvm.index import is_disk
 from novacron.vm.storage.lvm.service.messages import EXTENT_BYTES
+from novacron.vm.storage.lvm.sizes import lv_bytes
 from tests.model.disk_bytes import Reader, content_of
 from tests.model.kills.changes import VARIABLES, State, driver_of, idle
 from tests.orchestration.lvm.nodes import POOL
@@ -86,6 +87,9 @@ def _read_state(parts, lun: LunReader) -> State:
             for disk in writable_disks(vm):
                 state[f"{vm.name} {disk.name}"] = content = read(Path(disk.file))
                 assert content.size_bytes == disk.size_bytes, f"{disk} has {content}"
+                assert volumes[disk.file].size_bytes >= lv_bytes(disk.size_bytes), (
+                    f"{disk} is short"
+                )
             if vm.firmware == "uefi":
                 variables = volumes[f"machines/{vm.id}/{VARIABLES}"]
                 state[f"{vm.name} variables"] = content_of(lun.bytes_of(variables))

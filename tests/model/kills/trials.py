@@ -23,7 +23,7 @@ from tests.model.kills import changes, moments
 from tests.model.kills.changes import Change, State
 from tests.model.kills.moments import Moment, NodeMoments
 from tests.model.kills.recovery import recover
-from tests.orchestration.lvm.nodes import add_pool
+from tests.orchestration.lvm.nodes import add_pool, reserve_all_free_space
 from tests.orchestration.qemu_host import Host, ended
 from tests.vm.storage.lvm.lun_reader import LunReader
 from tests.vm.storage.lvm.service.hosts import San
@@ -91,6 +91,8 @@ class Trials:
         async def run(parts) -> tuple[list[Moment], bool]:
             if change.is_live:
                 await changes.start(parts)
+            if change.is_full:
+                await reserve_all_free_space(parts)
             own = NodeMoments([self._host.root, self._san.extents], moment and number)
             if victim in ("", "node"):
                 own.arm()

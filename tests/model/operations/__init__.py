@@ -34,6 +34,7 @@ WEIGHTS: dict[type[Operation], int] = {
     power.Resume: 2,
     snapshots.Snapshot: 8,
     snapshots.Restore: 7,
+    snapshots.Revert: 3,
     snapshots.DeleteSnapshot: 5,
     disks.AddDisk: 3,
     disks.Resize: 4,

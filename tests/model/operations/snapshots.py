@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any, Self
 
-from tests.model.model import Displaced, Model
+from tests.model.model import Displaced, Model, Vm
 from tests.model.nodes import Node
 from tests.model.operations.operation import Choice, Operation, Target, require
 
@@ -75,7 +75,7 @@ class Restore(_OfSnapshot):
     def apply(self, model: Model) -> None:
         vm = self.vm(model)
         require(self.snapshot in vm.snapshots, "no such snapshot")
-        model.displaced.append(Displaced(self.name, vm.state.disks))
+        self._give_up(model, vm)
         kept, was_running = vm.snapshots[self.snapshot], vm.running
         vm.return_to(kept)
         if was_running or kept.ram is not None:
@@ -83,8 +83,23 @@ class Restore(_OfSnapshot):
         if kept.ram is not None:
             vm.state.ram, vm.state.running = vm.saved_marks[self.snapshot]
 
+    def _give_up(self, model: Model, vm: Vm) -> None:
+        model.displaced.append(Displaced(self.name, vm.state.disks))
+
     def may_replace(self, target: Target) -> bool:
         return target.is_data_disk
+
+
+class Revert(Restore):
+    """A restore that discards the present state."""
+
+    def submit(self, node: Node) -> Any:
+        return node.call("POST", f"vms/{self.name}/revert", {"snapshot": self.snapshot})
+
+    def _give_up(self, model: Model, vm: Vm) -> None:
+        kept = vm.snapshots[self.snapshot].disks
+        require(not (vm.protect and vm.state.disks.keys() - kept.keys()), "protected")
+        model.discarded.append(vm.state.disks)
 
 
 class DeleteSnapshot(_OfSnapshot):

@@ -51,6 +51,7 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.orchestration.replicas import write
+from tests.orchestration.storage.reverts import assert_reverts
 from tests.orchestration.vms.test_hardware import bring_isos, change_iso, inserted
 from tests.orchestration.writing_guest import WritingGuest
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
@@ -114,6 +115,7 @@ async def test_snapshots_clones_and_the_trash_keep_their_content(pair, ceph, tmp
     await migrate(a, "b")
     await do(b, b.snapshots.restore, RestoreSnapshot(vm="db", snapshot="first"))
     assert (await mebibytes(b), state(b, "db")["state"]) == ([1, 7, 0], "running")
+    await assert_reverts(b, "first", [1, 7, 0])
     await write(b, "write -P 3 0 1M")
     [entry] = b.trash_store.entries()
     await do(b, b.trash.restore, RestoreTrashEntry(entry=entry.id))

@@ -79,6 +79,12 @@ async def has_pool(member, name=POOL):
     await until(is_available, f"pool {name} on {member.name}")
 
 
+async def reserve_all_free_space(parts):
+    """Make the pool full for this run of the node."""
+    pools = parts.pools
+    pools._reserved_bytes = (await pools.space(pools.get(POOL))).free_bytes
+
+
 @contextlib.asynccontextmanager
 async def local_pool_node(host, tmp_path, **vm):
     """Yield the parts of one node, from the fixture ``host``, with the local pool ``san``."""

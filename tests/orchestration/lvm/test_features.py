@@ -1,5 +1,7 @@
 """Snapshots, clones, backups, the trash and quotas of real VMs in a volume group."""
 
+from functools import partial
+
 import pytest
 
 from novacron.orchestration.backups.requests import (
@@ -166,7 +168,11 @@ async def test_a_snapshot_counts_against_the_quota_on_every_node(new_data_direct
         await add_project(a, b, disk_bytes=10 * MIB)
         await edit_project(a, b, allows=["user-network"], pools=[POOL])
         await create(a, "shop_db", disk_bytes=4 * MIB, pool=POOL, start=False)
-        await do(a, a.snapshots.create, TakeSnapshot(vm="shop_db", name="first"))
+        taken = await do(a, a.snapshots.create, TakeSnapshot(vm="shop_db", name="first"))
+        assert "quota" in taken["warning"]
+        assert "--discard" in taken["warning"]
+        revert = partial(a.snapshots.restore, discard=True)
+        await do(a, revert, RestoreSnapshot(vm="shop_db", snapshot="first"))
         await settled(a, b, disk_bytes=8 * MIB)
         for action, request in (
             (a.snapshots.create, TakeSnapshot(vm="shop_db", name="second")),

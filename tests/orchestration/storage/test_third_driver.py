@@ -12,6 +12,7 @@ from tests.orchestration.disk_contents import assert_clean, mebibytes, move
 from tests.orchestration.qemu_host import MIB, create, do, empty_trash, state
 from tests.orchestration.replicas import write
 from tests.orchestration.sharing import cluster_of
+from tests.orchestration.storage.reverts import assert_reverts
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm.storage.blob_pools import blobs as blobs
 
@@ -35,6 +36,7 @@ async def test_a_running_vm_is_snapshotted_backed_up_migrated_and_moved(
         assert await mebibytes(a) == [9, 1, 1]
         await do(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="first"))
         assert await mebibytes(a) == [1, 1, 1]
+        await assert_reverts(a, "first", [1, 1, 1])
 
         assert (await back_up(a))["read_bytes"] == 3 * MIB
         await write(a, "write -P 2 1M 1M")

@@ -9,8 +9,8 @@ import trio
 
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import overlays
+from novacron.vm.live.overlays import OverlaySwitch
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage.driver import OverlaySwitch
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 from tests.waiting import DEADLINE

@@ -36,7 +36,7 @@ from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.formats import SECTOR_BYTES
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.lvm import allocation, chains, disks, sizes, stored_files
+from novacron.vm.storage.lvm import allocation, chains, disks, reuse, sizes, stored_files
 from novacron.vm.storage.lvm.allocation import Unfinished
 from novacron.vm.storage.lvm.disks import Source
 from novacron.vm.storage.lvm.group import Device
@@ -46,6 +46,7 @@ from novacron.vm.storage.lvm.service.messages import Volume as Lv
 from novacron.vm.storage.lvm.storage import LvmStorage, is_on_host
 from novacron.vm.storage.pool import publish, sync
 from novacron.vm.storage.qemu_img import Progress, Sandbox
+from novacron.vm.storage.reuse import ReuseCost, ReusesVolumes
 from novacron.vm.storage.table_cache import table_cache_options
 from novacron.vm.storage.volumes import (
     Volume,
@@ -112,6 +113,11 @@ class LvmDriver(LvmStorage):
             yield await disks.file_source(path, image.format)
 
     async def create_overlay(self, name: str, backing: str, size_bytes: int = 0) -> None:
+        backing_bytes = await self._check_overlay(name, backing)
+        await self._create_disk(name, size_bytes or backing_bytes, "a new overlay", backing=backing)
+
+    async def _check_overlay(self, name: str, backing: str) -> int:
+        """Raise VmError unless *backing* can have this overlay; return the size of its disk."""
         await self._require_present()
         chain, what = await chains.read_chain(self._group, backing), f"an overlay of {backing}"
         if posixpath.dirname(name) != posixpath.dirname(backing):
@@ -122,8 +128,26 @@ class LvmDriver(LvmStorage):
                 why=f"the backing chain has {len(chain)} volumes; the limit is {limit}",
                 remedy="delete snapshots of the VM, or purge its entries in `novacron trash list`",
             )
-        size_bytes = size_bytes or chains.header_of(chain[0]).size_bytes
-        await self._create_disk(name, size_bytes, "a new overlay", backing=backing)
+        return chains.header_of(chain[0]).size_bytes
+
+    def reuse(self) -> ReusesVolumes:
+        return self
+
+    async def cost_of_reuse(self, old: str, size_bytes: int) -> ReuseCost:
+        lacking_bytes = sizes.lv_bytes(size_bytes) - (await self._get(old)).size_bytes
+        return ReuseCost(reuse.SMALL_BYTES, max(0, lacking_bytes))
+
+    async def create_small_overlay(self, name: str, backing: str, old: str) -> None:
+        size_bytes = await self._check_overlay(name, backing)
+        async with self._changing():
+            await reuse.create_small_overlay(self._group, name, backing, size_bytes, old)
+
+    async def require_idle(self, name: str, what: str) -> None:
+        await self._check_idle(await self._get(name), what)
+
+    async def move_overlay(self, name: str, old: str) -> None:
+        async with self._changing():
+            await reuse.move_overlay(self._group, name, old)
 
     async def copy_disk_from(
         self,

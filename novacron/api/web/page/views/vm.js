@@ -129,10 +129,15 @@ function snapshotsTab(vm) {
       (request) => post(path`/vms/${vm.id}/snapshots`, request),
     );
   const kept = spaceText(vm.disks, (amount) => ` Until then, they keep ${amount}.`);
-  const restore = ({ name }) =>
-    confirm(`Restore ${name}`, "Restore", `${vm.name} returns to this snapshot. Its present disks move to the trash, and are lost when the entry expires.${kept}`, () =>
-      post(path`/vms/${vm.id}/restore`, { snapshot: name }),
-    );
+  function restore({ name }) {
+    const trashed = `${vm.name} returns to this snapshot. Its present disks move to the trash, and are lost when the entry expires.${kept}`;
+    const discarded = `${vm.name} returns to this snapshot. Its present state is lost at once, with any disks that were added since. This cannot be undone.`;
+    const effect = h("p", { role: "status" }, trashed);
+    const discard = checkbox("Discard the present state, without the trash", "discard");
+    discard.onchange = ({ target }) => (effect.textContent = target.checked ? discarded : trashed);
+    const send = (choice) => post(choice.discard ? path`/vms/${vm.id}/revert` : path`/vms/${vm.id}/restore`, { snapshot: name });
+    openForm(`Restore ${name}`, "Restore", [effect, discard], send, "danger");
+  }
   const remove = ({ name }) =>
     confirm(`Delete ${name}`, "Delete", "The snapshot will be permanently deleted. The VM is not affected.", () =>
       call("DELETE", path`/vms/${vm.id}/snapshots/${name}`),
