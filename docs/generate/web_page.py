@@ -70,6 +70,11 @@ EXCEPTIONS = (
     ),
     LeftOut("Free an LVM pool's lock from a dead host", "`novacron pool unlock`", "pool.unlock"),
     LeftOut(
+        "Restore an LVM pool's metadata, or adopt the VMs of a former cluster",
+        "`novacron pool metadata`, `restore`, `former-vms` and `adopt`",
+        "pool.metadata pool.restore pool.former_vms pool.adopt",
+    ),
+    LeftOut(
         "Train the predictors", "`novacron ml`", "ml.list ml.read ml.train ml.promote ml.rollback"
     ),
     LeftOut(

@@ -84,6 +84,7 @@ nav:
       - runbook/peer-refused.md
       - runbook/ceph.md
       - runbook/san.md
+      - runbook/san-rescue.md
       - runbook/lost-pool.md
       - runbook/site-copies.md
       - runbook/site-unreachable.md
@@ -193,6 +194,7 @@ nav:
       - internals/outages.md
       - internals/shared-directory-fencing.md
       - internals/lvm-fencing.md
+      - internals/lvm-metadata.md
       - internals/projects.md
       - internals/trust.md
       - internals/secrets.md

@@ -32,6 +32,7 @@ _HELD_IDS: Final = {
     "vm.import": ("id", 0),
     "vm.import.foreign": ("id", 0),
     "vm.recover": ("id", 0),
+    "vm.adopt": ("id", 0),
     "backup.restore": ("id", 0),
     "vm.clone": ("new_id", 0),
     "replica.clone": ("new_id", 0),

@@ -17,6 +17,7 @@ from novacron.responses.doctor import *  # noqa: F403
 from novacron.responses.imports import *  # noqa: F403
 from novacron.responses.links import *  # noqa: F403
 from novacron.responses.logs import *  # noqa: F403
+from novacron.responses.lvm_rescue import *  # noqa: F403
 from novacron.responses.missing_nodes import *  # noqa: F403
 from novacron.responses.models import *  # noqa: F403
 from novacron.responses.networks import *  # noqa: F403

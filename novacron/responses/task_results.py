@@ -508,6 +508,7 @@ class TypedResult(TypedDict, total=False):
     source_take: SourceTakeResult
     trash_purge: TrashPurgeResult
     trash_restore: TrashRestoreResult
+    vm_adopt: VmResult
     vm_arrive: ArrivalResult
     vm_cdrom_change: CdromResult
     vm_clean_up: TaskNotes

@@ -35,6 +35,7 @@ KINDS: Final[Mapping[str, TaskKind]] = {
     **dict.fromkeys(
         (
             *("vm.start", "vm.stop", "vm.restart", "vm.delete", "vm.recover", "vm.forget"),
+            "vm.adopt",
             *("vm.migrate", "vm.settle", "vm.arrive", "vm.merge", "vm.clean_up"),
             *("vm.disk.resize", "vm.disk.remove", "vm.disk.limit", "vm.disk.move"),
             *("vm.nic.remove", "vm.cdrom.change", "vm.firmware.change", "vm.grow"),

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, closed, operation
 from novacron.orchestration.ceph.component import Ceph
+from novacron.orchestration.failover.component import VmFailover
 from novacron.orchestration.lvm.component import Lvm
 from novacron.orchestration.storage.component import Storage
 
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.orchestration.ceph.pools import CephPools
     from novacron.orchestration.ceph.requests import AddPool, RemovePool
-    from novacron.orchestration.lvm.requests import AddLvmPool, UnlockPool
+    from novacron.orchestration.lvm.requests import AddLvmPool, AdoptVm, RestorePool, UnlockPool
     from novacron.orchestration.storage.requests import AddSharedPool, OfPool
 
 
@@ -58,6 +59,45 @@ class AddedPoolAdministration(Group):
     async def unlock_pool(self, caller: Caller, request: UnlockPool) -> responses.Pool:
         """Free the lock of an LVM pool from a node whose host is off, and cannot be locked out."""
         return await (await self._use(Lvm)).pools.unlock(request)
+
+    @operation("pool.metadata", "GET /pools/{pool}/metadata")
+    @closed()
+    async def list_pool_metadata(self, caller: Caller, request: OfPool) -> responses.PoolMetadata:
+        """List the saved versions of an LVM pool's metadata, and say which is the latest."""
+        return await (await self._use(Lvm)).restores.describe(request.pool)
+
+    @operation("pool.restore", "POST /pools/{pool}/restore")
+    @closed()
+    async def restore_pool(self, caller: Caller, request: RestorePool) -> responses.RestoredPool:
+        """Write a saved version of an LVM pool's metadata back to its LUN. It is refused while VMs
+        run in the pool, and without `force` unless that version is certainly the latest."""
+        return await (await self._use(Lvm)).restores.restore(request)
+
+    @operation("pool.former_vms", "GET /pools/{pool}/former-vms")
+    @closed()
+    async def list_former_vms(self, caller: Caller, request: OfPool) -> responses.FormerVms:
+        """List the VMs that a former cluster has left in a shared LVM pool."""
+        lvm, adoption = await self._use(Lvm), (await self._use(VmFailover)).adoption
+        group = lvm.pools.group(request.pool, f"cannot list the VMs of pool {request.pool}")
+        found = await adoption.find(group.name, *await lvm.former_cluster.list_vms(group))
+        return adoption.describe(group.name, found)
+
+    @operation("pool.adopt", "POST /pools/{pool}/adopt")
+    @closed()
+    async def adopt_vm(self, caller: Caller, request: AdoptVm) -> responses.TaskStarted:
+        """Make a VM that a former cluster has left in a shared LVM pool a stopped VM of this node.
+        It is refused while a host outside this cluster can write to the LUN."""
+        lvm, adoption = await self._use(Lvm), (await self._use(VmFailover)).adoption
+        group = lvm.pools.group(request.pool, f"cannot adopt the VMs of pool {request.pool}")
+        ids, former_nodes = await lvm.former_cluster.list_vms(group)
+        await lvm.former_cluster.require_shut_out(group, hosts_are_off=request.hosts_are_off)
+        found = await adoption.find(
+            group.name, [request.vm] if request.vm in ids else ids, former_nodes
+        )
+        task = await adoption.submit(
+            group.name, found, request.vm, str(caller), hosts_are_off=request.hosts_are_off
+        )
+        return self._task_response(task)
 
     @operation("pool.remove", "DELETE /pools/{pool}")
     @closed()

@@ -29,6 +29,7 @@ def add_lvm_pool(args: argparse.Namespace) -> int:
             remedy="give a path such as /dev/mapper/mpatha",
         )
     request = {"name": args.pool, "device": device, "take_over": args.take_over}
+    request |= {"preempt": True} if args.preempt else {}  # An older node refuses the field.
     pool: responses.AddedLvmPool = client_for(args).post(
         "lvm-pools", request, timeout_seconds=ADD_TIMEOUT_SECONDS
     )

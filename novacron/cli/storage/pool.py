@@ -12,7 +12,7 @@ from novacron.cli.options import argument, flag, one_of, option
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_result, print_warning
 from novacron.cli.output.tables import cell, pairs, table
-from novacron.cli.storage import give_up, lvm_pools
+from novacron.cli.storage import give_up, lvm_pools, lvm_rescue
 from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import parse_name, read_secret
 
@@ -29,8 +29,8 @@ def add_pool(args: argparse.Namespace) -> int:
         raise ArgumentError(what, why="the options for Ceph apply only to --rbd")
     if args.lvm is not None:
         return lvm_pools.add_lvm_pool(args)
-    if args.take_over:
-        raise ArgumentError(what, why="--take-over applies only to --lvm")
+    if args.take_over or args.preempt:
+        raise ArgumentError(what, why="--take-over and --preempt apply only to --lvm")
     if args.shared is not None:
         if not args.shared.startswith("/") or not args.shared.strip("/"):
             why = "--shared needs the absolute path of a directory on the hosts"
@@ -186,8 +186,12 @@ COMMANDS = [
             option("--keyring FILE", "with --rbd: the client's keyring; - for standard input"),
             option("--ceph-user NAME", "the client (default: the keyring's only one)", default=""),
             flag("--take-over", "with --lvm: its pool's former node or cluster is gone for good"),
+            flag(
+                "--preempt", "with --take-over: lock all hosts outside this cluster out of the LUN"
+            ),
         ),
         *lvm_pools.COMMANDS,
+        *lvm_rescue.COMMANDS,
         Command(
             "remove - Remove a pool that was added with pool add",
             "Remove an empty pool, and a Ceph pool's key, from all nodes. No data is deleted.",

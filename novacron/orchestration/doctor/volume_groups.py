@@ -35,6 +35,7 @@ def volume_group_checks(lvm: LvmServices, given_up: set[str]) -> Mapping[str, Ch
         checks[f"paths {name}"] = partial(_check_paths, lvm, name)
         checks[f"multipath {name}"] = partial(_check_multipath, lvm, name)
         checks[f"lun {name}"] = partial(_check_size, lvm, name)
+        checks[f"metadata {name}"] = partial(_check_metadata, lvm, name)
         if lvm.saved.settings[name].is_shared:
             checks[f"reservations {name}"] = partial(_check_reservations, lvm, name)
     for name in lvm.adoption.unseen.keys() - lvm.saved.groups.keys():
@@ -161,6 +162,37 @@ async def _check_size(lvm: LvmServices, name: str) -> Finding:
             f"novacron pool grow {name}",
         )
     return ok(f"the pool uses all {format_size(state.device_bytes)} of {state.device}")
+
+
+async def _check_metadata(lvm: LvmServices, name: str) -> Finding:
+    versions = lvm.restores.versions_of(name)
+    try:
+        condition, saved = await versions.examine(), await versions.saved()
+    except NovaCronError:
+        return skipped("lvm.paths_needed", "the LUN cannot be read")
+    restore = f"novacron pool restore {name}"
+    if condition.damage:
+        return failed(
+            "lvm.metadata_damaged",
+            f"the LVM metadata on {condition.device} is damaged: {condition.damage}",
+            "write nothing to the device, stop the pool's VMs, and restore the metadata",
+            restore,
+        )
+    if saved.failure:
+        return warning(
+            "lvm.metadata_not_saved",
+            f"this host cannot save the pool's metadata in {saved.failure}",
+            "free space there; the LVM service tries again by itself",
+        )
+    if condition.second_area == "damaged":
+        return warning(
+            "lvm.second_area_damaged",
+            f"the copy of the metadata at the end of {condition.device} is damaged",
+            "find out what has written there, and rewrite the copy; VMs keep running",
+            restore,
+        )
+    where = " and at the LUN's end" if condition.second_area == "intact" else ""
+    return ok(f"version {saved.last_read} of the metadata is saved on this host{where}")
 
 
 async def _check_unseen(lvm: LvmServices, name: str) -> Finding:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.failover.adoption import VmAdoption
 from novacron.orchestration.failover.forecast import FailoverForecast
 from novacron.orchestration.failover.recovery import VmRecovery
 from novacron.orchestration.failover.stranded import StrandedVms
@@ -39,6 +40,9 @@ class FailoverServices(FeatureServices):
             storage.vms.overlays,
             nodes.neighbours,
             Reservations(context.hooks),
+        )
+        self.adoption = VmAdoption(
+            host, context.own, fencing.catalog, self.takeovers, Reservations(context.hooks)
         )
         self.forecast = FailoverForecast(
             host, context, fencing, nodes, storage.proofs, lambda: self.recovery.refusals

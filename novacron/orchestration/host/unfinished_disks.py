@@ -11,6 +11,7 @@ from novacron.vm.storage.backup_chains import check_restored
 HARMLESS_TASKS: Final = frozenset(
     {
         *("vm.start", "vm.stop", "vm.restart", "vm.delete", "vm.recover", "vm.forget"),
+        "vm.adopt",
         *("vm.nic.add", "vm.nic.remove", "vm.cdrom.change", "vm.disk.add", "vm.disk.limit"),
         *("vm.merge", "vm.clean_up", "backup.restore", "backup.plug", "backup.detach"),
         *("backup.release", "source.take", "vm.grow"),

@@ -8,7 +8,7 @@ the group without a turn, and the same command continues.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -27,14 +27,15 @@ from novacron.orchestration.peers import Node
 from novacron.orchestration.storage.shared_pools import SHARED_POOLS
 from novacron.orchestration.storage.wiring import StorageServices
 from novacron.pacing.timeouts import hang_timeout
-from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.storage.lvm.group import OWNER_LABEL
 from novacron.vm.storage.lvm.saved_pools import (
     LvmSettings,
     is_node_owner,
     node_owner,
 )
-from novacron.vm.storage.lvm.service.messages import GroupState, LockedOutError
+from novacron.vm.storage.lvm.service.messages import DeviceReport, GroupState, LockedOutError
+from novacron.vm.storage.lvm.service.version_messages import VersionsClient
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -63,13 +64,24 @@ class Additions:
     async def add(self, request: AddLvmPool) -> responses.AddedLvmPool:
         """Raises VmError, StateError."""
         name, owners = request.name, self._saved.owners
+        if request.preempt and not request.take_over:
+            raise VmInvalidError(
+                _cannot_add(request),
+                why="--preempt stops the VMs of every other cluster that uses the LUN",
+                remedy="add --take-over as well, if that is what you want",
+            )
         async with self._parts.lock:
             state = await self._find_or_make_group(request)
             survey = await self._parts.sightings.survey(state.uuid)
             record = self._cluster.view(LVM_POOLS).get(name)
             is_the_clusters = owners.is_cluster(state.labels.get(OWNER_LABEL, ""))
-            if survey.seeing or is_the_clusters or (record and record.settings):
+            # A local pool does not register, so it cannot keep a reservation against others.
+            if survey.seeing or is_the_clusters or request.preempt or (record and record.settings):
                 await self._add_shared(request, state)
+                if request.preempt:
+                    await self._parts.former_cluster.preempt(name)
+                if request.take_over:
+                    await self._parts.former_cluster.note_hosts(name)
                 users = await self._wait_for_adoption(name, state.uuid, survey.seeing)
                 notes = await self._prove(name, users)
             else:
@@ -91,6 +103,10 @@ class Additions:
         if self._cluster.is_in_cluster:
             await self._cluster.start()
         report = await client.inspect(request.device)
+        if not report.group:
+            await self._check_not_a_pools(request, report)
+        if report.has_remains and report.damaged_group:
+            return await self._restore_remains(request, report.damaged_group)
         if report.obstacle:
             raise VmConflictError(what, why=report.obstacle, remedy=report.remedy)
         self._check_name(request, report.group or "")
@@ -99,6 +115,40 @@ class Additions:
         state = await client.state(report.group)
         self._check_owner(request, state.labels.get(OWNER_LABEL, ""))
         return state
+
+    async def _check_not_a_pools(self, request: AddLvmPool, report: DeviceReport) -> None:
+        """Raise VmConflictError if a device without a readable group is that of a pool."""
+        records = self._cluster.view(LVM_POOLS)
+        pools = {one.settings.uuid: name for name, one in records.items() if one.settings}
+        pools |= {one.uuid: name for name, one in self._saved.settings.items()}
+        name = pools.get(report.damaged_group or "")
+        if not name and report.wwid:
+            name = await self._parts.copies.pool_of_others_on(report.wwid)
+        if name:
+            raise VmConflictError(
+                _cannot_add(request),
+                why=f"{request.device} has the disks of pool {name}, whose metadata is damaged",
+                remedy=f"write nothing to the device, stop the pool's VMs, and run `novacron pool restore {name}` on a node that uses the pool",
+            )
+
+    async def _restore_remains(self, request: AddLvmPool, uuid: str) -> GroupState:
+        """Restore a damaged group that is no pool here, from the area that has survived."""
+        versions = VersionsClient(self._saved.client, uuid)
+        if not request.take_over:
+            raise VmConflictError(
+                _cannot_add(request),
+                why=f"{request.device} holds a NovaCron pool whose metadata is damaged",
+                remedy="run `novacron pool restore` where that pool is in use; only if its node or cluster is gone for good, add --take-over, which restores it here",
+            )
+        self._check_name(request, uuid)
+        self._check_owner(request, ((await versions.examine()).labels or {}).get(OWNER_LABEL, ""))
+
+        async def restore() -> None:
+            if (version := (await versions.examine()).on_device) is not None:
+                await versions.restore(version.sequence, version.sequence + 1)
+
+        await self._write_as_new_owner(request, uuid, restore)
+        return await self._saved.client.state(uuid)
 
     def _check_name(self, request: AddLvmPool, uuid: str) -> None:
         """Raise VmConflictError if another pool has that name, or the group has another."""
@@ -202,16 +252,32 @@ class Additions:
         if found == owner:
             return
         self._check_owner(request, found)
-        try:
-            await self._saved.client.label_group(
-                state.uuid, {**state.labels, OWNER_LABEL: owner}, if_sequence=state.sequence
-            )
-        except LockedOutError as exc:
-            raise VmConflictError(
-                _cannot_add(request),
-                why=f"other hosts have a SCSI reservation on {request.device}",
-                remedy="if they are gone for good, clear it as the runbook san shows",
-            ) from exc
+        client = self._saved.client
+
+        async def label() -> None:
+            # A former owner may have changed the group until it was preempted.
+            now = await client.state(state.uuid) if request.preempt else state
+            labels = {**now.labels, OWNER_LABEL: owner}
+            await client.label_group(state.uuid, labels, if_sequence=now.sequence)
+
+        await self._write_as_new_owner(request, state.uuid, label)
+
+    async def _write_as_new_owner(
+        self, request: AddLvmPool, uuid: str, write: Callable[[], Awaitable[None]]
+    ) -> None:
+        if request.preempt:
+            await self._parts.former_cluster.seize(uuid, write)
+            return
+        # A host that was one of the former cluster could write under that cluster's key.
+        if not (request.take_over and await self._parts.former_cluster.has_reserved(uuid)):
+            with contextlib.suppress(LockedOutError):
+                await write()
+                return
+        raise VmConflictError(
+            _cannot_add(request),
+            why=f"other hosts have a SCSI reservation on {request.device}",
+            remedy="add --take-over --preempt to lock them out; their VMs on the LUN then stop for good",
+        )
 
     async def _wait_for_adoption(self, name: str, uuid: str, nodes: Sequence[Node]) -> list[Node]:
         """Return those of *nodes* that use the pool in time."""

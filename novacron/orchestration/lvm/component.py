@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 class Lvm(Feature["LvmServices"]):
     name: ClassVar[str] = "lvm"
     loads: ClassVar[Loads] = Loads.AFTER_READY
-    peer_calls: ClassVar[tuple[str, ...]] = ("lvm.look",)
+    peer_calls: ClassVar[tuple[str, ...]] = ("lvm.look", "lvm.copies", "lvm.pool_on")
 
     def __init__(
         self,

@@ -10,6 +10,7 @@ from pydantic import ValidationError
 from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision, StateStore
 from novacron.files.stored import Stored
 from novacron.orchestration.lvm.fence_core import Standing, Turn, VmWriters
+from novacron.orchestration.lvm.metadata_core import LastChange
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.lvm.service.reservation_messages import ArrayView, Unfinished, WriteResult
 
@@ -95,6 +96,9 @@ class GroupRecords:
 
     async def turn(self) -> Seen[Turn]:
         return await self._read("turn", Turn)
+
+    async def last_change(self) -> Seen[LastChange]:
+        return await self._read("last-change", LastChange)
 
     async def writers(self, vm_id: str) -> Seen[VmWriters]:
         return await self._read(f"vms/{vm_id}", VmWriters)

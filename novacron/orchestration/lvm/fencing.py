@@ -20,6 +20,7 @@ from novacron.orchestration.lvm import path_watch, proof
 from novacron.orchestration.lvm.facts import SanFacts, facts_of
 from novacron.orchestration.lvm.fence_state import GroupRecords
 from novacron.orchestration.lvm.records import LVM_POOLS, LvmPool
+from novacron.orchestration.lvm.registration import Registration
 from novacron.orchestration.lvm.shared_group import SharedGroup
 from novacron.orchestration.lvm.stalled_guests import StalledGuests
 from novacron.orchestration.lvm.surroundings import PoolSurroundings
@@ -109,7 +110,10 @@ class SanFencing:
 
             group.turn = shared.turns.turn
             group.writers = lambda vm_id: _HostWriters(shared, vm_id)
-            group.has_left = lambda node: node in shared.left and node in self._removed_nodes()
+            group.has_left = lambda node: (
+                node in shared.left
+                and (node in self._removed_nodes() or node in self._former_nodes(name))
+            )
             group.why_locked_out = why_locked_out
             group.why_unprotected = lambda: shared.own.why_unprotected
             self.path_watch.enqueue(name)
@@ -142,6 +146,13 @@ class SanFencing:
         service = self._context.cluster.service
         return service.network.members.removed_by_operator if service else ()
 
+    def _former_nodes(self, name: str) -> Collection[str]:
+        """Those of the pool's former cluster, unless they have joined this one."""
+        settings = self._saved.settings.get(name)
+        if settings is None or not settings.former_nodes:
+            return ()
+        return {*settings.former_nodes} - {node.id for node in self._context.peers.all_nodes()}
+
     async def _reconcile(self, name: str) -> float | None:
         pool = self._pools.get(name)
         if pool is None or self._saved.groups.get(name) is not pool.group:
@@ -151,7 +162,9 @@ class SanFencing:
         try:
             if shared is not None:
                 verify = is_stalled and shared.own.is_verification_due
-                await shared.reconcile(self._removed_nodes(), verify=verify)
+                await shared.reconcile(
+                    self._removed_nodes(), self._former_nodes(name), verify=verify
+                )
                 self._tie_proof_to_lun(name)
             elif is_stalled and (await pool.array.survey()).working_paths:
                 await pool.guests.resume()
@@ -207,6 +220,10 @@ class SanFencing:
         if (shared := self._get(name).shared) is None:
             raise VmConflictError(f"pool {name} is not shared", why="only this node uses it")
         return shared
+
+    def own(self, name: str) -> Registration:
+        """Return this host's registration with a shared pool. Raises VmError."""
+        return self._shared(name).own
 
     async def prove(self, name: str, nodes: Sequence[Node] = ()) -> str:
         """Return why the pool must refuse fail-over, if so. NovaCronError: it could not try."""

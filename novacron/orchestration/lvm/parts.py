@@ -13,6 +13,8 @@ from novacron.vm.storage.lvm.saved_pools import SavedLvmPools
 
 if TYPE_CHECKING:
     from novacron.orchestration.lvm.fencing import SanFencing
+    from novacron.orchestration.lvm.former_cluster import FormerCluster
+    from novacron.orchestration.lvm.metadata_copies import MetadataCopies
 
 
 class Parts(Record):
@@ -20,4 +22,6 @@ class Parts(Record):
     sightings: Sightings
     adoption: Adoption
     fencing: SanFencing
-    lock: trio.Lock  # held while this node adds or removes a pool
+    copies: MetadataCopies
+    former_cluster: FormerCluster
+    lock: trio.Lock  # held while this node adds, restores or removes a pool

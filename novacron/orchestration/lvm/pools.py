@@ -43,7 +43,8 @@ class LvmPools:
         record = self._cluster.view(LVM_POOLS).get(name)
         return name in self._saved.groups or bool(record and record.settings)
 
-    def _group(self, name: str, what: str) -> Group:
+    def group(self, name: str, what: str) -> Group:
+        """Return the group of a pool that this node uses, or raise the VmError *what*."""
         if self.has(name) and name not in self._saved.groups:
             raise VmUnavailableError(
                 what,
@@ -57,13 +58,13 @@ class LvmPools:
 
     async def queues_for_ever(self, name: str) -> bool:
         """Return whether multipath holds requests while the LUN has no path. Raises VmError."""
-        group = self._group(name, f"cannot check pool {name}")
+        group = self.group(name, f"cannot check pool {name}")
         return bool((await group.client.request(ReadQueueing(group.uuid)))["for_ever"])
 
     async def grow(self, name: str) -> responses.GrownPool:
         """Extend the volume group over its LUN, if every host that responds sees the new size."""
         what = f"cannot grow pool {name}"
-        group = self._group(name, what)
+        group = self.group(name, what)
         await self._pools.require_present([name])
         before = after = await group.client.rescan(group.uuid)
         notes = []
@@ -99,7 +100,7 @@ class LvmPools:
 
     async def unlock(self, request: UnlockPool) -> responses.Pool:
         name, what = request.pool, f"cannot unlock pool {request.pool}"
-        if not self._group(name, what).shared:
+        if not self.group(name, what).shared:
             raise VmInvalidError(what, why="a local pool has no lock that another node could hold")
         if not request.node_is_off:
             raise VmInvalidError(
@@ -135,7 +136,7 @@ class LvmPools:
 
     async def _check_empty(self, name: str) -> None:
         try:
-            group = self._group(name, f"cannot remove pool {name}")
+            group = self.group(name, f"cannot remove pool {name}")
             await self._pools.require_present([name])
         except VmUnavailableError as exc:
             exc.remedy = "run this on a node that reaches the pool, or add --force"

@@ -22,6 +22,28 @@ class AddLvmPool(Request):
         False,
         description="Also if it has the pool of another node or cluster, which must be gone for good.",
     )
+    preempt: bool = Field(
+        False,
+        description="With `take_over`: remove every SCSI registration of hosts outside this cluster. The pool becomes shared.",
+    )
+
+
+class RestorePool(OfPool):
+    version: int | None = Field(
+        None, ge=1, description="The version of the metadata; by default the latest."
+    )
+    force: bool = Field(
+        False,
+        description="Also a version that is not certain to be the latest. Its disks may show other VMs' data.",
+    )
+
+
+class AdoptVm(OfPool):
+    vm: Reference = Field(description="The VM's name or id in the former cluster.")
+    hosts_are_off: bool = Field(
+        False,
+        description="Confirms that no host of the former cluster reaches the LUN. Required if SCSI reservations cannot lock them out.",
+    )
 
 
 class UnlockPool(OfPool):

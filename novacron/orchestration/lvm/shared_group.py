@@ -22,8 +22,10 @@ class SharedGroup:
         self.left: set[str] = set()
         """The ids of removed nodes that cannot write any more."""
 
-    async def reconcile(self, removed: Collection[str] = (), *, verify: bool = False) -> None:
-        """Make one pass; *removed* has the ids of removed nodes. Raises NovaCronError."""
+    async def reconcile(
+        self, removed: Collection[str] = (), former: Collection[str] = (), *, verify: bool = False
+    ) -> None:
+        """Make one pass, with the ids of *removed* nodes and a *former* cluster's. NovaCronError."""
         try:
             await self.own.reconcile(verify=verify)
         except VmError:
@@ -31,9 +33,11 @@ class SharedGroup:
             raise
         await self.turns.tidy()
         await self.former_writers.withdraw()
-        self.left.intersection_update(removed)
+        self.left.intersection_update({*removed, *former})
+        # They do not read this cluster's state, so no mark keeps them from registering.
+        self.left -= {node for node in former if self.own.view.keys_of(core.tag_of(node))}
         if not self.own.why_not_writable:
-            for node in sorted({*removed} - self.left - {self.own.node}):
+            for node in sorted({*removed, *former} - self.left - {self.own.node}):
                 await self._expel(node)
 
     async def _expel(self, node: str) -> None:

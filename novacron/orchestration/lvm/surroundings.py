@@ -8,8 +8,9 @@ from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.vm.storage.lvm import index
-from novacron.vm.storage.lvm.group import Group
-from novacron.vm.storage.lvm.service.messages import Volume
+from novacron.vm.storage.lvm.group import OWNER_LABEL, Group
+from novacron.vm.storage.lvm.service.messages import GroupDamagedError, Volume
+from novacron.vm.storage.lvm.service.version_messages import VersionsClient
 
 
 class PoolSurroundings:
@@ -79,7 +80,19 @@ class PoolSurroundings:
     async def has_volumes(self, id: str) -> bool:
         return any(index.vm_of(lv) == id for lv in (await self._group.index()).lvs.values())
 
+    async def _has_other_owner(self) -> bool:
+        """Even if the metadata is damaged: its restore needs this host's registration."""
+        group = self._group
+        try:
+            labels = (await group.client.state(group.uuid)).labels
+        except GroupDamagedError:
+            condition = await VersionsClient(group.client, group.uuid).examine()
+            return condition.labels is not None and condition.labels.get(OWNER_LABEL) != group.owner
+        return labels.get(OWNER_LABEL) != group.owner
+
     async def why_not_ended(self, taken: Collection[str]) -> str:
+        if await self._has_other_owner():
+            return "another cluster has taken the pool over"
         for id in taken:
             if self.has_vm(id) or self._is_active(id):
                 return self._waiting_for(id)

@@ -14,9 +14,12 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.lvm.additions import Additions
 from novacron.orchestration.lvm.adoption import Adoption
 from novacron.orchestration.lvm.fencing import SanFencing
+from novacron.orchestration.lvm.former_cluster import FormerCluster
+from novacron.orchestration.lvm.metadata_copies import MetadataCopies
 from novacron.orchestration.lvm.metrics import LvmMetrics
 from novacron.orchestration.lvm.parts import Parts
 from novacron.orchestration.lvm.pools import LvmPools
+from novacron.orchestration.lvm.restores import Restores
 from novacron.orchestration.lvm.sightings import Sightings
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.storage.wiring import StorageServices
@@ -37,9 +40,14 @@ class LvmServices(FeatureServices):
         self.fencing = SanFencing(host, context, saved, fence)
         self.adoption = Adoption(host, context.cluster, saved, self.fencing)
         sightings = Sightings(context.peers, saved, self.adoption.search_again)
-        parts = Parts(saved, sightings, self.adoption, self.fencing, trio.Lock())
+        copies = MetadataCopies(host, context.peers, saved, self.fencing, nodes.neighbours)
+        self.former_cluster = FormerCluster(context, saved, self.fencing)
+        parts = Parts(
+            saved, sightings, self.adoption, self.fencing, copies, self.former_cluster, trio.Lock()
+        )
         self.additions = Additions(host, context, parts, nodes.neighbours, storage)
         self.pools = LvmPools(host, context, parts, nodes.neighbours, storage.pools)
+        self.restores = Restores(host, context, parts, self.pools)
         self.metrics = LvmMetrics(host.pools, saved, self.fencing, nodes.own)
 
     @property

@@ -170,6 +170,10 @@ RULES: dict[str, Rule] = {
     "pool.add_lvm": Rule(Role.ADMIN, changes=True),
     "pool.grow": Rule(Role.ADMIN, changes=True),
     "pool.unlock": Rule(Role.ADMIN, changes=True),
+    "pool.metadata": Rule(Role.OPERATOR),
+    "pool.restore": Rule(Role.ADMIN, changes=True),
+    "pool.former_vms": Rule(Role.ADMIN),
+    "pool.adopt": Rule(Role.ADMIN, changes=True),
     "pool.remove": Rule(Role.ADMIN, changes=True),
     "pool.check": Rule(Role.OPERATOR, changes=True),
     "pool.give_up": Rule(Role.OPERATOR, changes=True),
@@ -347,6 +351,9 @@ RULES: dict[str, Rule] = {
     "pool.probe": Rule(None, node=True),
     # Whether a host sees a volume group, and how large its device is there.
     "lvm.look": Rule(None, node=True),
+    # Which versions of a volume group's metadata a host has saved, and from which LUN.
+    "lvm.copies": Rule(None, node=True),
+    "lvm.pool_on": Rule(None, node=True),
     # Whether a file lock on one host stops the others.
     "pool.hold_lock": Rule(None, node=True),
     "pool.try_lock": Rule(None, node=True),

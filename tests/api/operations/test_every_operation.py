@@ -58,7 +58,17 @@ ONLY_BY_ERROR = {
 }
 """Only their problem document is validated. Each shares its response record with another."""
 ELSEWHERE = {
-    **dict.fromkeys(("pool.add_lvm", "pool.grow"), "test_lvm_pools.py, because they take a LUN"),
+    **dict.fromkeys(
+        (
+            "pool.add_lvm",
+            "pool.grow",
+            "pool.metadata",
+            "pool.restore",
+            "pool.former_vms",
+            "pool.adopt",
+        ),
+        "test_lvm_pools.py, because they take a LUN",
+    ),
     **{
         name: "test_sources.py, because it takes libvirt"
         for name in ROWS

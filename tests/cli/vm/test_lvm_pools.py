@@ -62,3 +62,27 @@ def test_a_device_is_never_sent_to_another_node() -> None:
     parse = build_parser().parse_args
     assert choice_for(parse(["pool", "add", "san", "--lvm", "/dev/sdb"])) == "only"
     assert choice_for(parse(["pool", "add", "team", "--shared", "/mnt/team"])) == "any"
+
+
+def test_a_doubt_about_the_latest_version_is_printed(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    version = {"version": 9, "volumes": 4, "saved_at": None, "on_device": True, "nodes": ["a"]}
+    listed = {"device": "/dev/sdb", "damage": "no label", "second_area": "intact", "latest": 9}
+    restored = {"pool": "san", "version": 9, "is_latest": False, "repaired": "metadata"}
+    rest.by_path["/api/v1/pools/san/metadata"] = (
+        200,
+        listed | {"doubt": "b is silent", "versions": [version]},
+    )
+    rest.by_path["/api/v1/pools/san/restore"] = (200, restored | {"notes": ["b was not asked"]})
+
+    lines = run("--data-dir", str(node.root), "pool", "metadata", "san")[1].splitlines()
+    assert lines[:2] == [
+        "the metadata on /dev/sdb is damaged: no label",
+        "version 9 may not be the latest, because b is silent",
+    ]
+    assert lines[3].split() == ["9", "-", "4", "the", "LUN,", "a"]
+    out = run("--data-dir", str(node.root), "pool", "restore", "san", "--version", "9", "--force")[
+        1
+    ]
+    assert out.endswith("inspect each disk before its VM starts\nb was not asked\n")

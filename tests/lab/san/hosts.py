@@ -17,7 +17,14 @@ from bench.lab.netns import Namespace
 from novacron.units import GIB
 from tests.host.manual import CHECKOUT
 from tests.lab.cluster.kernels import FABRICS, Kernel, shared_folder
-from tests.lab.cluster.nodes import Cluster, InstalledHost, open_cluster, side_by_side, wait_until
+from tests.lab.cluster.nodes import (
+    DATA,
+    Cluster,
+    InstalledHost,
+    open_cluster,
+    side_by_side,
+    wait_until,
+)
 from tests.lab.machine.command import Laboratory
 from tests.lab.san import target
 from tests.lab.san.target import Target, initiator_name
@@ -26,7 +33,7 @@ LUN_BYTES = 2 * GIB
 DEVICE = "/dev/mapper/mpatha"
 GUIDE = (CHECKOUT / "docs/guide/san.md").read_text()
 [_MULTIPATH] = re.findall(r"(?s)# /etc/multipath.conf\n(.*?)```", GUIDE)
-_SAN_CHECKS = ("lvm-service", "paths san", "lun san", "reservations san")
+_SAN_CHECKS = ("lvm-service", "paths san", "lun san", "metadata san", "reservations san")
 
 
 class Host(InstalledHost):
@@ -64,6 +71,15 @@ class Host(InstalledHost):
 
     def assert_doctor_approves(self) -> None:
         assert [one for one in self.findings().values() if one["status"] != "ok"] == []
+
+    def reinstall_node(self) -> None:
+        """Start a node that is a cluster of its own. Only the test's copies of consoles stay."""
+        self.shell(f"""
+            systemctl stop novacron novacron-lvm
+            find {DATA} /var/lib/novacron-lvm -mindepth 1 -maxdepth 1 ! -name kept -exec rm -r {{}} +
+        """)
+        self.configure_node()
+        self.start_node()
 
     def mappings(self) -> set[str]:
         """The names of the logical volumes that the LVM service has mapped."""

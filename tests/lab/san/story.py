@@ -227,6 +227,33 @@ def test_a_grown_lun_is_used(hosts: Hosts, guests: Guests) -> None:
     guests.wait_writing("db", a)
 
 
+def test_a_wiped_first_mib_is_restored(hosts: Hosts, guests: Guests) -> None:
+    a, b = hosts.a, hosts.b
+    before = [guests.volume(vm) for vm in ("db", "web")]
+    latest = b.ask("pool metadata san")["versions"][0]
+    assert (latest["on_device"], latest["nodes"]) == (True, [a.name, b.name])
+
+    a.shell(f"dd if=/dev/zero of={DEVICE} bs=1M count=1 oflag=direct")
+    finding = b.findings()["metadata san"]
+    assert (finding["status"], finding["code"]) == ("failed", "lvm.metadata_damaged")
+    for name in "san", "another":
+        assert "novacron pool restore san" in a.command(f"pool add {name} --lvm {DEVICE}").stderr
+    assert "VMs run in it: db on node-a, web on node-b" in b.command("pool restore san").stderr
+    assert guests.stored([range(MIB)]) == bytes(MIB)
+    guests.wait_writing("db", a)
+
+    a.novacron("vm stop db --force")
+    b.novacron("vm stop web --force")
+    restored = b.novacron("pool restore san")
+    assert (restored["version"], restored["is_latest"]) == (latest["version"], True)
+    assert [guests.volume(vm) for vm in ("db", "web")] == before
+    wait_until(lambda: a.ask("pool show san")["state"] == "available", "the pool's return")
+    a.novacron("vm start db")
+    b.novacron("vm start web")
+    guests.wait_writing("db", a)
+    guests.wait_writing("web", b)
+
+
 def test_the_lvm_of_a_host_keeps_its_own_group_and_activates_no_other(hosts: Hosts) -> None:
     # As a boot would, and an operator.
     shown = hosts.a.shell("""
@@ -262,3 +289,36 @@ def test_a_deleted_disk_is_wiped_on_the_array(hosts: Hosts, guests: Guests) -> N
     assert any(stored())
     hosts.a.novacron("vm delete db")
     wait_until(lambda: not stored().strip(b"\0"), "the disk of db to be wiped")
+
+
+def test_a_new_cluster_adopts_a_vm_that_the_former_still_runs(hosts: Hosts, guests: Guests) -> None:
+    a, b = hosts.a, hosts.b
+    b.novacron("vm start web")
+    guests.wait_writing("web", b)
+    _, places = guests.volume("web")
+    a.reinstall_node()
+
+    assert "another NovaCron cluster" in refusal(a, DEVICE)
+    assert "--preempt" in refusal(a, f"{DEVICE} --take-over")
+    guests.wait_writing("web", b)
+
+    assert a.novacron(f"pool add san --lvm {DEVICE} --take-over --preempt")["failover"]
+    assert sessions(hosts, b) == set()
+    stored = guests.stored(places)
+    # The former cluster still has its quorum, with which a host otherwise registers again.
+    wait_until(
+        lambda: "another cluster has taken" in b.findings()["reservations san"]["summary"],
+        "node-b to notice",
+    )
+    assert sessions(hosts, b) == set()
+    assert guests.stored(places) == stored
+
+    [former] = a.ask("pool former-vms san")["vms"]
+    assert (former["name"], former["was_running"], former["obstacle"]) == ("web", True, "")
+    a.novacron("pool adopt san")
+    a.novacron("vm start web")
+    guests.wait_writing("web", a)
+    a.novacron("vm stop web --force")
+    assert sessions(hosts, b) == set()
+    guests.assert_nothing_lost("web")
+    a.assert_doctor_approves()

@@ -1228,6 +1228,7 @@ type TypedResult struct {
 	SourceTake        *SourceTakeResult      `json:"source_take,omitzero"`
 	TrashPurge        *TrashPurgeResult      `json:"trash_purge,omitzero"`
 	TrashRestore      *TrashRestoreResult    `json:"trash_restore,omitzero"`
+	VMAdopt           *VmResult              `json:"vm_adopt,omitzero"`
 	VMArrive          *ArrivalResult         `json:"vm_arrive,omitzero"`
 	VMCdromChange     *CdromResult           `json:"vm_cdrom_change,omitzero"`
 	VMCleanUp         *TaskNotes             `json:"vm_clean_up,omitzero"`

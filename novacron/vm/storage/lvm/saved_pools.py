@@ -50,6 +50,8 @@ class LvmSettings(Stored):
     """Why a lost host cannot be locked out; empty once that was proved."""
     proved_wwid: Annotated[str, OMITTED_IF_EMPTY] = ""
     """The LUN on which it was proved; empty if it has no name, or from release 290191266."""
+    former_nodes: Annotated[tuple[str, ...], OMITTED_IF_EMPTY] = ()
+    """The ids of the nodes of the cluster from which the pool was taken over."""
 
     @property
     def is_shared(self) -> bool:

@@ -72,6 +72,7 @@ const TASKS = {
   "vm.export.prepare": "Preparing the export of %",
   "vm.fetch": "Fetching images and creating %",
   "vm.firmware.change": "Changing the firmware of %",
+  "vm.adopt": "Adopting %",
   "vm.forget": "Forgetting %",
   "vm.import": "Importing %",
   "vm.import.foreign": "Importing %",

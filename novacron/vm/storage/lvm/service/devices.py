@@ -34,53 +34,53 @@ class Device(Record):
     @property
     def shown(self) -> str:
         """The name that operators know."""
-        name = self._attribute("dm/name")
+        name = self.attribute("dm/name")
         return f"/dev/mapper/{name}" if name else str(self.path)
 
     @property
     def number(self) -> int:
         """0 once the device is gone."""
-        major, _, minor = (self._attribute("dev") or "0:0").partition(":")
+        major, _, minor = (self.attribute("dev") or "0:0").partition(":")
         return os.makedev(int(major), int(minor))
 
     @property
     def size_bytes(self) -> int:
-        return int(self._attribute("size") or 0) * SECTOR_BYTES
+        return int(self.attribute("size") or 0) * SECTOR_BYTES
 
     @property
     def sector_bytes(self) -> int:
-        queue = "../queue" if self._attribute("partition") else "queue"
-        return int(self._attribute(f"{queue}/logical_block_size") or SECTOR_BYTES)
+        queue = "../queue" if self.attribute("partition") else "queue"
+        return int(self.attribute(f"{queue}/logical_block_size") or SECTOR_BYTES)
 
     @property
     def is_read_only(self) -> bool:
-        return self._attribute("ro") == "1"
+        return self.attribute("ro") == "1"
 
     @property
     def is_hidden(self) -> bool:
         """Whether it is a path of an NVMe namespace, which the kernel joins by itself."""
-        return self._attribute("hidden") == "1"
+        return self.attribute("hidden") == "1"
 
     @property
     def is_multipath(self) -> bool:
-        return self._attribute("dm/uuid").startswith(_MULTIPATH)
+        return self.attribute("dm/uuid").startswith(_MULTIPATH)
 
     @property
     def is_private(self) -> bool:
         """Whether it is a volume of a pool, or an inner part of the host's own LVM."""
-        uuid = self._attribute("dm/uuid")
+        uuid = self.attribute("dm/uuid")
         return uuid.startswith("LVM-") and "-" in uuid.removeprefix("LVM-")
 
     @property
     def wwid(self) -> str:
         if self.is_multipath:
-            return self._attribute("dm/uuid").removeprefix(_MULTIPATH)
-        return self._attribute("wwid") or self._attribute("device/wwid")
+            return self.attribute("dm/uuid").removeprefix(_MULTIPATH)
+        return self.attribute("wwid") or self.attribute("device/wwid")
 
     @property
     def identity(self) -> str:
         """Differs once another device has taken this one's name."""
-        return f"{self.number} {self._attribute('diskseq')} {self.wwid}"
+        return f"{self.number} {self.attribute('diskseq')} {self.wwid}"
 
     @property
     def zeroes_by_unmapping(self) -> bool:
@@ -88,18 +88,18 @@ class Device(Record):
 
         Many SCSI arrays have that command, but write the zeros.
         """
-        whole = self._whole()
+        whole = self.whole()
         modes = (
-            path._attribute(str(mode.relative_to(path.sysfs)))
+            path.attribute(str(mode.relative_to(path.sysfs)))
             for path in whole.paths()
             for mode in path.sysfs.glob("device/scsi_disk/*/zeroing_mode")
         )
-        has_command = int(whole._attribute("queue/write_zeroes_max_bytes") or 0) > 0
+        has_command = int(whole.attribute("queue/write_zeroes_max_bytes") or 0) > 0
         return has_command and self.has_discard and all(mode.endswith("_unmap") for mode in modes)
 
     @property
     def has_discard(self) -> bool:
-        return int(self._whole()._attribute("queue/discard_max_bytes") or 0) > 0
+        return int(self.whole().attribute("queue/discard_max_bytes") or 0) > 0
 
     def paths(self) -> list[Device]:
         """Return the paths of a multipath device, or else the device itself."""
@@ -120,13 +120,25 @@ class Device(Record):
 
     def multipath_above(self) -> Device | None:
         """Return the multipath device of which this is a path, or a partition of a path."""
-        return next((holder for holder in self._whole().holders() if holder.is_multipath), None)
+        whole = self.whole() if self.attribute("partition") else self
+        return next((holder for holder in whole.holders() if holder.is_multipath), None)
 
-    def _whole(self) -> Device:
-        """Return the device of which this is a partition, or else this one."""
-        if self._attribute("partition"):
+    def whole(self) -> Device:
+        """Return the device of which this is a partition, the kernel's or kpartx's; or itself."""
+        if self.attribute("partition"):
             return Device(self.sysfs.with_name(self.sysfs.resolve().parent.name))
-        return self
+        is_mapped = self.attribute("dm/uuid").startswith("part")
+        return next(iter(self._linked("slaves")), self) if is_mapped else self
+
+    def mount_point(self) -> str:
+        number = f"{os.major(self.number)}:{os.minor(self.number)}"
+        mounts = map(str.split, Path("/proc/self/mountinfo").read_text("latin-1").splitlines())
+        return next((fields[4] for fields in mounts if fields[2] == number), "")
+
+    def is_mounted(self) -> bool:
+        """Return whether it, or one of its partitions, is."""
+        parts = (Device(self.sysfs.with_name(name)) for name in self.partitions())
+        return any(one.mount_point() for one in (self, *parts))
 
     def partitions(self) -> list[str]:
         return sorted(found.parent.name for found in self.sysfs.glob(f"{self.name}*/partition"))
@@ -137,7 +149,7 @@ class Device(Record):
             return [Device(self.sysfs.with_name(name)) for name in names]
         return []
 
-    def _attribute(self, name: str) -> str:
+    def attribute(self, name: str) -> str:
         with contextlib.suppress(OSError):
             return (self.sysfs / name).read_text(errors="replace").strip()
         return ""

@@ -30,6 +30,16 @@ def opened(path: Path, flags: int = os.O_RDONLY) -> Iterator[int]:
         os.close(descriptor)
 
 
+@contextlib.contextmanager
+def explained(path: Path, what: str, flags: int = os.O_RDONLY) -> Iterator[int]:
+    """Like :func:`opened`, but an OSError becomes the VmError *what*."""
+    try:
+        with opened(path, flags) as descriptor:
+            yield descriptor
+    except OSError as exc:
+        raise explain(exc, what) from exc
+
+
 def read(descriptor: int, offset: int, length: int) -> bytes:
     """Read any range; less is returned only at the device's end. Raises OSError."""
     skip = offset % BLOCK_BYTES

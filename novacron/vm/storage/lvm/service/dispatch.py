@@ -19,6 +19,7 @@ from novacron.vm.storage.lvm.service import (
     queries,
     queueing,
     reservations,
+    restoring,
     volume_changes,
     wiping,
 )
@@ -27,7 +28,7 @@ from novacron.vm.storage.lvm.service.messages import UNIT
 
 MAX_REQUEST_BYTES = 4 * 1024**2
 
-_MODULES = (queries, group_changes, volume_changes, wiping, reservations, queueing)
+_MODULES = (queries, group_changes, volume_changes, wiping, reservations, queueing, restoring)
 _UUID = re.compile(r"[A-Za-z0-9]{6}(-[A-Za-z0-9]{4}){5}-[A-Za-z0-9]{6}")
 
 Handler = Callable[[Call, Any], dict[str, Any]]

@@ -2,13 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import shutil
 from typing import Any
 
 from novacron.durable import make_directory
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
-from novacron.vm.storage.lvm.service import commands, inspection, locks, physical_volume, tags
+from novacron.vm.storage.lvm.service import (
+    area_writes,
+    commands,
+    direct_io,
+    inspection,
+    locks,
+    metadata,
+    physical_volume,
+    tags,
+)
 from novacron.vm.storage.lvm.service.devices import SECTOR_BYTES
 from novacron.vm.storage.lvm.service.host import Call
 from novacron.vm.storage.lvm.service.lvm_commands import Lvm, changing, repeated
@@ -19,7 +29,8 @@ from novacron.vm.storage.lvm.service.messages import (
     MakeGroup,
     RemoveGroup,
 )
-from novacron.vm.storage.lvm.service.physical_volume import AREA_BYTES, HEAD_BYTES
+from novacron.vm.storage.lvm.service.metadata import Area, Metadata
+from novacron.vm.storage.lvm.service.physical_volume import HEAD_BYTES
 
 
 def make_group(call: Call, request: MakeGroup) -> dict[str, Any]:
@@ -32,7 +43,7 @@ def make_group(call: Call, request: MakeGroup) -> dict[str, Any]:
     directory = call.host.directory / "devices" / device.name
     make_directory(directory)
     with locks.file_held(directory / "changing", "LVM command") as lock:
-        report = inspection.inspect(devices, device)
+        report = inspection.inspect(devices, device, call.host.archives)
         if report.obstacle or report.group:
             raise VmConflictError(
                 f"cannot make a volume group on {device.shown}",
@@ -45,7 +56,8 @@ def make_group(call: Call, request: MakeGroup) -> dict[str, Any]:
             # Forced, for the label that an interrupted attempt has left.
             *("--force", "--force", "--yes", "--norestorefile"),
             f"--uuid={physical_volume.new_uuid()}",
-            *(f"--metadatasize={AREA_BYTES}b", f"--dataalignment={EXTENT_BYTES}b", path),
+            f"--metadatasize={physical_volume.area_bytes_for(device.size_bytes)}b",
+            *("--pvmetadatacopies=2", f"--dataalignment={EXTENT_BYTES}b", path),
         )
         lvm.run(
             "vgcreate",
@@ -53,7 +65,7 @@ def make_group(call: Call, request: MakeGroup) -> dict[str, Any]:
             *repeated("--addtag", stored),
             *(f"novacron_{secrets.token_hex(6)}", path),
         )
-        uuid = inspection.inspect(devices, device).group
+        uuid = inspection.inspect(devices, device, call.host.archives).group
     if uuid is None:
         raise VmUnavailableError(
             f"the new volume group on {device.shown} has vanished",
@@ -88,10 +100,27 @@ def grow_group(call: Call, request: GrowGroup) -> dict[str, Any]:
                 why=f"{lvm.device.shown} has {available}",
                 remedy="grow the LUN on the array first",
             )
-        if size >= found.offset_of(found.extent_count + 1):
-            option = f"--setphysicalvolumesize={size // SECTOR_BYTES}s"
-            lvm.run("pvresize", "--yes", option, str(lvm.device.path))
+        size -= size % lvm.device.sector_bytes
+        count, second = physical_volume.layout_for(found, size)
+        if count > found.extent_count:
+            call.check_client()
+            _relabel(lvm, found._replace(device_bytes=size), second)
+            text = metadata.with_settings(found, dev_size=size // SECTOR_BYTES, pe_count=count)
+            lvm.commit(found.name, text)
         return group.state(group.read())._asdict()
+
+
+def _relabel(lvm: Lvm, found: Metadata, second: Area | None) -> None:
+    """Move the second area to the device's new end, and leave zeros in the extents that it frees."""
+    what = f"cannot write to {lvm.device.shown}"
+    with direct_io.explained(lvm.device.path, what, os.O_RDWR) as descriptor:
+        if second is not None:
+            area_writes.write_area(descriptor, second, found.text)
+        area_writes.write_label(descriptor, found, second)
+    if second is not None:
+        # Not by the former label, which an interrupted attempt has replaced.
+        end = found.offset_of(found.extent_count)
+        lvm.zero([(end, min(second.length + 2 * EXTENT_BYTES, second.offset - end))])
 
 
 def remove_group(call: Call, request: RemoveGroup) -> dict[str, Any]:
@@ -105,8 +134,10 @@ def remove_group(call: Call, request: RemoveGroup) -> dict[str, Any]:
         call.host.mappings(request.group).unmap(None)
         lvm.run("vgremove", found.name)
         # The label goes last: until then, the device counts as one whose group is half made.
+        lvm.zero((area.offset, area.length) for area in filter(None, [found.second_area]))
         lvm.zero([(HEAD_BYTES, found.data_offset - HEAD_BYTES), (0, HEAD_BYTES)])
     call.host.group(request.group).forget_device()
+    shutil.rmtree(call.host.group(request.group).archive.directory, ignore_errors=True)
     shutil.rmtree(call.host.state / "wiped" / request.group, ignore_errors=True)
     return {}
 

@@ -18,11 +18,13 @@ from novacron.vm.storage.lvm.service import (
     physical_volume,
     tags,
 )
+from novacron.vm.storage.lvm.service.archive import Archive
 from novacron.vm.storage.lvm.service.devices import Device, Devices
 from novacron.vm.storage.lvm.service.messages import (
     EXTENT_BYTES,
     Activity,
     GroupAbsentError,
+    GroupDamagedError,
     GroupState,
     Volume,
 )
@@ -30,14 +32,18 @@ from novacron.vm.storage.lvm.service.metadata import Metadata
 from novacron.vm.storage.lvm.service.search import Search
 
 RESIZE_SECONDS = 30.0
+RESTORE_HINT = "write nothing to the device, stop the pool's VMs, and run `novacron pool restore`"
 _KEPT_VERSIONS = 4
 
 
 class HostGroup:
     """Keeps its locks and the name of its device in *directory*, which a boot empties."""
 
-    def __init__(self, uuid: str, directory: Path, devices: Devices, search: Search) -> None:
+    def __init__(
+        self, uuid: str, directory: Path, archive: Archive, devices: Devices, search: Search
+    ) -> None:
         self.uuid = uuid
+        self.archive = archive
         self.directory = directory
         self.change_lock = directory / "changing"
         self.wipe_lock = directory / "wiping"
@@ -63,7 +69,8 @@ class HostGroup:
                 device = self._devices.by_name(saved["name"])
                 if device.identity == saved["identity"] and device.multipath_above() is None:
                     return device
-            device = self._search.find(self.uuid)
+            head = self.archive.last_head()
+            device = self._search.find(self.uuid, head.device_id if head else "")
             if saved.get("multipath") == device.is_multipath and saved["wwid"] != device.wwid:
                 raise GroupAbsentError(
                     f"the LUN of the volume group {self.uuid} is gone",
@@ -92,13 +99,19 @@ class HostGroup:
             except OSError as exc:
                 raise direct_io.explain(exc, f"cannot read {device.shown}") from exc
             except ValueError as exc:
-                raise damage_error(device, exc) from exc
-            if found is None or found.uuid != self.uuid or not found.is_ours:
+                raise damage_error(device, str(exc)) from exc
+            if found is None:
+                # The device stays the group's: a restore needs it, and this host's registration.
+                raise damage_error(
+                    device, "its start has been overwritten, or its group was removed"
+                )
+            if found.uuid != self.uuid or not found.is_ours:
                 self.forget_device()
                 raise GroupAbsentError(
                     f"{device.shown} no longer holds the volume group {self.uuid}",
                     remedy="check which LUN the array presents to this host",
                 )
+            self.archive.note(found, device)
             if found is not self.latest:
                 kept = [*self.recent.items(), (found.version, found.views)]
                 self.recent = dict(kept[-_KEPT_VERSIONS:])
@@ -142,7 +155,7 @@ class HostGroup:
 
     def state(self, found: Metadata) -> GroupState:
         device = self.device()
-        possible = (device.size_bytes - found.data_offset) // EXTENT_BYTES
+        possible = physical_volume.layout_for(found, device.size_bytes)[0]
         return GroupState(
             uuid=self.uuid,
             name=found.name,
@@ -185,10 +198,7 @@ def freed_volume(found: Metadata, name: str, wiper: str) -> Volume:
     return volume
 
 
-def damage_error(device: Device, cause: ValueError) -> VmUnavailableError:
-    return VmUnavailableError(
-        f"the LVM metadata on {device.shown} is damaged",
-        why=str(cause),
-        remedy=f"write nothing to the device; pvck --dump metadata_search {device.shown} "
-        "lists the earlier copies",
+def damage_error(device: Device, cause: str) -> GroupDamagedError:
+    return GroupDamagedError(
+        f"the LVM metadata on {device.shown} is damaged", why=cause, remedy=RESTORE_HINT
     )

@@ -12,6 +12,7 @@ from typing import Any
 
 from novacron.errors import NovaCronError
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.storage.lvm.service.archive import Archive
 from novacron.vm.storage.lvm.service.devices import Devices
 from novacron.vm.storage.lvm.service.groups import HostGroup
 from novacron.vm.storage.lvm.service.mapper import Mapper
@@ -38,6 +39,7 @@ class Host:
     ) -> None:
         self.directory = directory
         self.state = state
+        self.archives = state / "metadata"
         self.nodes = nodes
         self.owner = owner
         self.devices = devices
@@ -76,9 +78,8 @@ class Host:
             if uuid not in self._groups:
                 if len(self._groups) >= MAX_GROUPS:
                     self._forget_those_never_found()
-                group = HostGroup(
-                    uuid, self.directory / "groups" / uuid, self.devices, self._search
-                )
+                directory, archive = self.directory / "groups" / uuid, Archive(self.archives / uuid)
+                group = HostGroup(uuid, directory, archive, self.devices, self._search)
                 mappings = Mappings(group, self.mapper, self.nodes / uuid, self.owner)
                 self._groups[uuid] = group, mappings
             return self._groups[uuid]

@@ -9,7 +9,14 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from novacron.vm.storage.lvm.service import commands, direct_io, extents, locks
+from novacron.vm.storage.lvm.service import (
+    area_writes,
+    commands,
+    direct_io,
+    extents,
+    locks,
+    physical_volume,
+)
 from novacron.vm.storage.lvm.service.devices import Device
 from novacron.vm.storage.lvm.service.host import Call
 from novacron.vm.storage.lvm.service.messages import UNIT
@@ -21,6 +28,7 @@ COMMAND_SECONDS = 80.0
 SYSTEM_ID = "novacron"
 """No host has it, so each host's own LVM neither activates, changes nor repairs the group."""
 
+# LVM's backup and archive would have only this host's changes; the service keeps all (``archive``).
 # The locks are the group's own: some are global, and a hung array would block all other groups.
 _CONFIGURATION = """\
 global {{ activation = 0 notify_dbus = 0 system_id_source = "lvmlocal" locking_dir = "{locks}" }}
@@ -79,6 +87,31 @@ class Lvm:
             remedy=f"check that lvm2 is 2.03.12 or later, and read journalctl -u {UNIT}",
         )
 
+    def commit(self, name: str, text: str) -> None:
+        """Have LVM check a whole text of the group *name*, and commit it once."""
+        file = self.directory / "edited"
+        try:
+            file.write_text(text, "latin-1")
+            self.run("vgcfgrestore", "--yes", f"--file={file}", name)
+        finally:
+            file.unlink(missing_ok=True)
+
+    def align_areas(self) -> None:
+        """Give the second area the text of the first, which alone counts, unless it has that.
+
+        LVM would never write to a damaged area again, and would prefer one that is ahead.
+        """
+        if (found := self._found) is None or found.second_area is None:
+            return
+        path, shown = self.device.path, self.device.shown
+        with direct_io.explained(path, f"cannot read {shown}") as descriptor:
+            if physical_volume.has_text(descriptor, found.second_area, found.text):
+                return
+        self._call.check_client()
+        with direct_io.explained(path, f"cannot write to {shown}", os.O_RDWR) as descriptor:
+            area_writes.write_area(descriptor, found.second_area, found.text)
+        log.warning("rewrote the second metadata area of %s", shown)
+
     def zero(self, ranges: Iterable[tuple[int, int]]) -> None:
         """Zero ranges of the device, each an offset and a length, that belong to no volume."""
         for offset, length in ranges:
@@ -112,7 +145,9 @@ def changing(
                 why=f"its sequence number is {found.sequence}, not {if_sequence}",
                 remedy="try again",
             )
-        yield Lvm(call, group.device(), group.directory, lock, found), found
+        lvm = Lvm(call, group.device(), group.directory, lock, found)
+        lvm.align_areas()
+        yield lvm, found
 
 
 def repeated(option: str, values: Iterable[str]) -> list[str]:

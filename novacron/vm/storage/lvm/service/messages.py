@@ -54,6 +54,10 @@ class GroupAbsentError(VmUnavailableError):
     """No device of this host holds the group."""
 
 
+class GroupDamagedError(VmUnavailableError):
+    """The group's device is there, but its label or its first metadata area is not."""
+
+
 class Status(Record):
     version: str
     missing: tuple[str, ...] = ()
@@ -66,6 +70,9 @@ class DeviceReport(Record):
     sector_bytes: int
     multipath: bool
     wwid: str
+    damaged_group: str | None
+    """The UUID of a group of which the device has remains, or which this host last read from it."""
+    has_remains: bool
     group: str | None
     """The UUID of the NovaCron group that the device holds."""
     obstacle: str
@@ -264,6 +271,7 @@ _ERRORS: dict[str, type[VmError]] = {
     error.__name__: error
     for error in (
         GroupAbsentError,
+        GroupDamagedError,
         LockedOutError,
         VmCapacityError,
         VmConflictError,

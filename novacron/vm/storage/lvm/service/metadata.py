@@ -35,6 +35,13 @@ class Run(Record):
     length: int
 
 
+class Area(Record):
+    """The bytes of the device in which LVM keeps a copy of the metadata."""
+
+    offset: int
+    length: int
+
+
 class LogicalVolume(Record):
     name: str
     text: str
@@ -53,6 +60,7 @@ class Metadata(Record):
     uuid: str
     sequence: int
     stored_tags: Sequence[str]
+    device_uuid: str
     device_bytes: int
     """The size that the device had when the group last grew."""
     data_offset: int
@@ -65,6 +73,8 @@ class Metadata(Record):
     freed_bytes: int
     alteration: str
     """What an operator has done that forbids changes; empty if nothing."""
+    second_area: Area | None = None
+    """As the device's label has it. Groups of release 290191266 and earlier have none."""
 
     @property
     def is_ours(self) -> bool:
@@ -99,6 +109,7 @@ def parse(text: str, version: str, earlier: Metadata | None = None) -> Metadata:
             uuid=head["id"],
             sequence=head["seqno"],
             stored_tags=head.get("tags", []),
+            device_uuid=device["id"],
             device_bytes=device["dev_size"] * SECTOR_BYTES,
             data_offset=device["pe_start"] * SECTOR_BYTES,
             extent_count=device["pe_count"],
@@ -122,6 +133,14 @@ def with_tags(metadata: Metadata, new: Mapping[str, Sequence[str]]) -> str:
             parts += [metadata.text[position:start], retagged]
             position = start + len(volume.text)
     return "".join([*parts, metadata.text[position:]])
+
+
+def with_settings(metadata: Metadata, **numbers: int) -> str:
+    """Return the text with other values for settings of the group or of its device."""
+    text = metadata.text
+    for key, number in numbers.items():
+        text = re.sub(rf"(?m)^{key} = \d+$", f"{key} = {number}", text, count=1)
+    return text
 
 
 def _joined(runs: Iterable[Run]) -> list[Run]:

@@ -26,7 +26,8 @@ def read_activity(call: Call, request: messages.ReadActivity) -> dict[str, Any]:
 
 def inspect(call: Call, request: messages.Inspect) -> dict[str, Any]:
     devices = call.host.devices
-    return inspection.inspect(devices, devices.resolve(request.device))._asdict()
+    device = devices.resolve(request.device)
+    return inspection.inspect(devices, device, call.host.archives)._asdict()
 
 
 def read_state(call: Call, request: messages.ReadState) -> dict[str, Any]:

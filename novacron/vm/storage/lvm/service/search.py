@@ -8,6 +8,7 @@ import time
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.lvm.service import direct_io, physical_volume, tags
+from novacron.vm.storage.lvm.service.archive import lasting_id
 from novacron.vm.storage.lvm.service.devices import Device, Devices
 from novacron.vm.storage.lvm.service.messages import GroupAbsentError
 from novacron.vm.storage.lvm.service.metadata import Metadata
@@ -24,14 +25,19 @@ class _Probe(threading.Thread):
         self.device = device
         self.began = time.monotonic()
         self.group: Metadata | None = None
+        self.remains: Metadata | None = None
         self.damage = ""
+        self.has_failed = True
 
     def run(self) -> None:
-        try:
-            with contextlib.suppress(OSError), direct_io.opened(self.device.path) as descriptor:
+        with contextlib.suppress(OSError), direct_io.opened(self.device.path) as descriptor:
+            try:
                 self.group = physical_volume.read(descriptor).group
-        except ValueError as exc:
-            self.damage = f"the metadata on {self.device.shown} is damaged: {exc}"
+            except ValueError as exc:
+                self.damage = f"the metadata on {self.device.shown} is damaged: {exc}"
+            if self.group is None:
+                self.remains = physical_volume.surviving(descriptor, self.device.size_bytes)
+            self.has_failed = False
 
 
 class Search:
@@ -42,8 +48,11 @@ class Search:
         self._lock = threading.Lock()
         self._probes: dict[Device, _Probe] = {}
 
-    def find(self, uuid: str) -> Device:
-        """Raises GroupAbsentError, or VmConflictError if several devices hold the group."""
+    def find(self, uuid: str, device_id: str = "") -> Device:
+        """Raises GroupAbsentError, or VmConflictError if several devices hold the group.
+
+        If none has it intact, one with its remains counts, or the one with that ``lasting_id``.
+        """
         probes = self._start_probes()
         while True:
             pending = [probe for probe in probes if probe.is_alive()]
@@ -56,6 +65,17 @@ class Search:
             if all(probe.began < oldest_awaited for probe in pending):
                 break
             time.sleep(_POLL_SECONDS)
+        if not found:
+            damaged = [one for one in probes if not one.has_failed and one.group is None]
+            for probe in damaged:
+                if device_id and lasting_id(probe.device) == device_id:
+                    return probe.device
+            # A file in somebody's file system could look like a second area.
+            found = {
+                probe.device: probe.remains
+                for probe in damaged
+                if probe.remains and probe.remains.uuid == uuid and not probe.device.is_mounted()
+            }
         # To use a path before multipathd has assembled its device would keep it from doing so.
         # A member of a mirror whose own metadata is at its end shows the mirror's group.
         usable = [
@@ -72,7 +92,7 @@ class Search:
                 why=f"{_names(usable)} are copies of one LUN, or its paths without multipath",
                 remedy="hide the copies from this host, or set up multipath-tools",
             )
-        causes = [probe.damage for probe in probes if probe.damage]
+        causes = [probe.damage for probe in probes if probe.damage and not probe.remains]
         if found:
             causes.append(
                 f"only the single path {_names(list(found))} does, not a multipath device"

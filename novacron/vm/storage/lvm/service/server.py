@@ -210,7 +210,7 @@ def _parser() -> argparse.ArgumentParser:
         "--state",
         type=Path,
         metavar="DIRECTORY",
-        help="where the progress of wipes is kept (default: with the locks)",
+        help="where saved metadata and the progress of wipes are kept (default: with the locks)",
     )
     parser.add_argument(
         "--only",

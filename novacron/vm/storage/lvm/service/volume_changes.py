@@ -78,7 +78,8 @@ def retag(call: Call, request: Retag) -> dict[str, Any]:
             own_volume(found, name, or_freed=True)
             new[name] = tags.freed_for(request.wiper)
         if not _has_tags(found, new):
-            _commit_tags(lvm, found, new)
+            # lvchange would commit each volume by itself.
+            lvm.commit(found.name, metadata.with_tags(found, new))
             if not _has_tags(call.host.group(request.group).read(), new):
                 raise VmUnavailableError(
                     f"the volume group {found.name} has not kept a change of tags",
@@ -86,17 +87,6 @@ def retag(call: Call, request: Retag) -> dict[str, Any]:
                     remedy="run novacron pool check",
                 )
     return {}
-
-
-def _commit_tags(lvm: Lvm, found: Metadata, new: dict[str, list[str]]) -> None:
-    # lvchange commits each volume by itself. vgcfgrestore checks a whole text and commits it once,
-    # in the same way, and this one is the current text with other tags.
-    file = lvm.directory / "retagged"
-    try:
-        file.write_text(metadata.with_tags(found, new), "latin-1")
-        lvm.run("vgcfgrestore", "--yes", f"--file={file}", found.name)
-    finally:
-        file.unlink(missing_ok=True)
 
 
 def _has_tags(found: Metadata, wanted: dict[str, list[str]]) -> bool:

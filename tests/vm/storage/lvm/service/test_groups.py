@@ -97,7 +97,7 @@ async def test_reading_neither_writes_nor_trusts_damaged_metadata(
 
     write(lvm_host.device, before.rindex(b"extent_count = 1") + 15, b"9")
     damaged = head(san)
-    with pytest.raises(VmUnavailableError, match="is damaged"):
+    with pytest.raises(VmConflictError, match="is damaged"):
         await client.make_group(lvm_host.device)
     with pytest.raises(VmUnavailableError, match="is damaged"):
         await san.add_host().client().map(lvm_group, [name])

@@ -76,7 +76,7 @@ def test_a_single_path_is_never_searched_and_its_refusal_names_the_right_device(
         "dm-1": "a volume of a pool",
     }
     for name, cause in causes.items():
-        assert cause in inspection.inspect(devices, devices.by_name(name)).obstacle
+        assert cause in inspection.inspect(devices, devices.by_name(name), tmp_path).obstacle
 
 
 def test_a_rescan_opens_its_attribute_for_writing_alone(

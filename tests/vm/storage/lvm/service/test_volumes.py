@@ -142,7 +142,7 @@ async def test_a_full_group_uses_its_gaps_and_then_the_growth_of_its_lun(tmp_pat
     with open_san(tmp_path, GIB) as san, contextlib.ExitStack() as stack:
         host = san.add_host()
         client = host.client()
-        write(host.device, 128 * 1024**2, SECRET)  # where the first extent will be
+        write(host.device, 64 * 1024**2, SECRET)  # where the first extent will be
         state = await client.make_group(host.device)
         group = state.uuid
         # As device-mapper does while any volume is mapped.
