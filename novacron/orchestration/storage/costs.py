@@ -76,7 +76,10 @@ def _cost_for_vm(pools: Pools, vm: Vm, kind: str, arguments: Mapping[str, Any]) 
             disks = [disk for one in earlier for disk in (one.hardware or vm).disks]
             text = "the restore takes {} more, until the present disks are purged from the trash"
             if arguments.get("discard"):
-                text = "the restore takes {} until the present disks are wiped, or else their place"
+                text = (
+                    "the restore takes {} until the present disks are wiped; "
+                    "without room for that, it reuses their space"
+                )
             return _say(allocation.by_pool(pools, disks), text)
         case "backup.replace":
             text = (
