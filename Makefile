@@ -26,7 +26,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-san test-guest test-host test-matrix soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock wheel wheel-client deb deb-client deb-test-guest repository clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all test-qemu10 lab test-lab test-nfs test-san test-guest test-host test-matrix soak bench lint lint-provider provider format native-test fuzz docs docs-provider manual lock wheel wheel-client deb deb-client deb-test-guest repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -86,6 +86,10 @@ test-lab: lab ## Boot the guest kernel and run tests/lab/guest in it. ARGS: make
 	@$(if $(findstring san_,$(ARGS)),$(install_san))
 	@exec $(BIN)/python -m tests.lab.machine $(ARGS)
 
+test-nfs: lab ## Test fail-over on NFS with whole nodes on three guest kernels (as root). ARGS="-k power" selects steps.
+	@$(install_nfs) systemctl:systemd
+	@exec $(BIN)/python -m pytest -v -s -x --durations=0 tests/lab/nfs/story.py $(ARGS)
+
 test-san: lab ## Test an LVM pool on three guest kernels with iSCSI and multipath (as root).
 	@$(install_san)
 	@exec $(BIN)/python -m pytest -v -s -x --durations=0 tests/lab/san/story.py $(ARGS)
@@ -96,7 +100,7 @@ test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and 
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)
 	@$(if $(ARGS),,$(install_nfs))
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_clients.py)
-	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_on_nodes.py -s)
+	@$(if $(ARGS),,$(MAKE) test-nfs)
 	@$(if $(ARGS),,$(MAKE) test-lab ARGS="$(wildcard tests/lab/guest/san_*.py)")
 	@$(if $(ARGS),,$(MAKE) test-san)
 	@tests/install-packages mmdebstrap:mmdebstrap mkfs.xfs:xfsprogs

@@ -29,6 +29,15 @@ class Consoles(Counters):
         folder.mkdir(exist_ok=True)
         super().__init__(folder)
 
+    def stamps(self, id: str) -> dict[int, int]:
+        """Each number that the guest has confirmed, with the time stamp that it said beside it."""
+        self.latest()
+        return {int(number, 8): int(stamp, 8) for number, stamp in self._lines[id]}
+
+    def has_said(self, id: str, pattern: bytes) -> bool:
+        copies = self._root.glob(f"*/vm/run/{id}/{CONSOLE_LOG}")
+        return any(re.search(pattern, copy.read_bytes()) for copy in copies)
+
     def fetch(self, *hosts: Kernel) -> None:
         for host in hosts:
             parts = re.split(r"==> kept/([\w-]+)\.\d+ <==", host.shell(_READ_CONSOLES))

@@ -6,13 +6,14 @@ switches are in one network namespace, from which nothing leads out.
 
 from __future__ import annotations
 
+import contextlib
 import lzma
 import shlex
 import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from bench.lab.netns import Lab, LabError, Namespace, run
@@ -81,7 +82,7 @@ class Kernel:
         """Do not wait. *hardware* is further options of QEMU."""
         append = (
             f"console=ttyS0 quiet oops=panic panic=-1 mitigations=off cryptomgr.notests "
-            f"norandmaps net.ifnames=0 ipv6.disable_ipv6=1 {SLOW_CLOCK} "
+            f"norandmaps iomem=relaxed net.ifnames=0 ipv6.disable_ipv6=1 {SLOW_CLOCK} "
             f"lab_checkout={laboratory.checkout} lab_name={self.name} lab_number={self._number}"
         )
         # With one vCPU, the emulator needs no memory barriers.
@@ -89,7 +90,8 @@ class Kernel:
             *("qemu-system-x86_64", "-nodefaults", "-no-reboot", "-display", "none"),
             *("-accel", "tcg", "-cpu", CPU_MODEL, "-smp", "1", "-m", "2G"),
             *("-kernel", str(laboratory.image), "-initrd", str(initrd), "-append", append),
-            *("-serial", f"file:{console}", "-device", "virtio-rng-pci"),
+            *("-chardev", f"file,id=console,path={console},append=on"),
+            *("-serial", "chardev:console", "-device", "virtio-rng-pci"),
             *("-virtfs", f"{_EXPORT},path=/,mount_tag=host,readonly=on"),
             *hardware,
         ]
@@ -104,8 +106,25 @@ class Kernel:
             f"link set {self._port(CONTROL)} type bridge_slave isolated on",
             f"route add {self.address(LAN)} via {self.address(CONTROL)}",
         )
+        console.unlink(missing_ok=True)
+        self.console, self._command = console, command
+        self.power_on()
+
+    def power_on(self) -> None:
+        """Do not wait. The host has kept nothing but what is on a disk of its hardware."""
         # Linux shares the CPUs among sessions, so in one session all kernels would get one share.
-        self.switches.spawn(command, stdin=subprocess.DEVNULL, start_new_session=True)
+        self._qemu = self.switches.spawn(
+            self._command, stdin=subprocess.DEVNULL, start_new_session=True
+        )
+
+    def power_off(self) -> None:
+        self._qemu.kill()
+        self._qemu.wait()
+
+    @property
+    def has_power(self) -> bool:
+        """A host stays off after a reset too."""
+        return self._qemu.poll() is None
 
     def unplug(self, *networks: str) -> None:
         """At the switch's far side, so the host keeps its carrier and only meets silence."""
@@ -113,6 +132,17 @@ class Kernel:
 
     def plug(self, *networks: str) -> None:
         self.switches.configure(*(f"link set {self._port(one)} master {one}" for one in networks))
+
+    @contextlib.contextmanager
+    def muted(self, network: str) -> Iterator[None]:
+        """Drop what the host sends. It still gets the responses to what it has sent before."""
+        nft, table = self.switches.command(["nft", "-f", "-"]), f"table bridge mute{self._number}"
+        rules = f'type filter hook prerouting priority 0; iifname "{self._port(network)}" drop;'
+        run(nft, text=f"{table} {{ chain sent {{ {rules} }}; }}\n")
+        try:
+            yield
+        finally:
+            run(nft, text=f"delete {table}\n")
 
     def is_up(self) -> bool:
         try:

@@ -56,10 +56,13 @@ class InstalledHost(Kernel):
     def __init__(self, switches: Namespace, root: Path, name: str, number: int) -> None:
         super().__init__(switches, name, number)
         self._ca, self._token = root / f"{name}.pem", root / f"{name}.token"
+        self.settings: dict[str, object] = {}
+        """Further variables of the node's environment."""
 
     def configure_node(self, *seeds: Kernel) -> None:
         settings = {
             **_ENVIRONMENT,
+            **self.settings,
             "NOVACRON_SYSTEM__NAME": self.name,
             "NOVACRON_NETWORK__ADVERTISE_ADDRESS": f"{self.address(LAN)}:7401",
             "NOVACRON_NETWORK__SEEDS": json.dumps([f"{one.address(LAN)}:7401" for one in seeds]),
