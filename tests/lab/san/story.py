@@ -17,8 +17,9 @@ from bench.lab.netns import run
 from novacron.units import GIB, MIB
 from tests.host.manual import CHECKOUT
 from tests.lab.cluster.kernels import FABRICS, LAN
+from tests.lab.cluster.nodes import DATA
 from tests.lab.machine.command import find
-from tests.lab.san.guests import GUEST_GROUP, Guests
+from tests.lab.san.guests import DISK_BYTES, GUEST_GROUP, Guests
 from tests.lab.san.hosts import DEVICE, LUN_BYTES, Host, Hosts, open_hosts, side_by_side, wait_until
 
 pytestmark = pytest.mark.timeout(3600)
@@ -94,6 +95,7 @@ def test_pool_add_proves_the_reservations(hosts: Hosts) -> None:
     for host in hosts.a, hosts.b:
         wait_until(lambda host=host: len(sessions(hosts, host)) == 2, "both paths to register")
     assert "Write Exclusive Access, Registrants Only" in hosts.array.reservation()
+    assert '"proved_wwid":"naa.6001405' in hosts.a.shell(f"cat {DATA}/vm/lvm/san/settings.json")
 
 
 def test_guests_write_to_the_array(hosts: Hosts, guests: Guests) -> None:
@@ -287,8 +289,11 @@ def test_a_deleted_disk_is_wiped_on_the_array(hosts: Hosts, guests: Guests) -> N
     _, places = guests.volume("db")
     stored = partial(guests.stored, places)
     assert any(stored())
+    allocated_bytes = hosts.lun.stat().st_blocks * 512
     hosts.a.novacron("vm delete db")
     wait_until(lambda: not stored().strip(b"\0"), "the disk of db to be wiped")
+    # The LUN is a sparse file. A wipe of what was never written would add most of the disk.
+    assert hosts.lun.stat().st_blocks * 512 - allocated_bytes < DISK_BYTES // 4
 
 
 def test_a_new_cluster_adopts_a_vm_that_the_former_still_runs(hosts: Hosts, guests: Guests) -> None:
@@ -322,3 +327,16 @@ def test_a_new_cluster_adopts_a_vm_that_the_former_still_runs(hosts: Hosts, gues
     assert sessions(hosts, b) == set()
     guests.assert_nothing_lost("web")
     a.assert_doctor_approves()
+
+
+def test_a_restore_that_does_not_fit_can_discard_the_current_state(hosts: Hosts) -> None:
+    a = hosts.a
+    two_of_which_fit = a.ask("pool show san")["free_bytes"] * 3 // 8 // MIB
+    a.novacron(f"vm create big --pool san --memory 64M --disk {two_of_which_fit}M --no-start")
+    done = a.command("vm snapshot big monday")
+    assert done.returncode == 0, done.stderr
+    assert "cannot be restored for now" in done.stdout + done.stderr
+    done = a.command("vm restore big monday")
+    assert (done.returncode != 0, "--discard" in done.stderr) == (True, True), done
+    a.novacron("vm restore big monday --discard --yes")
+    assert a.novacron("pool check san")["clean"]
