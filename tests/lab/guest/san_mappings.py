@@ -27,7 +27,7 @@ from tests.waiting import DEADLINE
 
 LUN = "/dev/mapper/lvm-test-lun"
 SECTORS = 2**20
-DATA_OFFSET = 128 * 1024**2
+DATA_OFFSET = 64 * 1024**2
 
 
 def run(*argv: str) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import os
 import shutil
 import subprocess
@@ -10,8 +12,15 @@ from pathlib import Path
 import pytest
 
 from novacron.units import GIB, MIB
-from novacron.vm.errors import VmConflictError, VmInvalidError
-from novacron.vm.storage.lvm.service import archive, area_writes, commands, physical_volume
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
+from novacron.vm.storage.lvm.service import (
+    archive,
+    area_writes,
+    commands,
+    metadata,
+    physical_volume,
+    restoring,
+)
 from novacron.vm.storage.lvm.service.devices import Devices
 from novacron.vm.storage.lvm.service.messages import GroupAbsentError, GroupDamagedError
 from novacron.vm.storage.lvm.service.metadata import Metadata
@@ -212,3 +221,34 @@ async def test_the_archive_is_bounded_and_knows_of_a_version_that_it_could_not_s
         assert ([one.sequence for one in saved.entries()], saved.failure) == ([62], "")
     finally:
         subprocess.run(["umount", disk], check=True)  # noqa: ASYNC221
+
+
+@pytest.mark.parametrize("lost", ["start", "label and end", "nothing"])
+async def test_a_restore_that_dies_at_any_write_leaves_a_version_on_the_device(
+    san: San, lvm_host: LvmHost, lvm_group: str, monkeypatch: pytest.MonkeyPatch, lost: str
+) -> None:
+    def write_or_tear(descriptor: int, offset: int, data: bytes) -> None:
+        is_last = next(writes) == last
+        whole(descriptor, offset, b"torn" if is_last else data)
+        if is_last:
+            raise InterruptedError
+
+    await lvm_host.client().create(lvm_group, 1, {})
+    found, device = LunReader(san).metadata, Devices().resolve(lvm_host.device)
+    whole, text = area_writes._write, metadata.with_settings(found, seqno=9)
+    for last in itertools.count():  # noqa: B007 - write_or_tear reads it
+        restoring._write(device, found, found.text)
+        if lost == "start":
+            zero_start(lvm_host.device)
+        elif lost != "nothing":
+            for offset in 0, found.second_area.offset:
+                write(lvm_host.device, offset, bytes(4096))
+        writes = itertools.count()
+        with monkeypatch.context() as patch, contextlib.suppress(VmUnavailableError):
+            patch.setattr(area_writes, "_write", write_or_tear)
+            restoring._write(device, found, text)
+            break
+        with san.file.open("rb") as lun:
+            assert physical_volume.surviving(lun.fileno(), device.size_bytes).views == found.views
+    assert last >= 5
+    assert assert_lvm_approves(san, 2).sequence == 9
