@@ -236,6 +236,22 @@ groups:
           description: The VM fails to start, hangs, or was paused by a full disk or a lost quorum. `novacron vm show` shows which.
           runbook: docs/runbook/alerts.md#a-vm-is-not-running
 
+      - alert: NovaCronVmDiskFailing
+        expr: novacron_vm_disk_failing == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.vm }} on {{ $labels.instance }} is paused by I/O errors in pool {{ $labels.pool }}"
+          description: It continues once the pool works and a quorum confirms its owner. `novacron vm show` shows what it waits for.
+          runbook: docs/runbook/disk-errors.md#a-vm-is-paused
+
+      - alert: NovaCronVmDiskError
+        expr: time() - novacron_vm_disk_error_timestamp_seconds < 900
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.vm }} on {{ $labels.instance }} has had an I/O error in pool {{ $labels.pool }}"
+          description: The node has paused it, and resumes or restarts it. The cause is in the host's storage, and can return.
+          runbook: docs/runbook/disk-errors.md#a-vm-has-had-an-error
+
       - alert: NovaCronVmCrashed
         expr: time() - novacron_vm_crash_timestamp_seconds < 900
         labels: {severity: warning}

@@ -73,6 +73,7 @@ nav:
       - runbook/README.md
       - runbook/alerts.md
       - runbook/full-disk.md
+      - runbook/disk-errors.md
       - runbook/dead-node.md
       - runbook/cut-off-host.md
       - runbook/host-network.md
@@ -189,6 +190,7 @@ nav:
       - internals/vm-location.md
       - internals/pool-drivers.md
       - internals/merges.md
+      - internals/disk-errors.md
       - internals/state.md
       - internals/shutdown.md
       - internals/outages.md

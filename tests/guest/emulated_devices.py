@@ -30,9 +30,13 @@ from tests.orchestration.qemu_host import (
     ended,
     restore,
     shell,
+    state,
     take,
+    until,
 )
+from tests.orchestration.sharing import cluster_of
 from tests.orchestration.vms.test_hardware import LABEL_OFFSET, bring_isos, change_iso
+from tests.orchestration.vms.test_stalled_guests import refusing_writes, waits
 
 pytestmark = pytest.mark.timeout(600)
 KERNEL = build.CHECKOUT / ".lab" / "kernel"
@@ -156,3 +160,21 @@ async def test_a_guest_keeps_its_devices_through_every_operation(
         await prints(b, "head -c 5 /dev/vda", "first")
         await prints(b, DRIVER, "virtio_net")
         await assert_clean(b)
+
+
+@pytest.mark.root("it makes a file immutable")
+@pytest.mark.parametrize("bus", ["sata", "scsi"])
+async def test_a_guest_sees_no_error_of_its_host(new_data_directory, initrd, tmp_path, bus):
+    async with cluster_of("ab", new_data_directory, tmp_path, failover=True) as (member, _):
+        a = member.parts
+        await bring(a, "kernel", next(KERNEL.glob("boot/vmlinuz-*")), pool="team")
+        await bring(a, "initrd", initrd, pool="team")
+        hardware = {"disk_bus": bus, "disk_bytes": 8 * MIB, "on_node_loss": "restart"}
+        vm = await boot(a, "db", pool="team", **hardware)
+        await prints(a, "cat /sys/block/sda/size", "16384", "db")
+        await shell(a, f"({WRITER}) >/dev/null 2>&1 &", "db")
+        with refusing_writes(a, vm):
+            await waits(a, "its disk file cannot be used")
+        await until(lambda: state(a, "db")["state"] == "running", "the repair")
+        await prints(a, "touch /tmp/stop; cat /tmp/verdict", "intact", "db")
+        assert not await shell(a, "dmesg | grep -i 'I/O error'; true", "db")

@@ -59,6 +59,8 @@ SERIES = {
     "novacron_dwcp_bad_frames_total": counter(1),
     "novacron_dwcp_streams_lost_total": counter(30),
     'novacron_vm_down{vm="web"}': gauge(0, 1),
+    'novacron_vm_disk_failing{vm="web",pool="team"}': gauge(0, 1),
+    'novacron_vm_disk_error_timestamp_seconds{vm="web",pool="team"}': gauge(-1000, TROUBLE.start),
     'novacron_vm_crash_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
     'novacron_vm_takeover_timestamp_seconds{vm="web"}': gauge(-1000, TROUBLE.start),
     'novacron_vm_exposed{vm="web"}': gauge(0, 1),

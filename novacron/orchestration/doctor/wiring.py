@@ -16,6 +16,7 @@ from novacron.orchestration.doctor.api_certificate import check_api_certificate
 from novacron.orchestration.doctor.backup_targets import target_checks
 from novacron.orchestration.doctor.confinement import check_running_vms
 from novacron.orchestration.doctor.disk import check_disk
+from novacron.orchestration.doctor.disk_errors import check_disk_errors
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
 from novacron.orchestration.doctor.paths import path_checks
 from novacron.orchestration.doctor.pools import check_lost_pool
@@ -94,6 +95,7 @@ class DoctorServices(FeatureServices):
         own: dict[str, Check] = {"disk": disk, "secure-boot": secure_boot}
         own["secrets"] = partial(check_secrets, self._context)
         own["running-vms"] = partial(check_running_vms, self._host.power.guests.values())
+        own["vm-disks"] = partial(check_disk_errors, self._host)
         if self.paths is not None:
             own |= path_checks(self.paths, named_network(self._cluster), self._cluster)
         return {**own, **self._lost_pool_checks(), **self._network_checks()}

@@ -25,6 +25,7 @@ from novacron.orchestration.fence.guards import VmGuards
 from novacron.orchestration.fence.hosted import HostedVms
 from novacron.orchestration.fence.late_writes import ENDING_TASKS, LateWrites
 from novacron.orchestration.fence.ownership import VmOwnership
+from novacron.orchestration.fence.quorum_check import QuorumCheck
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, keeps_failover, use_of_task
 from novacron.orchestration.host.context import NodeContext
@@ -73,6 +74,8 @@ class FenceServices(FeatureServices):
             host, context, vms, self.fence, self.catalog, self.ownership, self.late_writes
         )
         self.hosted.is_planned_absence = is_planned_absence
+        self.quorum = QuorumCheck(context, self.fence, self.ownership)
+        self.stalled_guests = vms.stalled_guests
         self._hypervisor = "none"
 
     async def open(self) -> None:

@@ -328,6 +328,7 @@ class Hooks:
         # fence
         self.leases: Hook[Leases] = Hook()
         self.ownership: Hook[Ownership] = Hook()
+        self.quorum_check: Hook[Callable[[Vm], Awaitable[None]]] = Hook()
         self.before_task: Hook[Callable[[Task], Awaitable[None]]] = Hook()
         # nodes
         self.vm_names: Hook[ClusterVmNames] = Hook()

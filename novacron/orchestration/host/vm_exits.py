@@ -15,6 +15,8 @@ def restarts_after(vm: Vm, *, clean: bool) -> bool:
 
 def describe_exit(guest: Guest, status: str) -> str:
     when = time.strftime("%Y-%m-%d %H:%M:%S")
+    if reason := guest.disk_errors.restart_reason:
+        return f"QEMU was killed at {when} to restart the VM after an {reason}"
     if guest.panicked:
         return f"the guest kernel panicked at {when}"
     if guest.internal_error:

@@ -191,8 +191,7 @@ class LiveCopies(ABC):
     async def _copy_under_guest(self, vm: Vm, guest: Guest, disk: Disk) -> Step:
         if guest.state == "starting":
             return Step()
-        if self._origin_error(vm) is None:
-            await _resume_after_read_error(guest)
+        guest.disk_errors.lacks_source = self._origin_error(vm) is not None
         step = await self._take_step(vm.id, guest, disk)
         if step.is_new or step.error:
             await guest.refresh_disks()
@@ -226,7 +225,6 @@ class LiveCopies(ABC):
             if (guest := self._power.guests.get(id)) is not None:
                 await disk_stream.clean_up(guest, disk)
                 await guest.refresh_disks()
-                await _resume_after_read_error(guest)
             # Before the record lets other tasks open the disks.
             await self._stop_copier(id)
             await self._fence.confirm_owner(id)
@@ -242,14 +240,6 @@ class LiveCopies(ABC):
         self._sparse_copies.pop(id, None)
         self._positions.pop(id, None)
         self._problems.pop(id, None)
-
-
-async def _resume_after_read_error(guest: Guest) -> None:
-    """Resume a guest that QEMU has paused for an error other than a full pool."""
-    if guest.state != "paused" or guest.full_disk is not None or guest.freeze_reason:
-        return
-    if (await guest.execute("query-status"))["status"] == "io-error":
-        await guest.resume()
 
 
 def with_disk_copied(disk_id: str, vm: Vm) -> Vm:

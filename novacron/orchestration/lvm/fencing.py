@@ -22,9 +22,9 @@ from novacron.orchestration.lvm.fence_state import GroupRecords
 from novacron.orchestration.lvm.records import LVM_POOLS, LvmPool
 from novacron.orchestration.lvm.registration import Registration
 from novacron.orchestration.lvm.shared_group import SharedGroup
-from novacron.orchestration.lvm.stalled_guests import StalledGuests
 from novacron.orchestration.lvm.surroundings import PoolSurroundings
 from novacron.orchestration.peers import Node
+from novacron.orchestration.vms.stalled_guests import PoolGuests
 from novacron.pacing import stalls
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.spec import Vm
@@ -67,7 +67,7 @@ class _HostWriters(Writers):
 
 
 class _Pool:
-    def __init__(self, group: Group, guests: StalledGuests) -> None:
+    def __init__(self, group: Group, guests: PoolGuests) -> None:
         self.group, self.guests = group, guests
         self.array = ArrayClient(group.client, group.uuid)
         self.shared: SharedGroup | None = None
@@ -99,7 +99,7 @@ class SanFencing:
         host.inventory.observers.append(self._note_departure)
 
     def _add(self, name: str, group: Group) -> None:
-        pool = self._pools[name] = _Pool(group, StalledGuests(self._host, self._fence, group))
+        pool = self._pools[name] = _Pool(group, self._fence.stalled_guests.of_pool(name))
         if group.shared:
             around = PoolSurroundings(self._host, self._context, self._fence, group, name)
             records = GroupRecords(self._store, group.uuid)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
+from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
     from novacron.orchestration.metrics.wiring import MetricServices
@@ -15,13 +16,13 @@ class VmMetrics(Feature["MetricServices"]):
     name: ClassVar[str] = "vm_metrics"
     loads: ClassVar[Loads] = Loads.BEFORE_READY
 
-    def __init__(self, orchestration: Orchestration) -> None:
-        super().__init__(orchestration)
+    def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
+        super().__init__(orchestration, vms)
 
     def build(self) -> MetricServices:
         from novacron.orchestration.metrics.wiring import MetricServices
 
-        return MetricServices(self.host, self.context)
+        return MetricServices(self.host, self.context, self._services_of(Vms))
 
     async def shutdown(self) -> None:
         await super().shutdown()

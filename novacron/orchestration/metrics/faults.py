@@ -10,6 +10,7 @@ from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.metrics.usage import SAMPLE_INTERVAL_SECONDS
+from novacron.orchestration.vms.stalled_guests import StalledGuests, failed_disks
 from novacron.orchestration.watches import watch_events, whole
 from novacron.vm.storage.pool import Space
 
@@ -20,6 +21,16 @@ _down = Gauge(
     "novacron_vm_down",
     "1 while a VM that should be running is down, other than by an operator or a task.",
     ("vm",),
+)
+_disk_failing = Gauge(
+    "novacron_vm_disk_failing",
+    "1 while a VM waits because a pool has failed its disk requests, other than for lack of space.",
+    ("vm", "pool"),
+)
+_disk_failed = Gauge(
+    "novacron_vm_disk_error_timestamp_seconds",
+    "When a VM last waited for that reason.",
+    ("vm", "pool"),
 )
 _crashed = Gauge(
     "novacron_vm_crash_timestamp_seconds",
@@ -55,7 +66,8 @@ _free = Gauge("novacron_pool_free_bytes", "Free space in a pool.", ("pool",))
 
 
 class FaultMetrics:
-    def __init__(self, host: Host, fence: Fence) -> None:
+    def __init__(self, host: Host, fence: Fence, stalled: StalledGuests) -> None:
+        self._stalled = stalled
         self._pools = host.pools
         self._inventory = host.inventory
         self._tasks = host.tasks
@@ -94,6 +106,8 @@ class FaultMetrics:
     def _update_vm_gauges(self) -> None:
         for gauge in (_down, _crashed, _taken, _exposed, _unfenced, _copied, _interval):
             gauge.values.clear()
+        for gauge in (_disk_failing, _disk_failed):
+            gauge.values.clear()
         busy = self._tasks.all_busy()
         for id, vm in self._inventory.vms.items():
             name, guest = vm.name, self._power.guests.get(id)
@@ -101,6 +115,10 @@ class FaultMetrics:
             halted = guest is None or (guest.state != "running" and guest.why)
             if vm.wanted == "running" and halted and id not in busy:
                 _down.set(1, name)
+            for disk in failed_disks(vm, guest) if guest else ():
+                _disk_failing.set(1, name, disk.pool)
+            for pool, failed_at in self._stalled.failed_at.get(id, {}).items():
+                _disk_failed.set(failed_at, name, pool)
             if id in self._power.crashed_at:
                 _crashed.set(self._power.crashed_at[id], name)
             # Not one from before a migration: this node would raise the alert anew.

@@ -11,12 +11,13 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.metrics.faults import FaultMetrics
 from novacron.orchestration.metrics.usage import UsageSampler
+from novacron.orchestration.vms.wiring import VmServices
 
 
 class MetricServices(FeatureServices):
-    def __init__(self, host: Host, context: NodeContext) -> None:
+    def __init__(self, host: Host, context: NodeContext, vms: VmServices) -> None:
         self.usage = UsageSampler(host, context.data.root / "vm" / "usage")
-        self.faults = FaultMetrics(host, Fence(context.hooks))
+        self.faults = FaultMetrics(host, Fence(context.hooks), vms.stalled_guests)
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (

@@ -29,6 +29,7 @@ FILLING_FRACTION: Final = 0.1
 REPLICA_GRACE_SECONDS: Final = 300.0
 """Beyond two intervals, as in the alert NovaCronReplicaBehind."""
 MAX_NAMES: Final = 5
+_DISK_ERROR: Final = "I/O error on "
 _HARMLESS_PAUSE: Final = "the guest suspended itself"
 _CHECKED_ALERTS: Final = frozenset(
     f"NovaCron{name}"
@@ -182,6 +183,8 @@ def _vm_faults(
     # A pause by an operator has no reason.
     if state == "paused" and why and why != _HARMLESS_PAUSE:
         yield Reason("vm.paused", "critical", f"paused: {why}")
+    elif state == "running" and why.startswith(_DISK_ERROR):
+        yield Reason("vm.disk_error", "warning", f"running after an {why}")
     elif state == "unresponsive":
         yield Reason("vm.unresponsive", "critical", f"unresponsive: {why}")
     elif state == "unknown":

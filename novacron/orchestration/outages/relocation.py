@@ -158,9 +158,11 @@ class Relocation:
             return None
         attempts, now = self._attempts.get(vm.id) or _Attempts(), trio.current_time()
         why_no_migration = attempts.why_paused if now < attempts.paused_until else ""
+        guest = self._power.running_guest(vm.id)
         facts = VmFacts(
             self._known.needs_of(vm),
-            is_running=self._power.running_guest(vm.id) is not None,
+            # A guest that waits for a failed disk has noticed that its pool is unusable.
+            is_running=guest is not None and not guest.disk_errors.failed,
             fails_over=vm.on_node_loss == "restart",
             hindrance=self._hindrance(vm),
             why_no_migration="a drain moves it" if self._known.is_draining() else why_no_migration,

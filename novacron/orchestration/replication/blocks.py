@@ -21,8 +21,8 @@ from novacron.orchestration.replication.frames import Action, Range
 from novacron.units import MIB
 from novacron.vm.live.point_in_time import DiskView
 from novacron.vm.storage import disk_scan, nbd
-from novacron.vm.storage.driver import DiskReader
 from novacron.vm.storage.images.extents import split
+from novacron.vm.storage.nbd import DiskReader
 
 SPACE_CHECK_BYTES: Final = 64 * MIB
 """Bytes written to a replica between checks of its pool's free space."""

@@ -19,7 +19,7 @@ import trio
 from novacron.pacing import stalls
 from novacron.units import KIB, MIB
 from novacron.vm.storage import nbd
-from novacron.vm.storage.driver import DiskReader
+from novacron.vm.storage.nbd import DiskReader
 
 BLOCK_BYTES: Final = 64 * KIB
 """The unit that is compared and sent: one qcow2 cluster."""

@@ -17,6 +17,7 @@ from novacron.orchestration.host import Host, unfinished_disks
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.vms.autostart import Autostart
 from novacron.orchestration.vms.disk_guard import DiskGuard, current_task
+from novacron.orchestration.vms.stalled_guests import StalledGuests
 from novacron.tasks.queue import ENDED, Task
 from novacron.units import MIB
 from novacron.vm.errors import VmError
@@ -48,8 +49,14 @@ WITHOUT_GIVEN_UP_POOL = DELETIONS | (
 
 class Agent:
     def __init__(
-        self, host: Host, settings: OrchestrationSettings, fence: Fence, disk_guard: DiskGuard
+        self,
+        host: Host,
+        settings: OrchestrationSettings,
+        fence: Fence,
+        disk_guard: DiskGuard,
+        stalled: StalledGuests,
     ) -> None:
+        self._stalled = stalled
         self._disk_guard = disk_guard
         self._pools = host.pools
         self._inventory = host.inventory
@@ -118,6 +125,7 @@ class Agent:
                     # A rollback's retries must not hold the VM while a hung pool times out.
                     raise absent.with_traceback(None)
                 await self._pools.require_present(needed)
+                await self._stalled.check_task(vm)
         await self._confirm_vm_ownership(task)
         await self._fence.before_task(task)
 

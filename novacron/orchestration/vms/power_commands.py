@@ -15,6 +15,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.vms.disk_guard import DiskGuard
+from novacron.orchestration.vms.stalled_guests import StalledGuests
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmNotFoundError
@@ -64,7 +65,10 @@ _MIGRATING = ("vm.migrate", "vm.settle")
 class VmPowerCommands:
     """Sets a VM's desired power state and brings the VM into it."""
 
-    def __init__(self, host: Host, fence: Fence, disk_guard: DiskGuard) -> None:
+    def __init__(
+        self, host: Host, fence: Fence, disk_guard: DiskGuard, stalled: StalledGuests
+    ) -> None:
+        self._stalled = stalled
         self._disk_guard = disk_guard
         self._inventory = host.inventory
         self._power = host.power
@@ -111,7 +115,7 @@ class VmPowerCommands:
                 remedy="wait for the migration: novacron task list",
             )
         self._disk_guard.check_may_resume(vm)
-        await guest.resume()
+        await self._stalled.resume(vm, guest)
 
     async def _enqueue_power_task(
         self,

@@ -21,6 +21,7 @@ from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.vms.agent import Agent
 from novacron.orchestration.vms.capacity import HostCapacity
 from novacron.orchestration.vms.disk_guard import DiskGuard
+from novacron.orchestration.vms.disk_probes import DiskProbes
 from novacron.orchestration.vms.guest_access import GuestAccess
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power_commands import VmPowerCommands
@@ -28,6 +29,7 @@ from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.replica_index import ReplicaIndex
 from novacron.orchestration.vms.replica_status import ReplicationStatus
 from novacron.orchestration.vms.service import VmService
+from novacron.orchestration.vms.stalled_guests import StalledGuests
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.vm.errors import VmError
 from novacron.vm.storage.pool import Pool
@@ -62,11 +64,13 @@ class VmServices(FeatureServices):
         self.provisioner = VmProvisioner(host, self.trash_store, reservations)
         self.overlays = Overlays(host, fence)
         self.disk_guard = DiskGuard(host, reserve)
-        self.commands = VmPowerCommands(host, fence, self.disk_guard)
+        self.stalled_guests = StalledGuests(host, context.hooks)
+        self.disk_probes = DiskProbes(host)
+        self.commands = VmPowerCommands(host, fence, self.disk_guard, self.stalled_guests)
         self.access = GuestAccess(host)
         self.vms = VmService(host, context, self.provisioner, self.commands)
         self.capacity = HostCapacity(host)
-        self.agent = Agent(host, context.settings, fence, self.disk_guard)
+        self.agent = Agent(host, context.settings, fence, self.disk_guard, self.stalled_guests)
         self._is_taking_over = False
         self._settled = trio.Event()
         self._pools_prepared = host.power.state_saver.pools_prepared
@@ -112,6 +116,8 @@ class VmServices(FeatureServices):
             Loop("monitor the storage pools", self._monitor_pools),
             self.disk_guard.controller,
             self.agent.space_controller,
+            self.stalled_guests.controller,
+            self.disk_probes.controller,
             self.agent.log_controller,
             self.overlays.controller,
             self.vms.growth.controller,

@@ -16,7 +16,7 @@ from typing import Final, Self
 from novacron.record import Record
 from novacron.vm.backups.restic import Send
 from novacron.vm.storage import disk_ranges, nbd
-from novacron.vm.storage.driver import DiskReader
+from novacron.vm.storage.nbd import DiskReader
 
 CLUSTER_BITS: Final = 16
 CLUSTER_BYTES: Final = 1 << CLUSTER_BITS

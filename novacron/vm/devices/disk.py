@@ -18,11 +18,6 @@ from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.table_cache import MAX_CACHED_DISK_BYTES, table_cache_options
 from novacron.vm.storage.volumes import new_name
 
-ERROR_POLICY = {"werror": "enospc", "rerror": "report"}
-"""A full pool pauses the VM until there is space; other errors reach the guest."""
-RESTORING_ERROR_POLICY = {"werror": "stop", "rerror": "stop"}
-"""An unreachable backup target or source pauses the VM too. Even a write may need the rest of its block."""
-
 
 class WritableDisk(Drive):
     writable = True
@@ -30,10 +25,6 @@ class WritableDisk(Drive):
     def validate_spec(self) -> None:
         super().validate_spec()
         pci.check_slot(f"the disk {self.disk.name}", self.disk.slot, pci.DISK_SLOTS)
-
-    @property
-    def error_policy(self) -> dict[str, str]:
-        return ERROR_POLICY if self.disk.restoring is None else RESTORING_ERROR_POLICY
 
     def why_not_removable(self) -> str:
         return "the VM boots from this disk" if self.disk.slot == pci.BOOT_DISK_SLOT else ""
@@ -71,5 +62,4 @@ class WritableDisk(Drive):
 
 class VirtioDisk(WritableDisk, VirtioDrive):
     def qemu_device_arguments(self, hardware: Hardware) -> dict[str, Any]:
-        found = super().qemu_device_arguments(hardware) | self.error_policy
-        return found | boot_arguments(hardware, self.disk)
+        return super().qemu_device_arguments(hardware) | boot_arguments(hardware, self.disk)

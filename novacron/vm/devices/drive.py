@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -12,17 +12,18 @@ from novacron.vm.qemu.command_line import Option, encode_compact_json, encode_qe
 from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage.backup_chains import backing_blockdevs
-from novacron.vm.storage.drivers import driver_for, has_block_devices
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 MAX_SERIAL_CHARACTERS = 20
-PAUSING_ERROR_POLICY = {"werror": "stop", "rerror": "stop"}
 
 
 class Drive(Device):
     writable: ClassVar[bool] = False
     """Whether the guest writes to it, so that snapshots and copies must hold its content."""
     hot_pluggable: ClassVar[bool] = True
+    error_policy: ClassVar[Mapping[str, str]] = {"werror": "stop", "rerror": "stop"}
+    """A failed request pauses the VM, and is repeated when that resumes. The guest sees neither."""
 
     def __init__(self, disk: Disk) -> None:
         self.disk = disk
@@ -53,12 +54,9 @@ class Drive(Device):
     def qemu_device_arguments(self, hardware: Hardware) -> dict[str, Any]:
         """Return the arguments of ``-device`` and ``device_add``."""
 
-    def qemu_frontend_arguments(self, hardware: Hardware, pools: Pools) -> dict[str, Any]:
-        """Return :meth:`qemu_device_arguments`, with the error policy that the pool calls for."""
-        arguments = self.qemu_device_arguments(hardware)
-        # An array comes back, and a host that was locked out is let in again.
-        is_device = self.disk.kind != "seed" and has_block_devices(pools, self.disk.pool)
-        return arguments | PAUSING_ERROR_POLICY if is_device else arguments
+    def qemu_frontend_arguments(self, hardware: Hardware) -> dict[str, Any]:
+        """Return :meth:`qemu_device_arguments`, with the error policy."""
+        return {**self.qemu_device_arguments(hardware), **self.error_policy}
 
     def qemu_blockdev_arguments(self, vm: Vm, pools: Pools, io: DiskIo) -> dict[str, Any] | None:
         """Return the arguments of ``-blockdev`` and ``blockdev-add``; None for an empty drive."""
@@ -69,7 +67,7 @@ class Drive(Device):
     def qemu_options(self, vm: Vm, context: LaunchContext) -> Sequence[Option]:
         # QEMU 6.2 never finishes unplugging a device that its command line gave as JSON.
         encode = encode_compact_json if context.qemu_version >= (7, 0) else encode_qemu_key_values
-        devices = self.qemu_controller_arguments(), self.qemu_frontend_arguments(vm, context.pools)
+        devices = self.qemu_controller_arguments(), self.qemu_frontend_arguments(vm)
         frontend = [("device", encode(device)) for device in devices if device]
         node = self.qemu_blockdev_arguments(vm, context.pools, context.disk_io)
         nodes = [] if node is None else [*backing_blockdevs(self.disk), node]

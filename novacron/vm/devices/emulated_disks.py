@@ -30,7 +30,6 @@ class EmulatedDisk(WritableDisk):
             "bus": f"{self.pci_device_id}.0",
             "drive": self.node_name,
             "serial": self.disk.name[:MAX_SERIAL_CHARACTERS],
-            **self.error_policy,
             **boot_arguments(hardware, self.disk),
         }
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from typing import ClassVar
 
 from novacron.vm.cloud_init.seed import refresh_seed, write_seed
 from novacron.vm.devices import pci
@@ -26,6 +27,9 @@ def cloud_init_seed_disk(vm_id: str, pool: str) -> Disk:
 
 
 class CloudInitSeed(VirtioDrive):
+    # A guest's write to it fails by design, and would pause the VM for ever.
+    error_policy: ClassVar[Mapping[str, str]] = {"werror": "report", "rerror": "stop"}
+
     def validate_spec(self) -> None:
         super().validate_spec()
         allowed = range(pci.SEED_SLOT, pci.SEED_SLOT + 1)

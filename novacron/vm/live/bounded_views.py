@@ -27,7 +27,7 @@ from novacron.vm.live.scratch import Reader
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk
 from novacron.vm.storage import bitmaps, block_nodes, nbd
-from novacron.vm.storage.driver import DiskReader
+from novacron.vm.storage.nbd import DiskReader
 from novacron.vm.storage.pools import Pools
 
 MIN_QEMU_VERSION: Final = (7, 1, 0)  # for on-cbw-error

@@ -17,7 +17,6 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import bitmaps, block_nodes
-from novacron.vm.storage.pools import Pools
 
 UNPLUG_TIMEOUT_SECONDS = 30.0
 """Linux releases a disk in about 1 s, but a booting guest misses the request."""
@@ -34,17 +33,17 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None
         await delete_blockdevs(guest, disk)
         bitmaps.clear_cache(guest)
         await disk_setup.open_disk(hypervisor, guest, vm, disk)
-        await _add_devices(guest, await hypervisor.hardware(vm), disk, hypervisor.pools)
+        await _add_devices(guest, await hypervisor.hardware(vm), disk)
         await guest.refresh_disks()
     if disk.has_limits():
         await disk_setup.set_limits(guest, disk)
     await hypervisor.record_drive(vm, disk.id, disk)
 
 
-async def _add_devices(guest: Guest, hardware: Hardware, disk: Disk, pools: Pools) -> None:
+async def _add_devices(guest: Guest, hardware: Hardware, disk: Disk) -> None:
     drive = drive_of(disk)
     controller = drive.qemu_controller_arguments()
-    device = drive.qemu_frontend_arguments(hardware, pools)
+    device = drive.qemu_frontend_arguments(hardware)
     # The guest scans a new controller only once, so it must find the disk there.
     async with overlays.paused(guest) if controller else contextlib.nullcontext():
         if controller and not await is_attached(guest, drive.pci_device_id):

@@ -29,8 +29,8 @@ from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import bitmaps, block_nodes, files, nbd, qemu_img, volumes
 from novacron.vm.storage.disk_scan import HoleFinder
-from novacron.vm.storage.driver import DiskReader
 from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.nbd import DiskReader
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.table_cache import CLUSTER_BYTES
 

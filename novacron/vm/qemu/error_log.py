@@ -20,17 +20,26 @@ def mark_run(directory: Path) -> None:
         log.write(f"{RUN_MARK} at {time.strftime('%Y-%m-%d %H:%M:%S %z')}\n")
 
 
-def last_error(directory: Path) -> str:
-    """Return the error that the latest QEMU logged, or an empty string. Blocks."""
+def _latest_lines(directory: Path) -> list[str]:
     try:
         with (directory / FILE_NAME).open("rb") as log:
             log.seek(max(0, os.fstat(log.fileno()).st_size - TAIL_BYTES))
             text = log.read(TAIL_BYTES).decode(errors="replace")
     except OSError:
-        return ""
+        return []
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     marks = [number for number, line in enumerate(lines) if RUN_MARK in line]
-    lines = lines[marks[-1] + 1 :] if marks else lines
+    return lines[marks[-1] + 1 :] if marks else lines
+
+
+def has_logged(directory: Path, text: str) -> bool:
+    """Return whether the latest QEMU has logged *text* lately. Blocks."""
+    return any(text in line for line in _latest_lines(directory))
+
+
+def last_error(directory: Path) -> str:
+    """Return the error that the latest QEMU logged, or an empty string. Blocks."""
+    lines = _latest_lines(directory)
     # The cause comes first; consequences and hints follow on lines of their own.
     errors = [line for line in lines if "warning: " not in line] or lines
     return "; ".join(errors[-MAX_REASON_LINES:])[:MAX_REASON_CHARACTERS]

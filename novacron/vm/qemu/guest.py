@@ -21,6 +21,7 @@ from novacron.vm.qemu import passed_devices
 from novacron.vm.qemu.activity import wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR, identity_label
+from novacron.vm.qemu.disk_errors import PREFIX, UNKNOWN_DISK, DiskErrors
 from novacron.vm.qemu.disk_io import DiskIo, of_process
 from novacron.vm.qemu.freeze import FilesystemFreezer
 from novacron.vm.qemu.guest_agent import GuestAgent
@@ -105,6 +106,7 @@ class Guest:
         self.full_disk: str | None = None
         """The name of the disk that is out of space, while that pauses the VM."""
         self.full_since = 0.0
+        self.disk_errors = DiskErrors(directory)
         self.paused_for_space = ""
         """Why the node has paused the VM for a full disk, until anyone resumes or pauses it."""
         self.must_stay_paused = False
@@ -162,6 +164,7 @@ class Guest:
 
     async def supervise(self) -> None:
         """Maintain the QMP connection until the QEMU process exits."""
+        await self.disk_errors.load()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reconnect_qmp_loop)
             nursery.start_soon(self._sync_clock_loop)
@@ -252,8 +255,8 @@ class Guest:
         last_events = self.stopped_at, self.resumed_at
         try:
             status = await monitor.execute("query-status", within=HEARTBEAT_TIMEOUT_SECONDS)
-            if status["status"] == "io-error" and self.full_disk is None:
-                self.full_disk = await self._find_disk_out_of_space(monitor)
+            if status["status"] == "io-error" != self._status and self.full_disk is None:
+                self.full_disk = await self.disk_errors.read_stopped_disks(monitor.execute)
                 self.full_since = trio.current_time()
         except VmUnresponsiveError as exc:
             if not monitor.closed:
@@ -272,12 +275,12 @@ class Guest:
         if status == "running":
             self.full_disk = None
         why = ""
-        if self.full_disk is not None:
+        if failure := self.disk_errors.describe({}, is_running=status == "running"):
+            why = failure
+        elif self.full_disk is not None:
             why = f"no space left for {self.full_disk}"
         elif status == "guest-panicked":
             why = "the guest's kernel panicked"
-        elif status == "io-error":
-            why = "a disk failed"
         elif status == "suspended":
             why = "the guest suspended itself"
         elif status == "internal-error":
@@ -287,19 +290,19 @@ class Guest:
         self._set_state_and_notify(_STATES.get(status, "paused"), why)
 
     def why_with_pool(self, vm: Vm | None) -> str:
-        """Return :attr:`why`; for a disk without space it names the pool, which only *vm* knows."""
-        if vm is not None and self.full_disk and self.why.startswith("no space left for "):
-            for disk in vm.disks:
-                if disk.name == self.full_disk:
-                    return f"no space left for disk {disk.name} in pool {disk.pool}"
+        """Return :attr:`why`; for a disk it names the pool, which only *vm* knows."""
+        pools = {disk.name: disk.pool for disk in vm.disks} if vm and self.why else {}
+        if self.why.startswith(PREFIX):
+            return self.disk_errors.describe(pools, is_running=self.state == "running")
+        if self.full_disk in pools and self.why.startswith("no space left for "):
+            return f"no space left for disk {self.full_disk} in pool {pools[self.full_disk]}"
         return self.why
 
-    async def _find_disk_out_of_space(self, monitor: QmpMonitor) -> str | None:
-        """Return the name of the VM disk whose host storage is full, if any."""
-        for block in await monitor.execute("query-block"):
-            if block.get("io-status") == "nospace":
-                return block_nodes.disk_name(block)
-        return None
+    def set_disk_outlook(self, outlook: str = "") -> None:
+        """Publish a change of :attr:`disk_errors`, with what their repair waits for."""
+        self.disk_errors.outlook = outlook
+        if self.state in ("running", "paused"):
+            self._set_state_from_qemu_status(self._status)
 
     async def refresh_disks(self) -> None:
         """Reload the mapping from block nodes to disks. Call after disks or overlays change."""
@@ -332,10 +335,10 @@ class Guest:
                 pass
             case "STOP":
                 self.stopped_at = emitted_at
-                if self.full_disk is None:
-                    self._set_state_and_notify("paused", self.paused_for_space)
+                if self._status != "io-error":
+                    self._set_state_from_qemu_status("paused")
             case "RESUME":
-                self.paused_for_space = ""
+                self.paused_for_space, self.disk_errors.is_held = "", False
                 self.resumed_at = emitted_at
                 # Without a STOP before it, the guest was restored or has migrated here.
                 if not self.stopped_at or self.resumed_at - self.stopped_at >= LONG_PAUSE_SECONDS:
@@ -346,10 +349,13 @@ class Guest:
             case "WAKEUP":
                 self._clock_behind.set()
                 self._set_state_from_qemu_status("running")
-            case "BLOCK_IO_ERROR" if data.get("action") == "stop" and data.get("nospace"):
-                self.full_disk = self._disks.get(str(data.get("node-name")), "a disk")
-                self.full_since = trio.current_time()
-                self._set_state_from_qemu_status("io-error")
+            case "BLOCK_IO_ERROR":
+                disk = self._disks.get(str(data.get("node-name")), UNKNOWN_DISK)
+                if (stops := data.get("action") == "stop") and data.get("nospace"):
+                    self.full_disk, self.full_since = disk, trio.current_time()
+                else:
+                    self.disk_errors.note_event(disk, data)
+                self._set_state_from_qemu_status("io-error" if stops else self._status)
             case "SHUTDOWN":
                 self.shut_down = bool(data.get("guest")) and data.get("reason") != "guest-panic"
                 self._set_state_and_notify("stopping", "")
@@ -478,13 +484,15 @@ class Guest:
         except QmpError:
             self.paused_for_space = before
             raise
-        if self._status != "suspended" and self.full_disk is None:
-            self._set_state_and_notify("paused", for_space)
+        self.disk_errors.is_held = not for_space
+        if self._status not in ("suspended", "io-error"):
+            self._set_state_from_qemu_status("paused")
 
     async def resume(self) -> None:
         """Resume a paused VM, or wake a suspended one. Raises VmConflictError if QEMU refuses."""
         try:
             before = await self._query_qemu_run_state()
+            self.disk_errors.check_repaired(self.name)
             if self.must_stay_paused:
                 raise VmConflictError(
                     f"cannot resume {self.name}",

@@ -6,7 +6,14 @@ import contextlib
 from pathlib import Path
 
 from novacron.durable import make_directory
-from novacron.vm.qemu import error_log, freeze, loopback_guard, passed_files, run_records
+from novacron.vm.qemu import (
+    disk_errors,
+    error_log,
+    freeze,
+    loopback_guard,
+    passed_files,
+    run_records,
+)
 from novacron.vm.storage.backup_chains import is_served_socket
 
 START_MARKER = "starting"
@@ -20,7 +27,8 @@ def prepare_run_directory(directory: Path) -> None:
     """Create a VM's run directory and clear stale sockets. Console and QEMU logs are retained."""
     make_directory(directory, 0o770)
     run_records.prepare(directory)
-    run_records.path_of(directory, passed_files.LIST_FILE).unlink(missing_ok=True)
+    for name in (passed_files.LIST_FILE, disk_errors.RECORD_FILE):
+        run_records.path_of(directory, name).unlink(missing_ok=True)
     for name in (
         freeze.MARKER,
         loopback_guard.MARKER,

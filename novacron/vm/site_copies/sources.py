@@ -27,9 +27,9 @@ from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import disk_scan, nbd
 from novacron.vm.storage.bitmaps import site_bitmap
 from novacron.vm.storage.disk_scan import DiskView, HoleFinder, idle_disk
-from novacron.vm.storage.driver import DiskReader
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.files import translate_pool_os_errors
+from novacron.vm.storage.nbd import DiskReader
 from novacron.vm.storage.pools import Pools
 
 READ_CLUSTERS: Final = 64

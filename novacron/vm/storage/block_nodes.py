@@ -98,14 +98,14 @@ async def open_files(guest: RunningVm) -> dict[str, str]:
     for node in announced.keys() & leaves.keys():
         files[leaves[node]] = announced.pop(node)
     if set(leaves.values()) - files.keys():
-        passed = await _passed_paths(guest)
+        passed = await passed_paths(guest)
         for one in await guest.execute("query-named-block-nodes", {"flat": True}):
             is_file = one["drv"] in ("file", DEVICE_DRIVER)
             files[one["node-name"]] = passed.get(one["file"], one["file"]) if is_file else ""
     return {file_key(files[child]): node for node, child in leaves.items() if files.get(child)}
 
 
-async def _passed_paths(guest: RunningVm) -> dict[str, str]:
+async def passed_paths(guest: RunningVm) -> dict[str, str]:
     """Map QEMU's name of each file that it got as a descriptor to the file's path."""
     return {
         f"{FDSET_PREFIX}{one['fdset-id']}": descriptor["opaque"]
@@ -121,12 +121,12 @@ async def close_unused_files(guest: RunningVm) -> None:
     for node in below.keys() - below.values():
         if node.startswith(LOCKED_FILE_PREFIX):
             await guest.execute("blockdev-del", {"node-name": node}, within=DISK_TIMEOUT_SECONDS)
-    if passed := await _passed_paths(guest):
+    if passed := await passed_paths(guest):
         nodes = await guest.execute("query-named-block-nodes", {"flat": True})
         unused = passed.keys() - {one["file"] for one in nodes}
         for name in unused:
             await guest.execute("remove-fd", {"fdset-id": int(name.removeprefix(FDSET_PREFIX))})
-        if unused and unused & (await _passed_paths(guest)).keys():
+        if unused and unused & (await passed_paths(guest)).keys():
             _lingering.add(guest)
 
 

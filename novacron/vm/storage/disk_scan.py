@@ -9,8 +9,9 @@ from typing import Final, Protocol
 from novacron.record import Record
 from novacron.units import GIB, MIB
 from novacron.vm.storage import nbd
-from novacron.vm.storage.driver import DiskReader, PoolDriver
+from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.images.extents import split
+from novacron.vm.storage.nbd import DiskReader
 
 WINDOW_BYTES: Final = 4 * GIB - 4 * MIB
 """What one request asks about: NBD's length has 32 bits."""

@@ -27,8 +27,9 @@ from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import files, qemu_img
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import RunningVm
+from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.images.file_streams import FileSource
-from novacron.vm.storage.nbd import Extent
+from novacron.vm.storage.nbd import DiskReader
 from novacron.vm.storage.pool import Pool, revalidate
 from novacron.vm.storage.pools import PoolStorage
 from novacron.vm.storage.qemu_img import Progress
@@ -89,13 +90,6 @@ class VolumeOwner(Protocol):
 
     def paused(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Pause the guest during the block. It stays paused if the block fails."""
-
-
-class DiskReader(Protocol):
-    async def read(self, offset: int, length: int) -> memoryview: ...
-
-    async def extents(self, offset: int, length: int) -> list[Extent]:
-        """Return NBD's block status of a range; zero or unchanged parts may be left out."""
 
 
 class StagedVolume(Record):
@@ -191,6 +185,13 @@ class PoolDriver(PoolStorage, ABC):
         """
         await self.probe()
         return ""
+
+    @abstractmethod
+    async def repair_guest(self, guest: RunningVm, fault: DiskFault) -> str:
+        """Let a paused QEMU use its volumes again; return why it needs a restart instead, if so.
+
+        It may lift a fence, so the node must own the VM. Raises VmError until the pool works.
+        """
 
     def fails_only_to_connect(self) -> bool:
         """Return whether :meth:`why_unreachable` has seen no fault of an open connection."""

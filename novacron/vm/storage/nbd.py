@@ -10,7 +10,7 @@ import struct
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
@@ -55,6 +55,13 @@ class Extent(Record):
     offset: int
     length: int
     flags: int
+
+
+class DiskReader(Protocol):
+    async def read(self, offset: int, length: int) -> memoryview: ...
+
+    async def extents(self, offset: int, length: int) -> list[Extent]:
+        """Return NBD's block status of a range; zero or unchanged parts may be left out."""
 
 
 class Export:

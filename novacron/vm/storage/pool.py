@@ -40,7 +40,7 @@ class Capabilities(Record):
     on_file_system: bool = False  # the pool's directory is its storage, not only for staging
     qcow2_volumes: bool = False  # disks are qcow2 with backing chains; else QEMU sees raw disks
     qcow2_files: bool = False  # each is the file ``Pool.path_of`` its name, which others may write
-    block_devices: bool = False  # QEMU gets volumes as descriptors, and pauses on their I/O errors
+    block_devices: bool = False  # QEMU gets volumes as descriptors, which the node maps
     publishes_by_rename: bool = False  # a staged file needs no further space to become a volume
     stores_seeds: bool = False  # else each start writes the seed into the pool's directory
     atomic_reads: bool = False  # a state file is read whole, even while QEMU writes it

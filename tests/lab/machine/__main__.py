@@ -26,7 +26,7 @@ from tests.lab.machine.watch import Limits, watch
 CHECKOUT = Path(__file__).resolve().parents[3]
 TESTS = "tests/lab/guest"
 IOMMU_TESTS = f"{TESTS}/pci_passthrough.py"
-CLUSTER_TESTS = (f"{TESTS}/networks_on_nodes.py",)
+CLUSTER_TESTS = (f"{TESTS}/networks_on_nodes.py", f"{TESTS}/nfs_lost_locks.py")
 
 TEST_SECONDS = 600
 """For one test: a Python that imports half the node takes 15 s under emulation, and two of them on

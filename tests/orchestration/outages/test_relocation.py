@@ -21,6 +21,7 @@ from tests.orchestration.disk_contents import mebibytes
 from tests.orchestration.qemu_host import MIB, create, disk_path, failure, state, until
 from tests.orchestration.replicas import write
 from tests.orchestration.sharing import cluster_of
+from tests.orchestration.vms.test_stalled_guests import refusing_writes, waits, writes, writing_vm
 from tests.vm.networks.conftest import own_network as own_network
 from tests.vm.networks.links import add_bridge, ip
 
@@ -228,3 +229,20 @@ async def test_a_vm_without_its_link_that_cannot_migrate_restarts_on_the_same_fi
             assert os.fstat(before.fileno()).st_nlink == 1
         assert "own-up has no carrier" in (await successor.vms.view("db"))["taken_why"]
         assert await mebibytes(successor) == [1, 0]
+
+
+@pytest.mark.root("it makes a file immutable")
+async def test_a_vm_that_errors_have_paused_leaves_a_host_that_cannot_use_its_pool(
+    new_data_directory, tmp_path
+):
+    own_mount, remount, _ = mount_that_can_hang(tmp_path)
+    (tmp_path / "unmounted").mkdir()
+    async with cluster_of("ab", new_data_directory, tmp_path, failover=True, a=own_mount) as nodes:
+        a, b = (one.parts for one in nodes)
+        vm, _ = await writing_vm(a, tmp_path, on_node_loss="restart")
+        await until(lambda: not a.fence.exposed(vm), "its fail-over")
+        with refusing_writes(a, vm):
+            await waits(a, "its disk file cannot be used")
+            remount(tmp_path / "unmounted")
+            await waits(a, "pool team is unavailable")
+        await writes(await next_host(vm, [b]), vm)

@@ -23,7 +23,11 @@ def test_an_existing_vm_keeps_its_devices_their_order_and_their_addresses(monkey
     # The guest does not see the size of a table cache, or of the cache of translated code.
     cache_size = re.compile(r',"l2-cache-size":\d+|,tb-size=\d+')
     found = [cache_size.sub("", word) for word in line(VM, shared_ram=True)]
-    assert found == RELEASED["line"]
+    # Nor whether a failed request pauses it.
+    policy = re.compile(r',"[wr]error":"\w+"')
+    assert [policy.sub("", word) for word in found] == [
+        policy.sub("", word) for word in RELEASED["line"]
+    ]
     assert required_images(VM) == {"k", "i", "c"}
 
 

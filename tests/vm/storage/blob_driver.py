@@ -166,6 +166,10 @@ class BlobDriver(PoolDriver):
         for directory in (self._catalog.blobs, self.pool.path):
             directory.mkdir(parents=True, exist_ok=True)
 
+    async def repair_guest(self, guest, fault):
+        await self.probe()
+        return ""
+
     async def space(self):
         total, _, free = shutil.disk_usage(self._catalog.root)
         return Space(total, free)

@@ -37,10 +37,12 @@ from novacron.vm.storage.directory import (
     reachability,
     rebasing,
     records,
+    reopening,
     stored_bitmaps,
 )
 from novacron.vm.storage.directory.check import compare
 from novacron.vm.storage.directory.trash import DirectoryTrash
+from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.driver import (
     BackingFile,
     Finding,
@@ -53,7 +55,7 @@ from novacron.vm.storage.images import extents
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pool import publish, sync
+from novacron.vm.storage.pool import pool_unavailable_error, publish, sync
 from novacron.vm.storage.qemu_img import Progress, Sandbox
 from novacron.vm.storage.table_cache import table_cache_options
 from novacron.vm.storage.volumes import (
@@ -80,6 +82,16 @@ class DirectoryDriver(PoolDriver):
         own_thread = trio.CapacityLimiter(1)
         with files.translate_pool_os_errors(self.pool):
             return await trio.to_thread.run_sync(ask, abandon_on_cancel=True, limiter=own_thread)
+
+    async def repair_guest(self, guest: RunningVm, fault: DiskFault) -> str:
+        await self._pools.require_present([self.pool.name])
+        why = await self.why_unreachable(writes=True)
+        for name in fault.sizes_bytes:
+            why = why or await run_or_abandon(reachability.why_unusable, self.pool.path_of(name))
+        if why:
+            raise pool_unavailable_error(self.pool.name, why, self.status_hint)
+        is_locked = partial(image_locks.is_locked, self._pools, self.pool)
+        return await reopening.repair(guest, self.pool, fault, is_locked)
 
     async def save_state(
         self, vm_id: str, name: str, content: bytes, confirm: Callable[[], None]

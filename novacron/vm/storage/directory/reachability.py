@@ -32,9 +32,18 @@ def why_unreachable(pool: Pool, *, writes: bool) -> str:
     return ""
 
 
-def _read_uncached(path: Path) -> None:
+def why_unusable(path: Path) -> str:
+    """Return why a new QEMU could not use this disk file either, if so."""
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
+        _read_uncached(path, os.O_RDWR)
+    except OSError as exc:
+        return f"its disk file cannot be used ({exc.strerror})"
+    return ""
+
+
+def _read_uncached(path: Path, mode: int = os.O_RDONLY) -> None:
+    try:
+        descriptor = os.open(path, mode | os.O_DIRECT | os.O_CLOEXEC)
     except OSError as exc:
         if exc.errno != errno.EINVAL:
             raise

@@ -12,6 +12,8 @@ from typing import Any
 
 import trio
 
+from novacron.errors import NovaCronError
+from novacron.pacing import stalls
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Image
 from novacron.vm.storage import (
@@ -30,6 +32,7 @@ from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
 from novacron.vm.storage.directory import stored_bitmaps
 from novacron.vm.storage.directory.merging import marked_overlays, plan_merges
+from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.driver import BackingFile, StagedVolume, VolumeInfo, VolumeOwner
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.file_streams import FileSource
@@ -44,7 +47,7 @@ from novacron.vm.storage.lvm.index import Layout, is_disk
 from novacron.vm.storage.lvm.merging import LvMerger, marker_pool
 from novacron.vm.storage.lvm.service.messages import Volume as Lv
 from novacron.vm.storage.lvm.storage import LvmStorage, is_on_host
-from novacron.vm.storage.pool import publish, sync
+from novacron.vm.storage.pool import pool_unavailable_error, publish, sync
 from novacron.vm.storage.qemu_img import Progress, Sandbox
 from novacron.vm.storage.reuse import ReuseCost, ReusesVolumes
 from novacron.vm.storage.table_cache import table_cache_options
@@ -55,6 +58,8 @@ from novacron.vm.storage.volumes import (
     directory_of,
     round_disk_size,
 )
+
+GROW_SECONDS = 8.0
 
 
 def _is_disk_name(name: str) -> bool:
@@ -371,6 +376,16 @@ class LvmDriver(LvmStorage):
         if await chains.is_locked(self._group, lv, waiting=True):
             why = "the disk is in use by a running VM"
             raise VmConflictError(f"cannot {what}", why=why, remedy="stop the VM first")
+
+    async def repair_guest(self, guest: RunningVm, fault: DiskFault) -> str:
+        """All I/O is direct, and QEMU's descriptors outlast every fault of the array."""
+        if why := await self._group.why_locked_out():
+            raise pool_unavailable_error(self.pool.name, why, self.status_hint)
+        # A later attempt tries again. If the array is what was full, the guest needs none of this.
+        with stalls.move_on_after(GROW_SECONDS), contextlib.suppress(NovaCronError):
+            for name, size_bytes in fault.sizes_bytes.items() if fault.is_full else ():
+                await disks.make_room(self._group, name, size_bytes)
+        return ""
 
     async def acquire_qemu_image_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
         return True  # No other host could see them, or could have held them.

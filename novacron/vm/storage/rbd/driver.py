@@ -19,9 +19,9 @@ from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import block_nodes, qcow2, qemu_img
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
+from novacron.vm.storage.disk_faults import LOST_CACHE, MAX_REPEATS, DiskFault
 from novacron.vm.storage.driver import (
     Caveat,
-    DiskReader,
     Finding,
     PoolDriver,
     StagedVolume,
@@ -32,7 +32,8 @@ from novacron.vm.storage.files import remove_old_files
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive, writing
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pool import Pool, Space, publish
+from novacron.vm.storage.nbd import DiskReader
+from novacron.vm.storage.pool import Pool, Space, pool_unavailable_error, publish
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.rbd import snapshots
@@ -77,6 +78,17 @@ class RbdDriver(PoolDriver):
 
     async def why_unreachable(self, *, writes: bool) -> str:
         return await self._server.why_unreachable(writes=writes)
+
+    async def repair_guest(self, guest: RunningVm, fault: DiskFault) -> str:
+        if why := await self.why_unreachable(writes=True):
+            raise pool_unavailable_error(self.pool.name, why, self.status_hint)
+        if fault.has_failed_write:
+            # librbd reports a failed write-back once, so a repeated flush would succeed.
+            for one in await guest.execute("query-named-block-nodes", {"flat": True}):
+                if one["drv"] == "rbd" and not (one["ro"] or one["cache"]["direct"]):
+                    return LOST_CACHE
+        # Ceph waits out other faults. It never lets a blocklisted client in again.
+        return "Ceph keeps refusing QEMU's connection" if fault.repeats >= MAX_REPEATS else ""
 
     def fails_only_to_connect(self) -> bool:
         return not self._server.has_hung

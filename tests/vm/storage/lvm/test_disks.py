@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import json
-from functools import partial
-from unittest.mock import Mock, patch
 
 import pytest
 import trio
 
-from novacron.orchestration.lvm import stalled_guests
-from novacron.orchestration.lvm.stalled_guests import StalledGuests
 from novacron.units import GIB, KIB, MIB
-from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.errors import VmCapacityError, VmInvalidError, VmUnavailableError
-from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import device_chains, qemu_img
 from novacron.vm.storage.directory import merging, pulling
+from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.images.file_streams import Upload
 from novacron.vm.storage.lvm import allocation, disks, wiping
 from novacron.vm.storage.lvm.merging import LvMerger
@@ -227,25 +222,17 @@ async def test_a_merge_can_follow_a_deletion_in_one_run(node):
     owner.check()
 
 
-@pytest.mark.parametrize("full_disk", ["root", "a disk"])
-async def test_a_guest_whose_disk_has_outgrown_its_lv_gets_room_and_resumes(node, full_disk):
+async def test_a_guest_whose_disk_has_outgrown_its_lv_gets_room(node, monkeypatch):
+    monkeypatch.setattr("novacron.vm.storage.lvm.driver.GROW_SECONDS", 600)  # A starved machine
     owner, group, size_bytes = Owner(node.driver, 128), node.group, 8 * MIB
     async with allocation.creating(group, owner.disk, 4 * MIB, "qcow2") as lv:
         await disks.fill(group, lv, size_bytes, what="create a disk")
-    disk = Disk(name="root", pool=POOL, file=owner.disk, size_bytes=size_bytes, slot=BOOT_DISK_SLOT)
-    vm = Vm(name="db", memory_bytes=MIB, pool=POOL, disks=(disk,))
-    guest = Mock(id=vm.id, full_disk=full_disk, freeze_reason="", has_disk_error=True)
-    guest.resume = partial(owner.write, 0, 128, 7)  # QEMU repeats the request.
-    host, fence = Mock(), Mock()
-    host.inventory.vms, host.power.guests = {vm.id: vm}, {vm.id: guest}
-    fence.ownership.is_superseded.return_value = False
     async with owner.running():
-        await guest.resume()
+        await owner.write(0, 128, 7)
         assert owner.content(owner.disk) != owner.expected[owner.disk]
-        stalled = StalledGuests(host, fence, group)
-        # Without its deadlines, which a starved machine could miss.
-        with patch.multiple(stalled_guests, RESUME_SECONDS=600, GROW_SECONDS=600):
-            await stalled.resume()
+        fault = DiskFault({owner.disk: size_bytes}, is_full=True)
+        assert not await node.driver.repair_guest(owner.guest, fault)
+        await owner.write(0, 128, 7)  # QEMU repeats the request.
     owner.check()
     turns = node.turns
     await disks.make_room(group, owner.disk, size_bytes)

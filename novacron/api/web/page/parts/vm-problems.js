@@ -11,7 +11,7 @@ import { badge, errorBanner, link, note } from "./widgets.js";
 
 const FAILOVER_NEWS_SECONDS = 86400;
 /** What these say is read from the VM itself, which is more recent. */
-const ALERTS_OF_THE_STATE = ["NovaCronVmDown", "NovaCronVmTakenOver", "NovaCronVmExposed", "NovaCronVmUnfenced"];
+const ALERTS_OF_THE_STATE = ["NovaCronVmDown", "NovaCronVmDiskFailing", "NovaCronVmTakenOver", "NovaCronVmExposed", "NovaCronVmUnfenced"];
 const hasFailedOver = (vm) => vm.taken_at > Date.now() / 1000 - FAILOVER_NEWS_SECONDS;
 
 export async function loadProblems() {
@@ -32,6 +32,7 @@ function faultsOf(vm) {
     state === "unresponsive" && ["critical", `Unresponsive: ${why}`],
     // A pause by a person has no reason.
     state === "paused" && why && why !== "the guest suspended itself" && ["critical", `Paused: ${why}`],
+    state === "running" && why?.startsWith("I/O error on ") && ["warning", why],
     state === "stopped" && wanted === "running" && ["critical", `Not running: ${why || last_exit || "it has not started yet"}`],
     hasFailedOver(vm) && ["warning", `Failed over from ${taken_from} at ${at(taken_at)}${lost}`],
     exposed && state !== "unknown" && ["warning", `Cannot fail over: ${exposed}`],
