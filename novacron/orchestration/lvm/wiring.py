@@ -17,6 +17,7 @@ from novacron.orchestration.lvm.fencing import SanFencing
 from novacron.orchestration.lvm.former_cluster import FormerCluster
 from novacron.orchestration.lvm.metadata_copies import MetadataCopies
 from novacron.orchestration.lvm.metrics import LvmMetrics
+from novacron.orchestration.lvm.moved_luns import MovedLuns
 from novacron.orchestration.lvm.parts import Parts
 from novacron.orchestration.lvm.pools import LvmPools
 from novacron.orchestration.lvm.restores import Restores
@@ -48,6 +49,7 @@ class LvmServices(FeatureServices):
         self.additions = Additions(host, context, parts, nodes.neighbours, storage)
         self.pools = LvmPools(host, context, parts, nodes.neighbours, storage.pools)
         self.restores = Restores(host, context, parts, self.pools)
+        self.moved_luns = MovedLuns(host, saved, fence)
         self.metrics = LvmMetrics(host.pools, saved, self.fencing, nodes.own)
 
     @property
@@ -55,5 +57,5 @@ class LvmServices(FeatureServices):
         return next(iter(self.adoption.conflicts.values()), "")
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        fencing = self.fencing.controller, self.fencing.path_watch
+        fencing = self.fencing.controller, self.fencing.path_watch, self.moved_luns.controller
         return self.adoption.controller, *fencing, self.metrics.controller

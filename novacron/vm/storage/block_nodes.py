@@ -29,6 +29,10 @@ class RunningVm(Protocol):
     """What a pool driver needs of a VM's QEMU."""
 
     @property
+    def id(self) -> str:
+        """The VM's id."""
+
+    @property
     def name(self) -> str:
         """The VM's name."""
 

@@ -13,19 +13,23 @@ from pathlib import Path
 
 import pytest
 
+from novacron.vm.errors import VmConflictError
 from novacron.vm.privileged.sockets import listen_on_unix_socket
 from novacron.vm.storage.lvm.service import commands, direct_io, mappings
 from novacron.vm.storage.lvm.service.client import LvmClient
 from novacron.vm.storage.lvm.service.device_mapper import DeviceMapper
 from novacron.vm.storage.lvm.service.devices import Devices
 from novacron.vm.storage.lvm.service.host import Host
-from novacron.vm.storage.lvm.service.messages import EXTENT_BYTES
+from novacron.vm.storage.lvm.service.messages import EXTENT_BYTES, GroupAbsentError
+from novacron.vm.storage.lvm.service.origins import ListOutdated
 from novacron.vm.storage.lvm.service.server import Server
 from tests.vm.storage.lvm.service import loop_devices
 from tests.vm.storage.lvm.service.test_volumes import SECRET, discard, read, write
-from tests.waiting import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 LUN = "/dev/mapper/lvm-test-lun"
+DISK = Path("/dev/lvm-test-disk")
+SCSI_DEBUG = Path("/sys/bus/pseudo/drivers/scsi_debug")
 SECTORS = 2**20
 DATA_OFFSET = 64 * 1024**2
 
@@ -35,10 +39,10 @@ def run(*argv: str) -> str:
 
 
 @contextlib.contextmanager
-def serving(directory: Path) -> Iterator[tuple[Host, LvmClient]]:
+def serving(directory: Path, lun: str = LUN) -> Iterator[tuple[Host, LvmClient]]:
     directory.mkdir()
     nodes, path = Path("/dev", f"novacron-{directory.name}"), directory / "socket"
-    host = Host(directory, directory, nodes, 0, Devices([LUN]), DeviceMapper(directory.name))
+    host = Host(directory, directory, nodes, 0, Devices([lun]), DeviceMapper(directory.name))
     stop, stopper = socket.socketpair()
     server = Server(host, listen_on_unix_socket(path), path)
     thread = threading.Thread(target=server.serve, args=[stop, None])
@@ -114,3 +118,60 @@ async def test_a_mapping_follows_its_volume_and_hides_what_it_holds(
         monkeypatch.setattr(mappings, "IDLE_SECONDS", 0)
         second.mappings(group).sweep()
         assert (await b.mapped(group), os.listdir(path.parent)) == ({}, [])
+
+
+def scsi_disks() -> list[Path]:
+    return list(Path("/sys/bus/pseudo/devices").glob("adapter*/host*/target*/*/block/sd*"))
+
+
+def find_disk() -> str:
+    """Let DISK lead to the emulated SCSI disk, and return the kernel's name for that."""
+    wait_until(lambda: any(Path("/dev", one.name).exists() for one in scsi_disks()), "the disk")
+    DISK.unlink(missing_ok=True)
+    DISK.symlink_to(name := scsi_disks()[0].name)
+    return name
+
+
+def log_in_again(*, is_copy: bool = False) -> str:
+    """The content stays. A copy has another WWID."""
+    (SCSI_DEBUG / "add_host").write_text("-1")
+    (SCSI_DEBUG / "vpd_use_hostno").write_text(str(int(is_copy)))
+    (SCSI_DEBUG / "add_host").write_text("1")
+    return find_disk()
+
+
+@pytest.fixture
+def disk() -> Iterator[str]:
+    run("modprobe", "-a", "sd_mod", "dm_mod")
+    run("modprobe", "scsi_debug", "dev_size_mb=300", "vpd_use_hostno=0", "delay=0")
+    yield find_disk()
+    (SCSI_DEBUG / "add_host").write_text("-1")
+    DISK.unlink()
+
+
+async def test_an_open_mapping_follows_its_lun_to_a_new_device_but_not_to_a_copy(
+    tmp_path: Path, disk: str
+) -> None:
+    async def outdated() -> list[str]:
+        return list((await client.request(ListOutdated(group)))["names"])
+
+    with serving(tmp_path / "moved", str(DISK)) as (host, client):
+        group = (await client.make_group(str(DISK))).uuid
+        name = (await client.create(group, EXTENT_BYTES, {})).name
+        [path] = await client.map(group, [name])
+        write(path, 0, SECRET)
+        with direct_io.opened(path) as guest:
+            assert await outdated() == []
+            assert log_in_again() != disk
+            with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+                direct_io.read(guest, 0, len(SECRET))
+            assert await outdated() == [name]
+            await client.map(group, [name])
+            assert (direct_io.read(guest, 0, len(SECRET)), await outdated()) == (SECRET, [])
+
+            log_in_again(is_copy=True)
+            with pytest.raises(GroupAbsentError, match="holds a copy"):
+                await client.map(group, [name])
+            host.group(group).forget_device()  # As after damage to the original.
+            with pytest.raises(VmConflictError, match="but a copy"):
+                await client.map(group, [name])

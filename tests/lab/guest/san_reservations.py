@@ -4,11 +4,19 @@ from pathlib import Path
 
 import pytest
 
+from novacron.orchestration.lvm.fence_core import notice_of
+from novacron.orchestration.lvm.path_watch import PathWatch
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.lvm.service.devices import Device
 from novacron.vm.storage.lvm.service.messages import LockedOutError
 from novacron.vm.storage.lvm.service.paths import Paths
-from novacron.vm.storage.lvm.service.reservations import preempt, register, survey, try_write
+from novacron.vm.storage.lvm.service.reservations import (
+    preempt,
+    register,
+    replace_key,
+    survey,
+    try_write,
+)
 from tests.lab.guest.iscsi import PATHS, open_san
 
 TAG_A, TAG_B = 0x4E00000000A0, 0x4E00000000B0
@@ -83,4 +91,32 @@ def test_a_failed_path_keeps_its_key_and_a_new_session_needs_one(san):
     register(paths(san.a), A, [])
     assert writes(san.a) == [True, True]
     preempt(paths(san.b), B, [A])
+    assert (san.keys(), writes(san.a)) == ([B, B], [False, False])
+
+
+def test_each_path_names_the_lun_as_the_kernel_does(san):
+    wwid = Device(paths(san.a)[0].sysfs).wwid
+    assert survey(paths(san.a), 0).wwids == survey(paths(san.b), 0).wwids == {wwid}
+
+
+def test_a_notice_outlasts_a_preemption_and_cannot_follow_one(san):
+    notice, watch = notice_of(TAG_A), PathWatch()
+    multipath = san.a.device.resolve().name
+    watch.has_changed(multipath)
+    sessions = {path.session() for path in paths(san.a)}
+    san.a.log_out(1)
+    san.a.log_in(1)
+    assert watch.has_changed(multipath)
+    new, anchor = sorted(paths(san.a), key=lambda path: path.session() in sessions)
+    assert (new.session() in sessions, anchor.session() in sessions) == (False, True)
+
+    assert replace_key(anchor, A, notice)
+    preempt(paths(san.b), B, [A])
+    assert san.keys() == [notice, B, B]
+    register([new], A, [])
+    assert replace_key(anchor, notice, A)
+    assert writes(san.a) == [True, True]
+
+    preempt(paths(san.b), B, [A])
+    assert not any(replace_key(path, A, notice) for path in paths(san.a))
     assert (san.keys(), writes(san.a)) == ([B, B], [False, False])

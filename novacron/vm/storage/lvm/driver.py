@@ -39,7 +39,7 @@ from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.formats import SECTOR_BYTES
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.lvm import allocation, chains, disks, reuse, sizes, stored_files
+from novacron.vm.storage.lvm import allocation, chains, disks, remapping, reuse, sizes, stored_files
 from novacron.vm.storage.lvm.allocation import Unfinished
 from novacron.vm.storage.lvm.disks import Source
 from novacron.vm.storage.lvm.group import Device
@@ -378,9 +378,10 @@ class LvmDriver(LvmStorage):
             raise VmConflictError(f"cannot {what}", why=why, remedy="stop the VM first")
 
     async def repair_guest(self, guest: RunningVm, fault: DiskFault) -> str:
-        """All I/O is direct, and QEMU's descriptors outlast every fault of the array."""
+        """All I/O is direct, and QEMU's descriptors outlast even a new device of the LUN."""
         if why := await self._group.why_locked_out():
             raise pool_unavailable_error(self.pool.name, why, self.status_hint)
+        await remapping.reload(self._group, guest.id)
         # A later attempt tries again. If the array is what was full, the guest needs none of this.
         with stalls.move_on_after(GROW_SECONDS), contextlib.suppress(NovaCronError):
             for name, size_bytes in fault.sizes_bytes.items() if fault.is_full else ():

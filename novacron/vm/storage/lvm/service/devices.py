@@ -78,6 +78,14 @@ class Device(Record):
         return self.attribute("wwid") or self.attribute("device/wwid")
 
     @property
+    def wwids(self) -> set[str]:
+        """Each WWID of its LUN: multipath spells it otherwise than the paths, and a partition has none."""
+        found = {self.wwid, *(path.wwid for path in self.paths())}
+        if self.attribute("partition"):
+            found |= {self.attribute("../wwid"), self.attribute("../device/wwid")}
+        return found - {""}
+
+    @property
     def identity(self) -> str:
         """Differs once another device has taken this one's name."""
         return f"{self.number} {self.attribute('diskseq')} {self.wwid}"

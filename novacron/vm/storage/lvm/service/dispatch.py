@@ -16,6 +16,7 @@ from typing import Any, cast, get_args, get_origin, get_type_hints
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.lvm.service import (
     group_changes,
+    origins,
     queries,
     queueing,
     reservations,
@@ -28,7 +29,16 @@ from novacron.vm.storage.lvm.service.messages import UNIT
 
 MAX_REQUEST_BYTES = 4 * 1024**2
 
-_MODULES = (queries, group_changes, volume_changes, wiping, reservations, queueing, restoring)
+_MODULES = (
+    queries,
+    group_changes,
+    volume_changes,
+    wiping,
+    reservations,
+    queueing,
+    restoring,
+    origins,
+)
 _UUID = re.compile(r"[A-Za-z0-9]{6}(-[A-Za-z0-9]{4}){5}-[A-Za-z0-9]{6}")
 
 Handler = Callable[[Call, Any], dict[str, Any]]

@@ -20,6 +20,7 @@ from novacron.vm.storage.lvm.service.groups import HostGroup, own_volume
 from novacron.vm.storage.lvm.service.mapper import Mapper, Span
 from novacron.vm.storage.lvm.service.messages import EXTENT_BYTES
 from novacron.vm.storage.lvm.service.metadata import Metadata
+from novacron.vm.storage.lvm.service.origins import Origins
 
 IDLE_SECONDS = 60.0
 """How long a mapping that nothing has open stays, so that its user has time to open it."""
@@ -33,6 +34,7 @@ class Mappings:
         self._mapper = mapper
         self._directory = directory
         self._owner = owner
+        self._origins = Origins(group.directory / "origins")
         self._lock = threading.Lock()
         self._last_used: dict[str, float] = {}
 
@@ -50,6 +52,14 @@ class Mappings:
             for name in names:
                 own_volume(found, name)
             return [self._load(found, name, self._owner) for name in names]
+
+    def outdated(self) -> list[str]:
+        """Return the open mappings that were not loaded on the group's present device."""
+        identity = self._group.device().identity
+        with self._locked():
+            origins = {name: self._origins.get(name) for name in sorted(self.names())}
+        moved = (name for name, one in origins.items() if one is None or one.identity != identity)
+        return [name for name in moved if self.is_open(name)]
 
     def unmap(self, names: Sequence[str] | None) -> list[str]:
         """Remove these mappings, or all; return those that are open."""
@@ -107,7 +117,15 @@ class Mappings:
             Span(found.offset_of(run.first), run.length * EXTENT_BYTES)
             for run in found.volumes[name].runs or ()
         ]
-        number = self._mapper.load(self._group.uuid, name, self._group.device(), spans)
+        device, origin = self._group.device(), self._origins.get(name)
+        if origin is not None and not origin.is_same_lun(device) and self.is_open(name):
+            raise VmConflictError(
+                f"cannot move the open logical volume {name} to {device.shown}",
+                why=f"{device.shown} is not the LUN on which the volume was opened, but a copy",
+                remedy="connect the original LUN; if the copy replaces it, stop the pool's VMs and start them again",
+            )
+        number = self._mapper.load(self._group.uuid, name, device, spans)
+        self._origins.save(name, device)
         self._last_used[name] = time.monotonic()
         path = self._directory / name
         with contextlib.suppress(FileNotFoundError):
@@ -130,4 +148,5 @@ class Mappings:
         if not self._mapper.remove(self._group.uuid, name):
             return False
         self._last_used.pop(name, None)
+        self._origins.forget(name)
         return True
