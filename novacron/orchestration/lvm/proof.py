@@ -124,6 +124,9 @@ async def _test_path(own: Registration, path: str, key: int) -> str:
         with trio.move_on_after(CONFIRM_SECONDS, shield=True), contextlib.suppress(VmError):
             await array.register(key, [probe])
         own.registrations += 1
+    with contextlib.suppress(VmError):
+        # A registration of all paths passes over one that is in transition.
+        await array.register(key, [probe], path)
     if not why and await array.try_write(path) != "written":
         return f"the array does not let path {path} write again after a preemption"
     return why

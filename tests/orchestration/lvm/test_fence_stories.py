@@ -14,6 +14,7 @@ from novacron.orchestration.lvm import fence_core, proof
 from novacron.orchestration.lvm.facts import facts_of
 from novacron.orchestration.lvm.new_paths import NewPaths
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.storage.lvm.service import reservations
 from novacron.vm.storage.pool import PoolUnavailableError
 from tests.orchestration.lvm.simulation import simulate
 
@@ -307,6 +308,23 @@ def test_the_proof_judges_the_array_and_leaves_the_host_registered(names, target
 async def test_the_proof_waits_for_a_path_in_transition(world, a, b, c):
     world.target.transitions["ap1"] = 10
     assert await proof.prove(a.group.own, a.group.turns) == ""
+
+
+def test_a_transition_during_the_proof_does_not_condemn_the_array(monkeypatch):
+    monkeypatch.setattr(reservations, "TRANSITION_POLL_SECONDS", 0)
+
+    async def prove(world, a):
+        try_write = a.service.try_write
+
+        async def begin_transition_after_refusal(path):
+            if (result := await try_write(path)) == "refused":
+                world.target.transitions[path] = 3
+            return result
+
+        a.service.try_write = begin_transition_after_refusal
+        assert await proof.prove(a.group.own, a.group.turns) == ""
+
+    run(prove, names="a", no_lock_out="untested")
 
 
 @pytest.mark.parametrize("is_outcome_known", [True, False])
