@@ -137,16 +137,17 @@ int guards_check(void)
 
     for (size_t i = 0; i < launcher.children_count; i++) {
         struct child *child = &launcher.children[i];
-        bool is_still = false;
+        bool is_held, is_still;
 
-        if (child->ended || !child->guard.active)
+        if (child->ended)
             continue;
-        if (launcher.terminating && child->ending == NOT_ENDING)
+        if (launcher.terminating && child->guard.active && child->ending == NOT_ENDING)
             child->ending = STOPPING;
-        if (child->frozen || child->ending != NOT_ENDING) {
+        is_held = child->guard.active && (child->frozen || child->ending != NOT_ENDING);
+        is_still = is_held && advance(child);
+        lock_holder_update(child, is_held && !is_still);
+        if (is_held)
             timeout = RECHECK_MS;
-            is_still = advance(child);
-        }
         if (child->frozen && child->ending == NOT_ENDING)
             awaited_pools |= child->guard.pools;
         if (child->covered && !is_still)

@@ -69,6 +69,7 @@ void helpers_receive(void)
 
 void helpers_reap(pid_t pid)
 {
+    lock_holder_reap(pid);
     for (int i = 0; i < MAX_POOLS; i++) {
         if (launcher.pools[i].reader == pid)
             launcher.pools[i].reader = 0;

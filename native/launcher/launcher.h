@@ -17,7 +17,7 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 12
+#define LAUNCHER_VERSION 13
 
 enum {
     MAX_CHILDREN = 4096,
@@ -73,6 +73,8 @@ struct child {
     struct guard guard;
     enum ending ending;
     bool covered; /* The host's watchdog has been promised as its fence. */
+    pid_t lock_holder;
+    uint64_t hold_locks_at;
 };
 
 /* A covered child that has died, and whose writes may go on in some pools. */
@@ -239,6 +241,11 @@ void barriers_set_deadline(const char *id, uint64_t deadline);
 uint64_t barriers_pools(void);
 /* Start the helpers that are due. Returns a timeout. */
 int barriers_poll(void);
+
+/* lock_holder.c */
+/* Start or end the helper of a running child, by whether that should stop and has not. */
+void lock_holder_update(struct child *child, bool is_stuck);
+void lock_holder_reap(pid_t pid);
 
 /* ledger.c */
 void ledger_prepare(const char *socket_path);

@@ -50,9 +50,10 @@ static int write_state(int client)
                       child->limited, child->memory, child->report, child->client, child->bound,
                       child->frozen, (unsigned long long)child->deadline);
         if (child->guard.active)
-            (void)fprintf(file, "guard %llu %llu %d %d\n", (unsigned long long)child->guard.pools,
+            (void)fprintf(file, "guard %llu %llu %d %d %d\n",
+                          (unsigned long long)child->guard.pools,
                           (unsigned long long)child->guard.generation, (int)child->ending,
-                          child->covered);
+                          child->covered, (int)child->lock_holder);
     }
     ledger_write_pools(file);
     ledger_write_barriers(file);
@@ -115,15 +116,16 @@ static void parse_guard_line(const char *line)
 {
     unsigned long long pools, generation;
     struct child *child;
-    int ending, covered = 0;
+    int ending, covered = 0, lock_holder = 0;
 
-    if (launcher.children_count == 0 ||
-        sscanf(line, "guard %llu %llu %d %d", &pools, &generation, &ending, &covered) < 3)
+    if (launcher.children_count == 0 || sscanf(line, "guard %llu %llu %d %d %d", &pools,
+                                               &generation, &ending, &covered, &lock_holder) < 3)
         return;
     child = &launcher.children[launcher.children_count - 1];
     child->guard = (struct guard){.active = true, .pools = pools, .generation = generation};
     child->ending = (enum ending)ending;
     child->covered = covered != 0;
+    child->lock_holder = lock_holder;
 }
 
 static void parse_device_line(const char *line)

@@ -151,6 +151,33 @@ static void test_a_process_is_kept_over_an_upgrade(void)
     CHECK_TEXT(ask(FIELDS("list"), 0), "ok");
 }
 
+static void test_a_guard_is_kept_over_an_upgrade(void)
+{
+    static char longest[8192] = "guard\0held\0generation=1\0pool=/";
+    const size_t start = sizeof "guard\0held\0generation=1\0pool=/" - 1;
+
+    CHECK(says("error unknown", FIELDS("guard")));
+    CHECK(says("error unknown", FIELDS("cover")));
+    CHECK(says("requires take", FIELDS("device")));
+    CHECK(says("no descriptor", FIELDS("device\0take")));
+    CHECK(says("a generation", FIELDS("start\0held\0bound=1\0pool=/\0--\0/bin/true")));
+    CHECK(says("ok", FIELDS("start\0held\0bound=1\0cover=1\0generation=1\0--\0/bin/sleep\0"
+                            "1000")));
+    memset(longest + start, 'x', sizeof longest - start);
+    CHECK(says("absolute path", longest, start + 3071));
+    CHECK(says("ok", longest, start + 3070));
+    CHECK(says("ok held", FIELDS("watch\0"
+                                 "1\0held")));
+    CHECK(says("ok", FIELDS("upgrade")));
+    CHECK(says("ok 0", FIELDS("cover\0held")));
+    CHECK(says("ok", FIELDS("kill\0held\0"
+                            "9")));
+    while (strstr(ask(FIELDS("list"), 0), "signal 9") == NULL)
+        (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+    CHECK(says("error unknown", FIELDS("guard\0held")));
+    CHECK_TEXT(ask(FIELDS("device\0keep"), 0), "ok 0 0 0 0");
+}
+
 int main(void)
 {
     char directory[] = "/tmp/novacron-launcher-XXXXXX";
@@ -168,6 +195,7 @@ int main(void)
     test_nonsense_is_refused();
     test_clients_that_say_or_hear_nothing_harm_nobody();
     test_a_process_is_kept_over_an_upgrade();
+    test_a_guard_is_kept_over_an_upgrade();
     (void)kill(pid, SIGTERM);
     CHECK(waitpid(pid, &status, 0) == pid && status == 0);
     CHECK(access("socket", F_OK) != 0);

@@ -50,9 +50,14 @@ class Guarded:
         await self.launcher.grant_access(str(self.pool / "any"), write=False)
         return await self.launcher.start(self.launch(id)._replace(**changes))
 
-    async def start_hanging(self, id: str = "vm", **changes: object) -> Child:
-        """Start a process of which one thread is in a call until :meth:`end_request`."""
-        launch = self.launch(id, os.path.realpath(sys.executable), "-ISc", _HANG_IN_A_THREAD)
+    async def start_hanging(self, id: str = "vm", first: str = "", **changes: object) -> Child:
+        """Start a process of which one thread is in a call until :meth:`end_request`.
+
+        It runs the Python code *first* before that.
+        """
+        launch = self.launch(
+            id, os.path.realpath(sys.executable), "-ISc", first + _HANG_IN_A_THREAD
+        )
         os.mkfifo(fifo := Path(launch.directory, "request"))
         fifo.chmod(0o666)
         child = await self.start(id, argv=launch.argv, **changes)
@@ -99,6 +104,17 @@ def helpers_of(launcher_pid: int, name: str) -> list[int]:
             if comm == name and int(rest.split()[1]) == launcher_pid:
                 found.append(int(entry))
     return found
+
+
+def holders_of_disk(launcher_pid: int) -> list[int]:
+    def has_disk(pid: int) -> bool:
+        with contextlib.suppress(OSError):
+            return any(
+                os.readlink(one).endswith("/disk") for one in Path(f"/proc/{pid}/fd").iterdir()
+            )
+        return False
+
+    return list(filter(has_disk, helpers_of(launcher_pid, "novacron-locks")))
 
 
 @contextlib.contextmanager

@@ -21,6 +21,7 @@ from tests.vm.qemu.guarded import (
     GENERATION,
     Guarded,
     helpers_of,
+    holders_of_disk,
     hung,
     thread_states,
     until_true,
@@ -105,6 +106,28 @@ async def test_a_terminated_launcher_waits_for_the_calls_of_guarded_processes(la
     guarded.end_request(child)
     await wait_ended(child)
     await until(lambda: processes.start_time(pid) is None)
+
+
+@pytest.mark.root("shares another process's files, whatever Yama allows")
+async def test_a_helper_shares_the_disks_of_a_process_for_as_long_as_it_fails_to_stop(
+    launcher, guarded
+):
+    open_disk = "import os; os.open('disk', os.O_RDWR | os.O_CREAT | os.O_DIRECT)"
+    child, pid = await guarded.start_hanging(first=open_disk), await launcher.pid()
+    await guarded.freeze(child)
+    await until(lambda: holders_of_disk(pid))
+    await launcher.upgrade()
+    await launcher.set_watchdog(["vm"], None)
+    await until(lambda: not helpers_of(pid, "novacron-locks"))
+
+    await guarded.freeze(child)
+    [holder] = await until(lambda: holders_of_disk(pid))
+    os.kill(holder, signal.SIGSTOP)  # In place of a read that waits for the server.
+    os.kill(pid, signal.SIGKILL)
+    await wait_ended(child)
+    assert processes.is_frozen(holder)
+    os.kill(holder, signal.SIGCONT)
+    await until(lambda: processes.start_time(holder) is None)
 
 
 async def test_a_signal_for_an_earlier_process_spares_its_successor(launcher, guarded):
