@@ -67,12 +67,13 @@ def assert_fence_is_named(hosts: Hosts, guest: Guest, fence: str) -> None:
     assert [line for line in lines if line.startswith(f"{guest.name} ") and fence in line]
 
 
-class TestNfs4:
-    @pytest.fixture(scope="class")
-    def db(self, cluster: Hosts) -> Iterator[Guest]:
-        with running(cluster, "db", LOCKED, cluster.a, FAIL_OVER) as guest:
-            yield guest
+@pytest.fixture(scope="class")
+def db(cluster: Hosts) -> Iterator[Guest]:
+    with running(cluster, "db", LOCKED, cluster.a, FAIL_OVER) as guest:
+        yield guest
 
+
+class TestNfs4:
     def test_cluster_status_names_the_locks_as_the_fence(self, hosts: Hosts, db: Guest) -> None:
         db.wait_protected()
         assert db.lock_holders() == {db.host.name}
@@ -172,15 +173,16 @@ def test_a_vm_without_fail_over_migrates_with_a_snapshot(hosts: Hosts) -> None:
         assert cached.damage() == {}
 
 
+@pytest.fixture(scope="class")
+def old(cluster: Hosts) -> Iterator[Guest]:
+    add_pool(cluster, NFS3)
+    cluster.turn_on_watchdog(cluster.a)
+    with running(cluster, "old", NFS3, cluster.a, FAIL_OVER) as guest:
+        yield guest
+
+
 class TestNfs3WithWatchdog:
     """Only node-a has its watchdog on."""
-
-    @pytest.fixture(scope="class")
-    def old(self, cluster: Hosts) -> Iterator[Guest]:
-        add_pool(cluster, NFS3)
-        cluster.turn_on_watchdog(cluster.a)
-        with running(cluster, "old", NFS3, cluster.a, FAIL_OVER) as guest:
-            yield guest
 
     @pytest.fixture
     def fault(self, hosts: Hosts, old: Guest) -> Fault:
