@@ -33,6 +33,7 @@ from novacron.orchestration.scheduler.candidates import (
     need_to_recover,
 )
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
+from novacron.pacing import stalls
 from novacron.placement.hosts import disk
 from novacron.record import Record
 from novacron.vm.devices.state_files import working_copies
@@ -41,7 +42,9 @@ from novacron.vm.pool_access import fence_other_nodes
 from novacron.vm.spec import Image, Taken, Vm, WriteFence, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.driver import FormerHosts, Writers, stay_of
-from novacron.vm.storage.drivers import driver_for, pool_driver
+from novacron.vm.storage.drivers import pool_driver
+from novacron.vm.storage.pool import pool_timeout_error
+from novacron.vm.storage.pools import TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from novacron.placement.core import Fleet
@@ -220,7 +223,7 @@ class Takeovers:
         # The generation is fixed by now, so a node that takes the VM after this has a later one.
         confirm()
         if working_copies(vm):
-            await driver_for(self._pools, vm.pool).discard_unfinished_saves(id)
+            await self._discard_unfinished_saves(vm)
         # Also for a VM that stays stopped. A start insists on it.
         with contained("blocklist the former Ceph clients of a VM", vm.name):
             await fence_other_nodes(self._pools, vm)
@@ -228,6 +231,14 @@ class Takeovers:
         if marked:
             self._fence.marked.add(id)
         self._inventory.cache(vm)
+
+    async def _discard_unfinished_saves(self, vm: Vm) -> None:
+        """Keep a save of its TPM that the former node has queued from taking effect."""
+        for pool in shared_directories(self._pools, vm):
+            with stalls.move_on_after(TIMEOUT_SECONDS) as limit:
+                await pool_driver(self._pools, pool).host_fence().remove_unfinished(vm.id)
+            if limit.cancelled_caught:
+                raise pool_timeout_error(pool)
 
     def _register_image(self, image: Image) -> tuple[Image, list[Change]]:
         """Return the local record of an image, and the changes that save it."""

@@ -13,9 +13,9 @@ from novacron.orchestration.fence import MARK_KIND
 from novacron.orchestration.fence.engine import Failover
 from novacron.orchestration.fence.guards import VmGuards
 from novacron.orchestration.host.failover_checks import failover_blocker
+from novacron.orchestration.host.hooks import FenceVerdict
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.record_size import why_too_large
-from novacron.orchestration.host.write_fences import Fencing
 from novacron.orchestration.vms.replica_status import ReplicationStatus
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
@@ -155,7 +155,7 @@ class ClusterFence:
             return "this node is not connected to a cluster"
         return self.engine.why_unavailable() or self.engine.why_unprotected(vm.id)
 
-    def fencing_of(self, vm: Vm) -> Fencing | None:
+    def fencing_of(self, vm: Vm) -> FenceVerdict | None:
         return self.guards.fencing_of(vm)
 
     def doubt(self, id: str) -> str:

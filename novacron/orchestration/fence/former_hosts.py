@@ -13,7 +13,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers
 from novacron.pacing.timeouts import hang_timeout
-from novacron.vm.storage.directory.fence import DirectoryFence
+from novacron.vm.storage.drivers import driver_for
 
 ASK_INTERVAL_SECONDS: Final = 1.0
 RESPONSE_SECONDS: Final = hang_timeout(5.0)
@@ -66,6 +66,6 @@ class FormerHostWrites:
             # An empty mount point would have no writes either.
             await self._pools.require_present(request.pools)
             for pool in request.pools:
-                await DirectoryFence(self._pools, pool, id).wait_for_own_writes()
+                await driver_for(self._pools, pool).host_fence().wait_for_own_writes(id)
             return WritesResponse(have_ended=True)
         return WritesResponse()

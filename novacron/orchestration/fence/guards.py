@@ -11,8 +11,8 @@ from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import guard_of, shared_directories
+from novacron.orchestration.host.hooks import FenceVerdict
 from novacron.orchestration.host.write_fences import (
-    Fencing,
     WriteFences,
     reset_wait_seconds,
     unfenced,
@@ -23,7 +23,7 @@ from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm, WriteFence
 from novacron.vm.storage import killed_writers
-from novacron.vm.storage.directory.fence import DirectoryFence
+from novacron.vm.storage.drivers import driver_for
 
 POLL_SECONDS: Final = 2.5
 """Reports of other nodes and the state of the watchdog raise no event here."""
@@ -52,7 +52,7 @@ class VmGuards:
         self.fences = WriteFences(context)
         self._covers: WeakKeyDictionary[Guest, _Cover] = WeakKeyDictionary()
         self._adopted: WeakSet[Guest] = WeakSet(host.power.guests.values())
-        self._shown: dict[str, Fencing] = {}
+        self._shown: dict[str, FenceVerdict] = {}
         self.controller = Controller(
             "guard VMs in shared directories",
             self._reconcile,
@@ -74,7 +74,7 @@ class VmGuards:
         names = [pool.name for pool in shared_directories(self._pools, vm)]
         await self._pools.require_present(names)
         for name in names:
-            await DirectoryFence(self._pools, name, id).wait_for_own_writes()
+            await driver_for(self._pools, name).host_fence().wait_for_own_writes(id)
         if not self._tasks.busy(id):
             killed_writers.vm_ids.discard(id)
 
@@ -127,13 +127,13 @@ class VmGuards:
         seconds = 0.0 if self.fences.older_node() else watchdog_seconds
         return WriteFence(locks=tuple(locks), reset_seconds=seconds) if locks or seconds else None
 
-    def fencing_of(self, vm: Vm) -> Fencing | None:
+    def fencing_of(self, vm: Vm) -> FenceVerdict | None:
         """Return the weakest fence among the pools of *vm*; None if it does not fail over in place."""
         if vm.on_node_loss != "restart" or vm.replicate_seconds or not self._peers.all_nodes():
             return None
         if not (pools := shared_directories(self._pools, vm)):
             is_shared = any(one.shared and one.name == vm.pool for one in self._pools.all())
-            return Fencing("storage") if is_shared else None
+            return FenceVerdict("storage") if is_shared else None
         if vm.wanted != "running" and vm.id not in self._power.guests:
             vm = vm.model_copy(update={"taken": None})  # Its next start takes the locks.
         promise = self.promise(vm) or WriteFence()
@@ -141,9 +141,9 @@ class VmGuards:
         waits = [fences[name].seconds for name in promise.locks]
         seconds = max([*waits, reset_wait_seconds(promise.reset_seconds)])
         if (name := next((one for one in fences if one not in promise.locks), None)) is None:
-            return Fencing("locks", seconds)
+            return FenceVerdict("locks", seconds)
         if promise.reset_seconds:
-            return Fencing("watchdog", seconds)
+            return FenceVerdict("watchdog", seconds)
         if fences[name].kind == "none":
             return fences[name]
         if vm.id in killed_writers.vm_ids:

@@ -9,7 +9,6 @@ import contextlib
 import itertools
 import logging
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -27,9 +26,9 @@ from novacron.orchestration.host.write_fences import reset_wait_seconds
 from novacron.pacing import stalls
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.errors import VmConflictError, VmError
-from novacron.vm.qemu.guards import notice_path
 from novacron.vm.spec import Vm, WriteFence
-from novacron.vm.storage.directory.fence import DirectoryFence
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.host_fence import HostFence
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import owned_pools, volumes_of
 
@@ -50,7 +49,7 @@ async def exposed_volumes(pools: Pools, vm: Vm, pool: str) -> tuple[list[str], l
     """
     active = [disk.file for disk in writable_disks(vm) if disk.pool == pool]
     active += [file.file for file in state_files(vm) if file.pool == pool]
-    present = await DirectoryFence(pools, pool, vm.id).volume_names()
+    present = await driver_for(pools, pool).host_fence().volume_names(vm.id)
     if {volume.name for volume in volumes_of(vm)}.issuperset(present):
         return active, []
     # An unfinished snapshot or merge writes below the volumes that the record names.
@@ -174,13 +173,12 @@ class LateWrites:
                 remedy=f"stop it first: novacron vm stop --force {vm.name}",
             )
         await self._pools.require_present(directories)
-        fences = [DirectoryFence(self._pools, name, vm.id) for name in directories]
-        notices = [notice_path(one.pool.path, vm.id, vm.current_generation()) for one in fences]
+        fences = [driver_for(self._pools, name).host_fence() for name in directories]
         failure: Exception | None = None
         try:
             async with trio.open_nursery() as nursery:
-                for fence, notice in zip(fences, notices, strict=True):
-                    nursery.start_soon(_notify, fence, notice, vm.name)
+                for fence in fences:
+                    nursery.start_soon(_notify, fence, vm)
                 try:
                     await self._wait(vm, awaited, fences)
                 except Exception as exc:
@@ -188,13 +186,13 @@ class LateWrites:
                 nursery.cancel_scope.cancel()
         finally:
             with stalls.move_on_after(REMOVE_SECONDS, shield=True):
-                for fence, notice in zip(fences, notices, strict=True):
+                for fence in fences:
                     with contextlib.suppress(NovaCronError):
-                        await fence.withdraw(notice)
+                        await fence.withdraw(vm.id, vm.current_generation())
         if failure is not None:
             raise failure
 
-    async def _wait(self, vm: Vm, awaited: WriteFence, fences: list[DirectoryFence]) -> None:
+    async def _wait(self, vm: Vm, awaited: WriteFence, fences: list[HostFence]) -> None:
         for pool in awaited.locks:
             await self._wait_for_locks(vm, pool)
         if awaited.reset_seconds:
@@ -202,13 +200,13 @@ class LateWrites:
         # A node that had the VM in between may have queued the rename of its copy.
         await self._confirm(vm)
         for fence in fences:
-            await fence.remove_unfinished()
+            await fence.remove_unfinished(vm.id)
         if awaited.copies:
             await self._copy_until_ended(vm, awaited)
 
     async def _wait_for_locks(self, vm: Vm, pool: str) -> None:
         assert vm.taken is not None
-        fence = DirectoryFence(self._pools, pool, vm.id)
+        fence = driver_for(self._pools, pool).host_fence()
         why = (
             f"waiting for the locks of its disks in pool {pool}, which {vm.taken.node_name} "
             "holds until its QEMU has ended or its NFS lease expires"
@@ -261,20 +259,20 @@ class LateWrites:
             vm, f"copying the VM's disks in pool {pool}, since {former} may still write to them"
         )
         async with self._copies:
-            fence = DirectoryFence(self._pools, pool, vm.id)
-            await fence.replace_files([*active, *others], lambda: self._confirm(vm))
+            fence = driver_for(self._pools, pool).host_fence()
+            await fence.replace_files(vm.id, [*active, *others], lambda: self._confirm(vm))
 
 
-async def _notify(fence: DirectoryFence, notice: Path, name: str) -> None:
+async def _notify(fence: HostFence, vm: Vm) -> None:
     """Keep trying, as in a full pool: a host whose node hangs has no other way to learn."""
     for attempt in itertools.count():
         try:
-            await fence.notify(notice)
+            await fence.notify(vm.id, vm.current_generation())
             return
         except VmError as exc:
             if not attempt:
                 text = "cannot notify the VM's former host through the pool: %s"
-                log.warning(text, exc, extra={"vm": name})
+                log.warning(text, exc, extra={"vm": vm.name})
         await trio.sleep(NOTICE_RETRY_SECONDS)
 
 

@@ -11,15 +11,15 @@ import trio
 
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.qemu.guards import Guard
+from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools, PoolUnavailableError
 from novacron.vm.storage.volumes import owned_pools
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.host.hooks import Hooks
+    from novacron.orchestration.host.hooks import FenceVerdict, Hooks
     from novacron.orchestration.host.inventory import Inventory
-    from novacron.orchestration.host.write_fences import Fencing
     from novacron.tasks.queue import Task
     from novacron.vm.qemu.launch_attempts import Deadline
     from novacron.vm.spec import Vm
@@ -62,7 +62,8 @@ def shared_directories(pools: Pools, vm: Vm) -> list[Pool]:
 
 def guard_of(pools: Pools, vm: Vm) -> Guard | None:
     """Return what the launcher must know to end the QEMU of *vm* safely, if it needs a guard."""
-    roots = [pool.path for pool in shared_directories(pools, vm)] if _shares_volumes(vm) else []
+    directories = shared_directories(pools, vm) if _shares_volumes(vm) else []
+    roots = [pool_driver(pools, pool).host_fence().root for pool in directories]
     return Guard(tuple(roots), vm.current_generation()) if roots else None
 
 
@@ -209,7 +210,7 @@ class Fence:
             return leases.exposed(vm)
         return self._hook.unavailable_error().what if vm.on_node_loss == "restart" else ""
 
-    def fencing_of(self, vm: Vm) -> Fencing | None:
+    def fencing_of(self, vm: Vm) -> FenceVerdict | None:
         """Return what would shut this host's writes out, if *vm* fails over on the same volumes."""
         leases = self._hook.loaded
         return None if leases is None else leases.fencing_of(vm)

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from novacron import responses
     from novacron.cluster.fence.owners import Owner
-    from novacron.orchestration.host.write_fences import Fencing
     from novacron.orchestration.requests import CreateVm
     from novacron.security import Principal
     from novacron.tasks.queue import Task, TaskContext
@@ -104,6 +103,21 @@ class FunctionHook(Hook[Callable[P, T]]):
         return self._function(*args, **kwargs)
 
 
+class FenceVerdict(Record):
+    """The fence of a pool, or of all pools of a VM."""
+
+    kind: responses.FenceKind
+    seconds: float = 0.0
+    """How long a takeover waits for it at most."""
+    danger: str = ""
+    """Without a fence: the cause, and what can happen."""
+    remedy: str = ""
+
+    @property
+    def risk(self) -> str:
+        return self.danger and f"{self.danger}. To fence it, {self.remedy}"
+
+
 class Leases(Protocol):
     """Documented in :class:`novacron.orchestration.host.fence.Fence`."""
 
@@ -117,7 +131,7 @@ class Leases(Protocol):
 
     def exposed(self, vm: Vm) -> str: ...
 
-    def fencing_of(self, vm: Vm) -> Fencing | None: ...
+    def fencing_of(self, vm: Vm) -> FenceVerdict | None: ...
 
     def doubt(self, id: str) -> str: ...
 

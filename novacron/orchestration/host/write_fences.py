@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
-from novacron.record import Record
+from novacron.orchestration.host.hooks import FenceVerdict
 from novacron.vm.storage.pool import Pool
 from novacron.vm.versions import FENCE_SPEC_VERSION
 
 if TYPE_CHECKING:
-    from novacron import responses
     from novacron.orchestration.host.context import NodeContext
 
 CACHE_SECONDS: Final = 1.0
@@ -54,32 +53,17 @@ HOST_REPORTS: Final = Collection("host-fences", HostReport)
 """By node id. A node without a shared directory has none."""
 
 
-class Fencing(Record):
-    """The fence of a pool, or of all pools of a VM."""
-
-    kind: responses.FenceKind
-    seconds: float = 0.0
-    """How long a takeover waits for it at most."""
-    danger: str = ""
-    """Without a fence: the cause, and what can happen."""
-    remedy: str = ""
-
-    @property
-    def risk(self) -> str:
-        return self.danger and f"{self.danger}. To fence it, {self.remedy}"
-
-
 def reset_wait_seconds(timeout_seconds: float) -> float:
     """Return how long to wait for a watchdog: it is no precise clock, and requests are under way."""
     return math.ceil(1.1 * timeout_seconds + 2.0) if timeout_seconds else 0.0
 
 
-def unfenced(pool: str, why: str, remedy: str = REMEDY) -> Fencing:
+def unfenced(pool: str, why: str, remedy: str = REMEDY) -> FenceVerdict:
     harm = (
         "After a fail-over, a late write of the former host can corrupt a disk, and a VM whose "
         "host loses only the pool is down until its disks are copied"
     )
-    return Fencing("none", 0.0, f"pool {pool} has no fence: {why}. {harm}", remedy)
+    return FenceVerdict("none", 0.0, f"pool {pool} has no fence: {why}. {harm}", remedy)
 
 
 class WriteFences:
@@ -87,7 +71,7 @@ class WriteFences:
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        self._cache: dict[str, Fencing] = {}
+        self._cache: dict[str, FenceVerdict] = {}
         self._cached_at = -math.inf
 
     def forget(self) -> None:
@@ -104,17 +88,17 @@ class WriteFences:
         own = self._context.cluster.view(HOST_REPORTS).get(self._context.own.id)
         return (own.pools.get(pool, MountReport()) if own else MountReport()).why_no_locks
 
-    def of_pool(self, pool: Pool) -> Fencing:
+    def of_pool(self, pool: Pool) -> FenceVerdict:
         """Return the fence that a shared *pool* gives the VMs of all hosts."""
         if not pool.is_shared_directory:
-            return Fencing("storage")
+            return FenceVerdict("storage")
         if abs(trio.current_time() - self._cached_at) >= CACHE_SECONDS:
             self._cache, self._cached_at = {}, trio.current_time()
         if pool.name not in self._cache:
             self._cache[pool.name] = self._judge(pool.name)
         return self._cache[pool.name]
 
-    def _judge(self, pool: str) -> Fencing:
+    def _judge(self, pool: str) -> FenceVerdict:
         if older := self.older_node():
             return unfenced(pool, f"{older} runs an older release", f"upgrade {older}")
         own, view = self._context.own, self._context.cluster.view(HOST_REPORTS)
@@ -126,16 +110,18 @@ class WriteFences:
         return judge(pool, reports)
 
 
-def judge(pool: str, reports: Mapping[str, HostReport]) -> Fencing:
+def judge(pool: str, reports: Mapping[str, HostReport]) -> FenceVerdict:
     """Return the fence of *pool*, given the reports of the nodes that have it, by name. Pure."""
     mounts = {name: one.pools.get(pool, MountReport()) for name, one in sorted(reports.items())}
     failed = {name: one.why_no_locks for name, one in mounts.items() if one.why_no_locks}
     reset_seconds = reset_wait_seconds(max(one.watchdog_seconds for one in reports.values()))
     if not failed:
-        return Fencing("locks", max(reset_seconds, *(one.lease_seconds for one in mounts.values())))
+        return FenceVerdict(
+            "locks", max(reset_seconds, *(one.lease_seconds for one in mounts.values()))
+        )
     lacking = [name for name in mounts if not reports[name].watchdog_seconds]
     if not lacking:
-        return Fencing("watchdog", reset_seconds)
+        return FenceVerdict("watchdog", reset_seconds)
     # A fault of a mount explains why the others have found nobody to test their locks with.
     first = min(failed, key=lambda name: (not mounts[name].problem, name))
     why = f"on {first}, {failed[first]}"

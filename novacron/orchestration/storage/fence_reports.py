@@ -18,7 +18,7 @@ from novacron.orchestration.host.write_fences import (
 )
 from novacron.orchestration.peers import Node
 from novacron.pacing.timeouts import hang_timeout
-from novacron.vm.storage.directory import nfs_mounts
+from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.pool import Pool, PoolUnavailableError
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ class FenceReports:
             return
         asked_at = self._asked_at(pool.name)
         try:
-            mount = await self._pools.in_thread(pool, _read_mount)
+            mount = await pool_driver(self._pools, pool).host_fence().read_mount()
         except PoolUnavailableError:
             return
         before, source = self._mounts.get(pool.name, MountReport()), f"{status.id} {mount.source}"
@@ -133,7 +133,3 @@ class FenceReports:
             return "untested"
         report = await self._locks().probe(pool.name, only=others)
         return next(one["result"] for one in report.results if one["node"] == self._own.name)
-
-
-def _read_mount(pool: Pool) -> nfs_mounts.LockMount:
-    return nfs_mounts.read_mount(pool.path)

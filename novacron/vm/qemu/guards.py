@@ -50,8 +50,3 @@ class DeviceState(Record):
     @classmethod
     def parse(cls, fields: Sequence[str]) -> DeviceState:
         return cls(fields[0] == "1", int(fields[1]) / 1000, int(fields[2]), int(fields[3]))
-
-
-def notice_path(pool_root: Path, vm_id: str, generation: int) -> Path:
-    """Return the file by which the node that takes a VM notifies the launcher of its former host."""
-    return pool_root / "takeovers" / f"{vm_id}.{generation}"

@@ -28,6 +28,7 @@ from novacron.vm.storage import files, qemu_img
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import RunningVm
 from novacron.vm.storage.disk_faults import DiskFault
+from novacron.vm.storage.host_fence import HostFence
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.nbd import DiskReader
 from novacron.vm.storage.pool import Pool, revalidate
@@ -200,6 +201,10 @@ class PoolDriver(PoolStorage, ABC):
     async def drop_queued_requests(self) -> None:
         """Keep the requests of cancelled calls from reaching the server once it is back."""
 
+    def host_fence(self) -> HostFence:
+        """Only for a pool without ``fences_writers``."""
+        raise VmConflictError(f"cannot keep another host from writing to pool {self.pool.name}")
+
     async def save_state(
         self, vm_id: str, name: str, content: bytes, confirm: Callable[[], None]
     ) -> None:
@@ -209,9 +214,6 @@ class PoolDriver(PoolStorage, ABC):
         """
         confirm()
         await self.write_file(name, content)
-
-    async def discard_unfinished_saves(self, vm_id: str) -> None:
-        """Keep each :meth:`save_state` that another node has begun from taking effect."""
 
     def client_config(self) -> str:
         """Return the text of the file ``Pool.client_config``, if QEMU needs one."""

@@ -126,7 +126,7 @@ class Cluster(Generic[_Host]):
 
     def hardware(self, host: _Host) -> list[str]:
         """QEMU's options for what *host* has besides its NICs."""
-        raise NotImplementedError
+        return []
 
     def boot(self, laboratory: Laboratory, logs: Path) -> None:
         kernels.compile_bytecode(laboratory)

@@ -17,10 +17,11 @@ import trio
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.vm.qemu import processes
-from novacron.vm.qemu.guards import Guard, notice_path
+from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.host_watchdog import WatchdogDevice
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
 from novacron.vm.storage import qcow2
+from novacron.vm.storage.directory.takeover_notices import notice_path
 from tests.lab.guest import nfs_clients
 from tests.lab.guest.commands import run
 from tests.lab.guest.nfs_clients import Clients, as_node

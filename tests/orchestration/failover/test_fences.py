@@ -29,7 +29,7 @@ from novacron.vm.storage import killed_writers, qemu_img
 from novacron.vm.storage.directory import late_writes as copies
 from novacron.vm.storage.directory import nfs_mounts, takeover_notices
 from novacron.vm.storage.directory.merging import OverlayMerger
-from novacron.vm.storage.directory.nfs_mounts import LockMount
+from novacron.vm.storage.host_fence import LockMount
 from novacron.vm.storage.qcow2 import LOCK_REQUEST, is_in_use
 from tests.orchestration.failover.test_failover import etcd as etcd
 from tests.orchestration.failover.test_failover import sharing

@@ -8,7 +8,8 @@ import trio
 from novacron.cluster.fence.heartbeat import boot_time
 from novacron.data_directory import DataDirectory
 from novacron.vm.qemu import disk_io, processes
-from novacron.vm.qemu.guards import Guard, notice_path
+from novacron.vm.qemu.guards import Guard
+from novacron.vm.storage.directory.takeover_notices import notice_path
 from tests.orchestration.qemu_host import create
 from tests.vm.qemu.watchdog_device import open_device
 from tests.waiting import DEADLINE, until

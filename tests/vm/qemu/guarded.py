@@ -13,8 +13,9 @@ import trio
 
 from novacron.cluster.fence.heartbeat import boot_time
 from novacron.vm.qemu import processes
-from novacron.vm.qemu.guards import Guard, notice_path
+from novacron.vm.qemu.guards import Guard
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
+from novacron.vm.storage.directory.takeover_notices import notice_path
 from tests.waiting import DEADLINE, until
 
 GENERATION = 1_800_000_000_000

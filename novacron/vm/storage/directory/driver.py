@@ -41,6 +41,7 @@ from novacron.vm.storage.directory import (
     stored_bitmaps,
 )
 from novacron.vm.storage.directory.check import compare
+from novacron.vm.storage.directory.fence import DirectoryFence
 from novacron.vm.storage.directory.trash import DirectoryTrash
 from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.driver import (
@@ -93,15 +94,14 @@ class DirectoryDriver(PoolDriver):
         is_locked = partial(image_locks.is_locked, self._pools, self.pool)
         return await reopening.repair(guest, self.pool, fault, is_locked)
 
+    def host_fence(self) -> DirectoryFence:
+        return DirectoryFence(self._pools, self.pool)
+
     async def save_state(
         self, vm_id: str, name: str, content: bytes, confirm: Callable[[], None]
     ) -> None:
         async with self._changing():
             await late_writes.replace_content(self.pool, vm_id, name, content, confirm)
-
-    async def discard_unfinished_saves(self, vm_id: str) -> None:
-        remove = partial(late_writes.remove_unfinished, vm_id=vm_id)
-        await self._pools.in_thread(self.pool, remove, on_volumes=True)
 
     async def publish(self, path: Path, name: str, *, written: bool, replace: bool = False) -> None:
         move = partial(publish, self.pool, path, name, written=written, replace=replace)

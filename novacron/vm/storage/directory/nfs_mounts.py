@@ -7,21 +7,13 @@ import re
 from pathlib import Path
 from typing import Final
 
-from novacron.record import Record
 from novacron.vm.storage import mounts
+from novacron.vm.storage.host_fence import LockMount
 
 MOUNTSTATS: Final = Path("/proc/self/mountstats")
 RECOVER_LOST_LOCKS: Final = Path("/sys/module/nfs/parameters/recover_lost_locks")
 DEFAULT_LEASE_SECONDS: Final = 90.0
 """Of Linux's server, for a kernel that does not show the lease."""
-
-
-class LockMount(Record):
-    source: str
-    """Changes with everything that could change the result of a lock test."""
-    problem: str = ""
-    """Why its locks are no fence. It completes "on this host, …"."""
-    lease_seconds: float = 0.0
 
 
 def read_mount(directory: Path) -> LockMount:

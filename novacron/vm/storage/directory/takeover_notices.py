@@ -1,6 +1,6 @@
 """The files by which a takeover reaches a former host that only the pool still connects. Blocking.
 
-:mod:`novacron.vm.qemu.guards` names them, and says what that host's launcher does on seeing one.
+:mod:`novacron.vm.qemu.guards` says what that host's launcher does on seeing one.
 """
 
 from __future__ import annotations
@@ -10,6 +10,10 @@ import os
 from pathlib import Path
 
 from novacron.vm.storage.pool import revalidate
+
+
+def notice_path(pool_root: Path, vm_id: str, generation: int) -> Path:
+    return pool_root / "takeovers" / f"{vm_id}.{generation}"
 
 
 def write(notice: Path) -> None:
