@@ -293,7 +293,7 @@ class Guest:
         """Return :attr:`why`; for a disk it names the pool, which only *vm* knows."""
         pools = {disk.name: disk.pool for disk in vm.disks} if vm and self.why else {}
         if self.why.startswith(PREFIX):
-            return self.disk_errors.describe(pools, is_running=self.state == "running")
+            return self.disk_errors.describe(pools, is_running=self.state == "running") or self.why
         if self.full_disk in pools and self.why.startswith("no space left for "):
             return f"no space left for disk {self.full_disk} in pool {pools[self.full_disk]}"
         return self.why

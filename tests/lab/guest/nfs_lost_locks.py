@@ -69,6 +69,9 @@ async def test_guests_see_no_error_and_get_their_locks_back(share, new_data_dire
             await guests[vm.id].execute("human-monitor-command", line)
         await until(lambda: len(a.fence.marked) == 3, "their fail-over")
 
+        def is_repaired(name):
+            return (state(a, name)["state"], state(a, name)["why"]) == ("running", "")
+
         def file_of(vm):
             return disk_path(a, a.inventory.vms[vm.id].disks[0]).relative_to(mount)
 
@@ -78,7 +81,7 @@ async def test_guests_see_no_error_and_get_their_locks_back(share, new_data_dire
                 fcntl.fcntl(foreign, fcntl.F_OFD_SETLK, lock)
             server.end_lease("a")
             await until(lambda: db.id in a.stalled_guests.failed_at, "the error")
-            await until(lambda: not state(a, "db")["why"], "the repair")
+            await until(lambda: is_repaired("db"), "the repair")
             await writes(a, db)
             assert a.power.guests[db.id] is guest
             for file in (file_of(db), db.disks[0].file):
@@ -87,8 +90,8 @@ async def test_guests_see_no_error_and_get_their_locks_back(share, new_data_dire
 
             a.disk_probes.controller.enqueue_all()
             await until(lambda: idle.id in a.stalled_guests.failed_at, "the probe")
-            await until(lambda: not state(a, "idle")["why"], "the idle guest's repair")
-            assert (a.power.guests[idle.id], guests[idle.id].state) == (guests[idle.id], "running")
+            await until(lambda: is_repaired("idle"), "the idle guest's repair")
+            assert a.power.guests[idle.id] is guests[idle.id]
             assert "lock" in server.held_by("a", file_of(idle))
 
             await until(guests[taken.id].settled.is_set, "the end of the QEMU that was displaced")
