@@ -16,7 +16,6 @@ from typing import Any, cast, get_args, get_origin, get_type_hints
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.lvm.service import (
     group_changes,
-    origins,
     queries,
     queueing,
     reservations,
@@ -37,7 +36,6 @@ _MODULES = (
     reservations,
     queueing,
     restoring,
-    origins,
 )
 _UUID = re.compile(r"[A-Za-z0-9]{6}(-[A-Za-z0-9]{4}){5}-[A-Za-z0-9]{6}")
 

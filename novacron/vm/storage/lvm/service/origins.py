@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import ClassVar
 
 from novacron.durable import make_directory, write_atomically
 from novacron.record import Record
 from novacron.vm.storage.lvm.service.devices import Device
-
-if TYPE_CHECKING:
-    from novacron.vm.storage.lvm.service.host import Call
 
 
 class ListOutdated(Record):
@@ -72,10 +69,3 @@ class Origins:
     def forget(self, name: str) -> None:
         self._known.pop(name, None)
         (self._directory / name).unlink(missing_ok=True)
-
-
-def _handle_list_outdated(call: Call, request: ListOutdated) -> dict[str, Any]:
-    return {"names": call.host.mappings(request.group).outdated()}
-
-
-HANDLERS: Final = {ListOutdated: _handle_list_outdated}

@@ -9,6 +9,7 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage.lvm.service import commands, inspection, messages
 from novacron.vm.storage.lvm.service.host import Call
 from novacron.vm.storage.lvm.service.messages import MAX_MAPPED_AT_ONCE, Status
+from novacron.vm.storage.lvm.service.origins import ListOutdated
 
 
 def ping(call: Call, request: messages.Ping) -> dict[str, Any]:
@@ -74,6 +75,10 @@ def list_mapped(call: Call, request: messages.ListMapped) -> dict[str, Any]:
     return {"mapped": {name: mappings.is_open(name) for name in mappings.names()}}
 
 
+def list_outdated(call: Call, request: ListOutdated) -> dict[str, Any]:
+    return {"names": call.host.mappings(request.group).outdated()}
+
+
 HANDLERS = {
     messages.Ping: ping,
     messages.ReadActivity: read_activity,
@@ -84,4 +89,5 @@ HANDLERS = {
     messages.Map: map_volumes,
     messages.Unmap: unmap,
     messages.ListMapped: list_mapped,
+    ListOutdated: list_outdated,
 }
