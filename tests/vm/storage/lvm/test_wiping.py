@@ -9,6 +9,7 @@ import trio
 
 from novacron.units import GIB, MIB
 from novacron.vm.storage.lvm import allocation, wiping
+from novacron.vm.storage.lvm.service import blanking
 from novacron.vm.storage.lvm.service.devices import Device
 from novacron.vm.storage.volumes import new_name
 from tests.vm.storage.lvm.pools import Lun, empty_pool
@@ -23,6 +24,12 @@ SECRET = b"a guest's secret".ljust(4096, b"!")
 def install(host) -> None:
     """Runs in the service."""
     Device.zeroes_by_unmapping = Device.has_discard = False
+
+
+def install_false_unmapping(host) -> None:
+    """Runs in the service. The LUN reports ranges as zeroed, and keeps their data."""
+    Device.zeroes_by_unmapping, Device.has_discard = True, False
+    blanking.punch_hole = lambda *arguments: None
 
 
 @pytest.fixture(scope="module")
@@ -68,6 +75,24 @@ async def test_data_beyond_any_header_is_wiped_despite_a_kill_and_takes_no_space
     assert not (await node.group.index()).freed
     assert not lun.san.holds(SECRET)
     assert allocated_bytes(lun) < before + MIB
+
+
+async def test_a_lun_that_once_kept_its_data_is_never_believed_again(tmp_path, data_directory):
+    with open_san(tmp_path, 4 * GIB) as san:
+        add_host = san.add_host
+        san.add_host = lambda: add_host(f"{__name__}:install_false_unmapping")
+        lun = Lun(san)
+        async with empty_pool(lun, data_directory, reserved_disk_bytes=0) as node:
+            # Only the first of its chunks begins with data, and it takes several steps.
+            await node.driver.create(disk := new_name(VM, "root"), 512 * MIB)
+            lv = await hide_secret(node, disk)
+            await node.driver.delete_vm(VM)
+            assert await node.group.client.wipe(lun.uuid, lv.name, "a")
+            lun.hosts["a"].kill()
+            lun.hosts["a"].start()
+            await wiping.wipe(node.group)
+            assert not (await node.group.index()).freed
+            assert not san.holds(SECRET)
 
 
 async def test_a_wipe_waits_for_its_load_and_lets_a_smaller_volume_pass(node, monkeypatch):

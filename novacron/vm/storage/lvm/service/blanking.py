@@ -27,18 +27,22 @@ UNMAPS_PER_WRITE: Final = 128
 _ZEROS: Final = bytes(READ_BYTES)
 
 
+class BrokenGuaranteeError(Exception):
+    """A range still holds data although the device has reported it as zeroed."""
+
+
 class Blanker:
     """Blanks ranges of one open volume on the device *lun*."""
 
-    def __init__(self, descriptor: int, lun: Device) -> None:
+    def __init__(self, descriptor: int, lun: Device, *, is_trusted: bool = True) -> None:
         self._descriptor = descriptor
-        self._may_unmap = lun.zeroes_by_unmapping
+        self._may_unmap = is_trusted and lun.zeroes_by_unmapping
         self._may_discard = lun.has_discard
         self.load_bytes = 0
         """What the array has had to do so far, as bytes written."""
 
     def blank(self, offset: int, length: int) -> None:
-        """Make a range of whole pieces read as zeros, durably. Raises OSError."""
+        """Make a range of whole pieces read as zeros, durably. Raises OSError, BrokenGuaranteeError."""
         if not self._unmap(offset, length):
             # Zeros first. A discard is only a hint, which a device may forget when it loses power.
             self._overwrite_data(offset, length)
@@ -58,7 +62,9 @@ class Blanker:
                 os.fsync(self._descriptor)
                 self.load_bytes += length // UNMAPS_PER_WRITE
                 first = direct_io.read(self._descriptor, offset, direct_io.BLOCK_BYTES)
-                self._may_unmap = direct_io.is_zero(first)
+                if not direct_io.is_zero(first):
+                    raise BrokenGuaranteeError
+                self._may_unmap = True
         return self._may_unmap
 
     def _overwrite_data(self, offset: int, length: int) -> None:

@@ -99,7 +99,7 @@ class Device(Record):
         whole = self.whole()
         modes = (
             path.attribute(str(mode.relative_to(path.sysfs)))
-            for path in whole.paths()
+            for path in whole._lowest()
             for mode in path.sysfs.glob("device/scsi_disk/*/zeroing_mode")
         )
         has_command = int(whole.attribute("queue/write_zeroes_max_bytes") or 0) > 0
@@ -150,6 +150,11 @@ class Device(Record):
 
     def partitions(self) -> list[str]:
         return sorted(found.parent.name for found in self.sysfs.glob(f"{self.name}*/partition"))
+
+    def _lowest(self) -> list[Device]:
+        """Return the whole devices at the bottom of a stack, such as LVM on multipath."""
+        below = self.whole()._linked("slaves")
+        return [lowest for one in below for lowest in one._lowest()] or [self.whole()]
 
     def _linked(self, directory: str) -> list[Device]:
         with contextlib.suppress(OSError):

@@ -6,24 +6,29 @@ or has taken over from another, starts again.
 
 from __future__ import annotations
 
+import logging
 import time
 from pathlib import Path
 from typing import Any
 
-from novacron.durable import make_directory, write_atomically
+from novacron.durable import make_directory, write_atomically, write_durably
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.storage.lvm.service import direct_io, locks
-from novacron.vm.storage.lvm.service.blanking import Blanker
+from novacron.vm.storage.lvm.service.blanking import Blanker, BrokenGuaranteeError
 from novacron.vm.storage.lvm.service.groups import freed_volume
 from novacron.vm.storage.lvm.service.host import Call
 from novacron.vm.storage.lvm.service.lvm_commands import changing
 from novacron.vm.storage.lvm.service.messages import MAX_CHANGED_AT_ONCE, Remove, Wipe
+
+log = logging.getLogger("novacron.lvm-service")
 
 CHUNK_BYTES = 128 * 1024**2
 STEP_SECONDS = 1.0
 STEP_LOAD_BYTES = 64 * 1024**2
 """A step begins no further chunk after this time or load. The node pauses between steps."""
 _REMOVED_BY_ONE_COMMAND = 16
+_DISTRUST = "unmapping-left-data"
+"""Beside the progress of a group whose device has once broken its guarantee of zeros."""
 
 
 def wipe(call: Call, request: Wipe) -> dict[str, Any]:
@@ -36,12 +41,16 @@ def wipe(call: Call, request: Wipe) -> dict[str, Any]:
         if done < volume.size_bytes:
             deadline = time.monotonic() + STEP_SECONDS
             with mappings.opened_for_wiping(volume.name) as descriptor:
-                blanker = Blanker(descriptor, lun)
+                is_trusted = not progress.with_name(_DISTRUST).exists()
+                blanker = Blanker(descriptor, lun, is_trusted=is_trusted)
                 while done < volume.size_bytes and load_bytes < STEP_LOAD_BYTES:
                     call.check_client()
                     length = min(CHUNK_BYTES, volume.size_bytes - done)
                     try:
                         blanker.blank(done, length)
+                    except BrokenGuaranteeError:
+                        _distrust(progress.parent, lun.shown)
+                        return {"left_bytes": volume.size_bytes, "load_bytes": blanker.load_bytes}
                     except OSError as exc:
                         raise direct_io.explain(exc, f"cannot wipe {volume.name}") from exc
                     done, load_bytes = done + length, blanker.load_bytes
@@ -52,6 +61,15 @@ def wipe(call: Call, request: Wipe) -> dict[str, Any]:
         if done >= volume.size_bytes:
             mappings.unmap([volume.name])
         return {"left_bytes": max(0, volume.size_bytes - done), "load_bytes": load_bytes}
+
+
+def _distrust(directory: Path, device: str) -> None:
+    """Start each wipe again by reading. Most chunks begin with zeros, and would pass the check."""
+    log.warning("%s has kept data that it reported as zeroed; wipes now read every byte", device)
+    make_directory(directory)
+    for progress in directory.glob("nc*"):
+        progress.unlink(missing_ok=True)
+    write_durably(directory / _DISTRUST, b"")
 
 
 def remove(call: Call, request: Remove) -> dict[str, Any]:

@@ -14,7 +14,12 @@ from hypothesis import strategies as st
 
 from novacron.units import MIB
 from novacron.vm.storage.lvm.service import direct_io
-from novacron.vm.storage.lvm.service.blanking import PIECE_BYTES, Blanker, data_runs
+from novacron.vm.storage.lvm.service.blanking import (
+    PIECE_BYTES,
+    Blanker,
+    BrokenGuaranteeError,
+    data_runs,
+)
 from novacron.vm.storage.lvm.service.devices import Device
 from tests.vm.storage.lvm.service import loop_devices
 
@@ -121,7 +126,9 @@ def test_old_data_that_a_discard_uncovers_is_overwritten(lun, tmp_path, monkeypa
 @needs_loop
 def test_an_unmapping_that_leaves_the_data_is_not_believed(lun, monkeypatch):
     monkeypatch.setattr(f"{Blanker.__module__}.punch_hole", lambda *arguments: None)
-    Blanker(lun.descriptor, lun.device).blank(0, SIZE_BYTES)
+    with pytest.raises(BrokenGuaranteeError):
+        Blanker(lun.descriptor, lun.device).blank(0, SIZE_BYTES)
+    Blanker(lun.descriptor, lun.device, is_trusted=False).blank(0, SIZE_BYTES)
     assert lun.is_blank()
 
 
@@ -150,9 +157,11 @@ def test_an_array_is_asked_for_zeros_only_if_every_path_unmaps_them(tmp_path):
     for name, mode in ("sda", "writesame_16_unmap"), ("sdb", "writesame"):
         described(tmp_path / name, zeroes=True, discard=True, mode=mode)
         (tmp_path / "dm-0/slaves" / name).mkdir(parents=True)
-    assert not multipath.zeroes_by_unmapping
+    volume_on_it = described(tmp_path / "dm-1", zeroes=True, discard=True)
+    (tmp_path / "dm-1/slaves/dm-0").mkdir(parents=True)
+    assert (multipath.zeroes_by_unmapping, volume_on_it.zeroes_by_unmapping) == (False, False)
     shutil.rmtree(tmp_path / "dm-0/slaves/sdb")
-    assert multipath.zeroes_by_unmapping
+    assert (multipath.zeroes_by_unmapping, volume_on_it.zeroes_by_unmapping) == (True, True)
 
 
 @given(st.sets(st.integers(0, 8 * PIECE_BYTES - 1), max_size=12))
