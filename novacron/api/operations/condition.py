@@ -144,9 +144,10 @@ async def _measure_storage(services: Services, orchestration: Orchestration | No
         metrics = orchestration.feature(VmMetrics).loaded
         # A slow pool keeps the measurement from the background, unless that is stale.
         if metrics is not None and (recent := metrics.faults.recent_space(pool.name)):
-            record(index, *recent)
+            record(index, recent.size_bytes, recent.free_bytes)
         try:
-            record(index, *await orchestration.host.pools.space(pool))
+            space = await orchestration.host.pools.space(pool)
+            record(index, space.size_bytes, space.free_bytes)
             if pool.capabilities.on_file_system:
                 fault = await orchestration.host.pools.in_thread(pool, read_pool_write_fault)
                 stores[index] = stores[index]._replace(fault=fault)

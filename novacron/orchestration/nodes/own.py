@@ -185,4 +185,6 @@ class OwnHost:
 
     def note_space(self, pool: Pool, space: Space) -> None:
         """Have :meth:`status` report a pool, also one that never responds within its short wait."""
-        self._spaces[pool.name] = PoolSpace(pool.name, pool.shared, *space)
+        self._spaces[pool.name] = PoolSpace(
+            pool.name, pool.shared, space.size_bytes, space.free_bytes
+        )

@@ -163,12 +163,12 @@ class Agent:
                 extra={"vm": vm.name},
             )
         try:
-            size, free = await self._pools.space(self._pools.get(disk.pool))
+            space = await self._pools.space(self._pools.get(disk.pool))
         except VmError:
             return
         if self._disk_guard.holds_back(vm):
             return
-        if free >= min(MIN_FREE_BYTES, size // 20) * 2 ** (times - 1):
+        if space.free_bytes >= min(MIN_FREE_BYTES, space.size_bytes // 20) * 2 ** (times - 1):
             with contextlib.suppress(VmError):
                 await guest.resume()
                 log.info("VM resumed: the storage pool has free space again", extra={"vm": vm.name})

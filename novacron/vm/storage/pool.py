@@ -117,6 +117,7 @@ class Pool(Record):
 class Space(Record):
     size_bytes: int
     free_bytes: int
+    wiping_bytes: int = 0  # of deleted volumes; they become free by themselves
 
 
 class PoolStatus(Record):
@@ -266,15 +267,21 @@ async def admit_any_write(path: Path, size_bytes: int, what: str) -> None:
 
 
 def pool_full_error(
-    what: str, pool: str, size: int, free: int, reserved: int, remedy: str
+    what: str, pool: str, size: int, space: Space, reserved: int, remedy: str
 ) -> VmCapacityError:
-    return VmCapacityError(
-        f"not enough space for {what} in pool {pool}",
-        why=f"{format_size(size)} needed; {format_size(free)} free, of which "
-        f"{format_size(reserved)} is reserved",
-        remedy=remedy,
-        key="vm.reserved_disk_bytes",
+    why = (
+        f"{format_size(size)} needed; {format_size(space.free_bytes)} free, of which "
+        f"{format_size(reserved)} is reserved"
     )
+    what = f"not enough space for {what} in pool {pool}"
+    wiping = f"{format_size(space.wiping_bytes)} of deleted volumes"
+    # A wipe can take hours, in which nobody should be told to delete more than is needed.
+    if size + reserved <= space.free_bytes + space.wiping_bytes:
+        wait = f"try again once {wiping} are wiped"
+        return VmCapacityError(what, why=why, remedy=wait, key="vm.wipe_bytes_per_second")
+    if space.wiping_bytes:
+        why += f"; {wiping} will be free once they are wiped"
+    return VmCapacityError(what, why=why, remedy=remedy, key="vm.reserved_disk_bytes")
 
 
 def pool_full_remedy(trash_entries: int) -> str:

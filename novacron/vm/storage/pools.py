@@ -477,13 +477,13 @@ class Pools:
         if staged and size and not pool.capabilities.on_file_system:
             with naming_way_around_staging(pool):
                 await self.require_space(self.get(LOCAL), size, f"a temporary copy of {what}")
-        free = (await self._storage(pool).space()).free_bytes
-        fits = size + self._reserved_bytes <= free
+        space = await self._storage(pool).space()
+        fits = size + self._reserved_bytes <= space.free_bytes
         if pool.capabilities.on_file_system:
             await self.admit_write(pool.path, size if fits else 0, what)
         if not fits:
             where, remedy = f"{pool.name} on {self._node_name}", self.how_to_free_space(pool)
-            raise pool_full_error(what, where, size, free, self._reserved_bytes, remedy)
+            raise pool_full_error(what, where, size, space, self._reserved_bytes, remedy)
 
     @property
     def reserved_bytes(self) -> int:

@@ -12,7 +12,6 @@ from typing import BinaryIO, Final, cast
 import trio
 
 from novacron.pacing import stalls
-from novacron.parsing.text import format_size
 from novacron.vm.errors import VmCapacityError, VmError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import direct_io, files, qcow2
@@ -102,7 +101,7 @@ class LvmStorage(PoolDriver):
     async def space(self) -> Space:
         await self._require_present()
         state = await self._group.client.state(self._group.uuid)
-        return Space(state.size_bytes, state.free_bytes)
+        return Space(state.size_bytes, state.free_bytes, state.freed_bytes)
 
     async def _require_room(self, size_bytes: int, what: str) -> None:
         """Raise VmCapacityError unless an LV fits outside the reserve, if need be after a wipe."""
@@ -117,14 +116,7 @@ class LvmStorage(PoolDriver):
                 raise
         with stalls.move_on_after(WIPE_WAIT_SECONDS):
             await wiping.wipe(group)
-        try:
-            await require()
-        except VmCapacityError as exc:
-            if not (freed_bytes := (await group.client.state(group.uuid)).freed_bytes):
-                raise
-            remedy = f"try again once {format_size(freed_bytes)} of deleted volumes are wiped"
-            key = "vm.wipe_bytes_per_second"
-            raise VmCapacityError(exc.what, why=exc.why, remedy=remedy, key=key) from exc
+        await require()
 
     async def check(
         self, vms: Sequence[Vm], images: Sequence[Image], twins: Collection[str]
