@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from novacron.errors import NovaCronError, missing_of
-from novacron.tasks.record import Task
+from novacron.errors import NovaCronError, VmConflictError, missing_of
+from novacron.tasks.record import LastingEffect, Task
 
 log = logging.getLogger("novacron.tasks")
 
@@ -23,6 +23,26 @@ def deadline_error(task: Task) -> dict[str, str]:
         "remedy": "",
         "code": "task.deadline",
     }
+
+
+def cut_off_error(task: Task) -> dict[str, str]:
+    why, remedy = "the node stopped while the task was running", ""
+    if task.lasting_effect is None:
+        why += "; the rollback is pending" if task.undo else "; open steps were rolled back"
+        remedy = "run the operation again, unless it had already taken effect"
+    what = f"{task.kind} of {task.subject} was interrupted"
+    return {"what": what, "why": why, "remedy": remedy, "code": "task.cut_off"}
+
+
+def with_lasting_effect(cause: dict[str, str] | None, effect: LastingEffect) -> dict[str, str]:
+    """Return the error of a task that failed with *cause*, or was cancelled, after *effect*.
+
+    It is a conflict whatever the cause, so that no client takes it for a reason to try again.
+    """
+    cause = cause or {"what": "the cancellation came too late"}
+    why = ": ".join(filter(None, (cause["what"], cause.get("why"))))
+    remedy = "; ".join(filter(None, (effect.remedy, cause.get("remedy"))))
+    return error_to_dict(VmConflictError(effect.what, why=why, remedy=remedy))
 
 
 def describe_failure(task: Task, exc: Exception) -> tuple[dict[str, str], bool]:

@@ -21,11 +21,11 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.log import spans
+from novacron.tasks import failures
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
-from novacron.tasks.failures import deadline_error, describe_failure, error_to_dict
 from novacron.tasks.progress import Progress, Speed
-from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep
+from novacron.tasks.record import LastingEffect, Task, TaskArguments, Undo, UndoStep
 from novacron.tasks.references import find, matching_ids
 from novacron.tasks.rollback import Rollbacks, Trashed, pending_rollback_error, with_trashed
 from novacron.tasks.stored_records import UnreadableRecord, load_records
@@ -84,11 +84,13 @@ class TaskContext:
         if self.task.deadline is not None and self._entry.scope is not None:
             self._entry.scope.deadline = trio.current_time() + self.task.deadline
 
-    async def record_undo(self, step: UndoStep, *changes: Change) -> None:
+    async def record_undo(
+        self, step: UndoStep, *changes: Change, lasting: LastingEffect | None = None
+    ) -> None:
         """Store an undo step before causing its effect, in one transaction with *changes*."""
-        stored = Undo(kind=step.KIND, arguments=step.model_dump(mode="json"))
-        task = self.task.model_copy(update={"undo": (*self.task.undo, stored)})
-        await self._tasks._save_task(self._entry, task, changes)
+        undo = (*self.task.undo, Undo(kind=step.KIND, arguments=step.model_dump(mode="json")))
+        fields = {"undo": undo, "lasting_effect": lasting or self.task.lasting_effect}
+        await self._tasks._save_task(self._entry, self.task.model_copy(update=fields), changes)
 
     async def commit(self, *changes: Change, result: Mapping[str, Any] | None = None) -> None:
         """Atomically apply *changes*, mark the task done and discard its undo steps."""
@@ -275,14 +277,7 @@ class Tasks:
                 if task.resumes:
                     await self._save_task(entry, task.model_copy(update={"state": "waiting"}))
                     continue
-                error = {
-                    "what": f"{task.kind} of {task.subject} was interrupted",
-                    "why": "the node stopped while the task was running; "
-                    + ("the rollback is pending" if task.undo else "open steps were rolled back"),
-                    "remedy": "run the operation again, unless it had already taken effect",
-                    "code": "task.cut_off",
-                }
-                await self._mark_task_ended(entry, "failed", (), error=error)
+                await self._mark_task_ended(entry, "failed", (), error=failures.cut_off_error(task))
         self._nursery = nursery
         self._started.set()
         nursery.start_soon(self._retry_rollbacks)
@@ -351,7 +346,7 @@ class Tasks:
     def fail(self, id: str, error: NovaCronError) -> None:
         """Cancel a task, if it is running, so that it is rolled back and fails with *error*."""
         if (entry := self._unfinished.get(id)) and entry.scope and not entry.cancel_requested:
-            entry.cancel_requested, entry.cancel_error = True, error_to_dict(error)
+            entry.cancel_requested, entry.cancel_error = True, failures.error_to_dict(error)
             entry.scope.cancel()
 
     def busy(self, id: str) -> str:
@@ -458,7 +453,7 @@ class Tasks:
                 await handler(TaskContext(self, entry))
                 return
             except Exception as exc:
-                error, retry = describe_failure(entry.task, exc)
+                error, retry = failures.describe_failure(entry.task, exc)
             except BaseExceptionGroup as exc:
                 # After a cancellation, other errors no longer matter.
                 cancelled, _ = exc.split(trio.Cancelled)
@@ -482,7 +477,8 @@ class Tasks:
 
     async def _end_cancelled(self, entry: TaskEntry) -> None:
         """Finish a task that was cancelled on request or by its deadline, not by a node stop."""
-        error = entry.cancel_error if entry.cancel_requested else deadline_error(entry.task)
+        task = entry.task
+        error = entry.cancel_error if entry.cancel_requested else failures.deadline_error(task)
         await self._mark_task_ended(entry, "failed" if error else "cancelled", (), error=error)
 
     async def _finish_rollbacks(self, entry: TaskEntry) -> None:
@@ -548,6 +544,8 @@ class Tasks:
         error: dict[str, str] | None = None,
         result: Mapping[str, Any] | None = None,
     ) -> None:
+        if state != "done" and (effect := entry.task.lasting_effect):
+            state, error = "failed", failures.with_lasting_effect(error, effect)
         ended: dict[str, Any] = {
             "state": state,
             "finished_at": time.time(),

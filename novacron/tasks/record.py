@@ -37,6 +37,13 @@ class Undo(Stored):
     arguments: dict[str, Any] = Field(default_factory=dict)
 
 
+class LastingEffect(Stored):
+    """What a task has done that no rollback undoes. Its error says so, however the task ends."""
+
+    what: str
+    remedy: str
+
+
 class Task(Stored):
     id: str = Field(default_factory=new_id)
     kind: str
@@ -61,6 +68,7 @@ class Task(Stored):
     if_match: Annotated[tuple[str, ...], OMITTED_IF_EMPTY] = ()
     """The ETags of which its VM must have one when its turn comes; empty once that has held."""
     undo: tuple[Undo, ...] = ()
+    lasting_effect: Annotated[LastingEffect | None, OMITTED_IF_EMPTY] = None
     rollback_error: str = ""
     """Why the last undo step failed; it is retried before the next task on the same resources."""
     error: dict[str, str] | None = None

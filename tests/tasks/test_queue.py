@@ -11,7 +11,7 @@ from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords, Put
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
-from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.record import LastingEffect, TaskArguments, UndoStep
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 from tests.waiting import DEADLINE, until
 
@@ -138,6 +138,47 @@ async def test_what_a_stop_of_the_node_cut_off_is_taken_back_and_told(tmp_path):
         assert tasks.view(task.id)["error"]["code"] == "task.cut_off"
         assert tasks.view(task.id)["version"] > seen
         assert (await tasks.wait_ended(again.id)).state == "done"
+
+
+@pytest.mark.parametrize(
+    ("end", "why"),
+    [
+        ("error", "cannot reach it"),
+        ("bug", "make of web failed unexpectedly: KeyError"),
+        ("cancel", "the cancellation came too late"),
+        ("deadline", "make of web timed out: the deadline of 60 s was exceeded"),
+        ("stop", "make of web was interrupted: the node stopped while the task was running"),
+    ],
+)
+async def test_a_task_with_a_lasting_effect_says_so_however_it_ends(tmp_path, end, why):
+    effect, lasts = LastingEffect(what="web has lost its disk", remedy="wait"), trio.Event()
+
+    async def handler(running):
+        await running.record_undo(Remove(name="one"), lasting=effect)
+        await running.record_undo(Remove(name="two"))
+        lasts.set()
+        if end in ("error", "bug"):
+            raise KeyError if end == "bug" else VmUnresponsiveError("cannot reach it")
+        if end == "deadline":
+            running._entry.scope.deadline = trio.current_time()
+        await trio.sleep_forever()
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, handler)
+        task = await tasks.enqueue(Make(), "web", deadline_seconds=60)
+        await lasts.wait()
+        if end != "stop":
+            await (tasks.cancel if end == "cancel" else tasks.wait_ended)(task.id)
+    async with tasks_on(tmp_path) as tasks:
+        view = tasks.view(task.id)
+    assert view["state"] == "failed"
+    remedy = "wait; see the node's log" if end == "bug" else "wait"
+    assert view["error"] == {
+        "what": effect.what,
+        "why": why,
+        "remedy": remedy,
+        "code": "vm.conflict",
+    }
 
 
 async def test_a_hung_rollback_does_not_hold_up_the_stop_and_runs_at_the_next_start(

@@ -15,7 +15,7 @@ from novacron.cli.options import QUIET, argument, flag
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.result import print_note, print_result, prints_json
-from novacron.cli.output.tables import table
+from novacron.cli.output.tables import cell, table
 from novacron.cli.task_progress import (
     ENDED,
     EXIT_FAILED,
@@ -111,7 +111,9 @@ def cancel_tasks(args: argparse.Namespace) -> int:
 
 
 def _format_state(task: responses.Task) -> str:
-    return f"{task_title(task)} is {task['state']}"
+    line = f"{task_title(task)} is {task['state']}"
+    # A cancellation that came too late must not pass for a rollback.
+    return f"{line}: {cell(error['what'])}" if (error := task["error"]) else line
 
 
 def _quote_id(text: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -28,9 +28,8 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry, pools_of_vm
-from novacron.pacing import stalls
 from novacron.tasks.queue import TaskContext
-from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.record import LastingEffect, TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.firmware import firmware_of, variables_file
@@ -52,8 +51,6 @@ if TYPE_CHECKING:
 
 MAX_TRASH_ENTRIES_PER_VM: Final = 500
 """Entries are part of the VM's record, which must fit in one message to a peer."""
-FINISH_SECONDS: Final = 60.0
-"""How long a cancelled restore that cannot be rolled back may take to finish."""
 
 
 class CleanUpTask(TaskArguments):
@@ -144,14 +141,14 @@ class VmRestores:
                 await allocation.require_room(self._pools, disks, f"a restore of {vm.name}")
 
     async def _remedy_for_room(self, vm: Vm, target: Snapshot, refusal: VmError) -> str:
-        """Return the remedy of *refusal*, after the option to discard if that would fit."""
+        """Return the remedy of *refusal*, and last the option to discard if that would fit."""
         try:
             await self._check_room(vm, target, discard=True)
         except VmError:
             return refusal.remedy
         command = f"novacron vm restore {vm.name} {target.name} --discard"
         option = f"discard the VM's present state instead of keeping it in the trash: {command}"
-        return "; or ".join(filter(None, (option, refusal.remedy)))
+        return "; or ".join(filter(None, (refusal.remedy, option)))
 
     async def notes_on_room(self, vm: Vm, snapshot: Snapshot) -> list[str]:
         """Return a warning if a restore of *vm* to its new *snapshot* would not fit now."""
@@ -251,50 +248,21 @@ class VmRestores:
             "trash": [one.summary() for one in trashed],
             **as_warning(notes),
         }
-        async with contextlib.AsyncExitStack() as stack:
-            if reuses:
-                await self._reuse.check(restored, reuses)
-                step = FinishReuse(id=vm.id, reuses=reuses, gone=tuple(gone), files=tuple(unused))
-                await stack.enter_async_context(self._past_return(context, step, result))
-                await self._reuse.move(reuses)
-            await self._start_restored_vm(context, restored, target)
-            if unused or not entry or target.displaced is not None:
-                await self.clean_up_later(vm, gone, unused)
-            await self._inventory.modify(
-                vm.id,
-                lambda now: without_snapshot(now, target.id) if target.displaced else now,
-                partial(context.commit, result=result),
-            )
+        if reuses:
+            await self._reuse.check(restored, reuses)
+            step = FinishReuse(id=vm.id, reuses=reuses, gone=tuple(gone), files=tuple(unused))
+            await context.record_undo(step, lasting=_state_discarded(restored, target))
+            await self._reuse.move(reuses)
+        await self._start_restored_vm(context, restored, target)
+        if unused or not entry or target.displaced is not None:
+            await self.clean_up_later(vm, gone, unused)
+        await self._inventory.modify(
+            vm.id,
+            lambda now: without_snapshot(now, target.id) if target.displaced else now,
+            partial(context.commit, result=result),
+        )
         for one in trashed:
             log_new_trash_entry(one)
-
-    @contextlib.asynccontextmanager
-    async def _past_return(
-        self, context: TaskContext, step: FinishReuse, result: responses.SnapshotRestoreResult
-    ) -> AsyncIterator[None]:
-        """Enclose the part that cannot be rolled back. Whatever ends the task in it says so."""
-        await context.record_undo(step)
-        try:
-            yield
-        except VmError as exc:
-            raise VmConflictError(
-                f"{result['name']} has returned to the disks of snapshot {result['snapshot']} and "
-                "lost its former state, but the restore has not finished",
-                why=": ".join(filter(None, (exc.what, exc.why))),
-                remedy=exc.remedy or "if the VM is to run, the node boots it from those disks",
-                key=exc.key,
-            ) from exc
-        except trio.Cancelled:
-            if context.cancelled and context.task.state == "running":
-                late = "the cancellation came too late; if the VM is to run, it boots afresh"
-                notes = [*filter(None, [result.get("warning")]), late]
-                with (
-                    stalls.move_on_after(FINISH_SECONDS, shield=True),
-                    contextlib.suppress(VmError),  # The rollback tries again.
-                ):
-                    await self._roll_forward(step)
-                    await context.commit(result={**result, **as_warning(notes)})
-            raise
 
     async def _roll_forward(self, step: FinishReuse) -> None:
         """Leave the VM on the snapshot's disks. ``_roll_back`` then finds nothing to return to."""
@@ -452,6 +420,15 @@ class VmRestores:
         needed |= {file.file for file in registry.state_files(vm)}
         for file in set(files) - needed:
             await driver_for(self._pools, vm.pool).delete(file)
+
+
+def _state_discarded(vm: Vm, target: Snapshot) -> LastingEffect:
+    rest = "boots the VM from those disks" if vm.wanted == "running" else "leaves the VM stopped"
+    return LastingEffect(
+        what=f"{vm.name} has returned to the disks of snapshot {target.name} and lost its former "
+        "state, but the restore has not finished",
+        remedy=f"the node finishes it and {rest}; see `novacron vm show {vm.name}`",
+    )
 
 
 def check_room_in_trash(what: str, vm: Vm) -> None:

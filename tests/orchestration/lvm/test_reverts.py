@@ -14,7 +14,7 @@ from novacron.units import GIB
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
 from novacron.vm.live import saved_memory
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.lvm import reuse, sizes
+from novacron.vm.storage.lvm import allocation, reuse, sizes
 from novacron.vm.storage.lvm.driver import LvmDriver
 from novacron.vm.storage.lvm.group import group_of
 from tests.orchestration.disk_contents import assert_clean, mebibytes
@@ -85,6 +85,27 @@ async def test_a_snapshot_warns_if_its_restore_would_not_fit(a):
     assert "novacron vm restore db last --discard" in result["warning"]
 
 
+async def test_a_refusal_names_the_space_that_a_wipe_is_about_to_return(a):
+    group, disk_bytes = group_of(a.pools.get(POOL)), sizes.lv_bytes(8 * MIB)
+    async with group.wiping:
+        for name, size_bytes in ("most", disk_bytes - 4 * MIB), ("rest", 4 * MIB):
+            await allocation.ensure(group, f"images/{name}.raw", size_bytes, "file")
+        await reserve_all_free_space(a)
+        a.pools._reserved_bytes += (await a.pools.space(a.pools.get(POOL))).wiping_bytes
+        await allocation.free_named(group, ["images/most.raw"])
+        with pytest.raises(VmCapacityError) as refused:
+            await a.snapshots.restore(FIRST, "test")
+        assert "of deleted volumes will be free once they are wiped" in refused.value.why
+        assert "delete unused" in refused.value.remedy
+        await allocation.free_named(group, ["images/rest.raw"])
+        with pytest.raises(VmCapacityError) as refused:
+            await a.snapshots.restore(FIRST, "test")
+        assert refused.value.remedy.startswith("try again once")
+        assert "delete unused" not in refused.value.remedy
+    await driver_for(a.pools, POOL).clean_up()
+    await ended(a, await a.snapshots.restore(FIRST, "test"))
+
+
 async def test_with_room_the_discarded_volume_is_wiped_instead(a):
     before = await active_lv(a)
     await ended(a, await revert(a))
@@ -137,7 +158,7 @@ async def test_a_later_failure_leaves_the_vm_on_the_disks_of_the_snapshot(a, mon
     await assert_runs_with(a, [1] * 8)
 
 
-async def test_a_late_cancellation_is_reported_as_a_restore(a, monkeypatch):
+async def test_a_late_cancellation_says_that_the_former_state_is_lost(a, monkeypatch):
     loading = trio.Event()
 
     async def hang(*arguments):
@@ -149,5 +170,6 @@ async def test_a_late_cancellation_is_reported_as_a_restore(a, monkeypatch):
     task = await revert(a)
     await loading.wait()
     view = await a.tasks.cancel(task.id)
-    assert (view["state"], "too late" in view["result"]["warning"]) == ("done", True)
+    assert (view["state"], view["error"]["why"]) == ("failed", "the cancellation came too late")
+    assert "lost its former state" in view["error"]["what"]
     await assert_runs_with(a, [1] * 8)
