@@ -356,9 +356,10 @@ class VmPower:
 
     async def _apply_restart_policy(self, guest: Guest, run: int, *, clean: bool) -> None:
         id = guest.id
+        is_in_task = bool(self._tasks.busy(id))
         while True:
-            # A task may have stopped the VM, and must record the desired state first.
-            if not self._tasks.busy(id):
+            # A task may have stopped the VM. It, or its rollback, must decide the VM's state first.
+            if not (self._tasks.busy(id) or (is_in_task and self._tasks.pending_rollback(id))):
                 break
             await trio.sleep(POLL_INTERVAL_SECONDS)
         vm = self._vm_needing_start(id, run)
