@@ -21,7 +21,7 @@ BLOCK = 64 * KIB
 
 
 class BareQemu:
-    name = "db"
+    id, name = VM, "db"
 
     def __init__(self, monitor, process, directory):
         self.directory = directory
