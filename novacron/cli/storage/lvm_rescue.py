@@ -53,7 +53,7 @@ def _format_restored(args: argparse.Namespace, done: responses.RestoredPool) -> 
         return cell(f"rewrote the copy of the metadata at the end of the LUN of pool {pool}")
     line = f"restored version {done['version']} of the metadata of pool {pool}"
     if done["is_latest"]:
-        line += ", which is the latest; its VMs can start"
+        line += f", which is the latest; run `novacron pool check {pool}` on each node, and start the VMs"
     else:
         line += f"; run `novacron pool check {pool}` on each node, and inspect each disk before its VM starts"
     return "\n".join(map(cell, (line, *done["notes"])))

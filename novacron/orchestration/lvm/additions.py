@@ -20,7 +20,7 @@ from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequ
 from novacron.orchestration.lvm.parts import Parts
 from novacron.orchestration.lvm.records import LVM_POOLS, LvmPool
 from novacron.orchestration.lvm.requests import AddLvmPool
-from novacron.orchestration.lvm.sightings import Survey
+from novacron.orchestration.lvm.sightings import LIMIT_SECONDS, Survey
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.peer_calls import ask_each
 from novacron.orchestration.peers import Node
@@ -121,7 +121,7 @@ class Additions:
         records = self._cluster.view(LVM_POOLS)
         pools = {one.settings.uuid: name for name, one in records.items() if one.settings}
         pools |= {one.uuid: name for name, one in self._saved.settings.items()}
-        name = pools.get(report.damaged_group or "")
+        name = pools.get(report.damaged_group or "") or await self._damaged_pool_on(report.device)
         if not name and report.wwid:
             name = await self._parts.copies.pool_of_others_on(report.wwid)
         if name:
@@ -130,6 +130,17 @@ class Additions:
                 why=f"{request.device} has the disks of pool {name}, whose metadata is damaged",
                 remedy=f"write nothing to the device, stop the pool's VMs, and run `novacron pool restore {name}` on a node that uses the pool",
             )
+
+    async def _damaged_pool_on(self, device: str) -> str:
+        """Until a boot, the service also knows a pool's device that has no WWID or serial number."""
+        client, settings = self._saved.client, dict(self._saved.settings)
+        conditions, _ = await ask_each(
+            settings,
+            lambda name: VersionsClient(client, settings[name].uuid).examine(),
+            limit_seconds=LIMIT_SECONDS,
+        )
+        damaged = {one.device: name for name, one in conditions.items() if one.damage}
+        return damaged.get(device, "")
 
     async def _restore_remains(self, request: AddLvmPool, uuid: str) -> GroupState:
         """Restore a damaged group that is no pool here, from the area that has survived."""

@@ -246,6 +246,15 @@ class SanFencing:
         pool.most_paths = max(pool.most_paths, len(view.paths))
         return facts_of(name, view, pool.most_paths, pool.shared)
 
+    async def lock_out(self, name: str, nodes: Collection[str]) -> bool:
+        """Lock hosts out of a shared pool; False if its array cannot. Raises NovaCronError."""
+        shared = self._shared(name)
+        if shared.own.no_lock_out:
+            return False
+        for node in nodes:
+            await shared.lock_outs.lock_out(node)
+        return True
+
     async def confirm_off(self, name: str, node: str) -> None:
         """Take an operator's word that a node's host is off. Raises NovaCronError."""
         shared = self._shared(name)

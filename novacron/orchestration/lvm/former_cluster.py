@@ -139,7 +139,7 @@ class FormerCluster:
             raise VmConflictError(
                 what,
                 why=f"hosts outside this cluster can write to its LUN, with the keys {', '.join(map(hex, keys[:4]))}",
-                remedy=f"to lock them out, run: {self._take_over_command(group)}",
+                remedy=f"unmap the LUN from them if they keep returning; to lock them out, run: {self._take_over_command(group)}",
             )
         why = view.no_reservations or own.no_lock_out
         if not why and view.reservation_type != REGISTRANTS_ONLY:

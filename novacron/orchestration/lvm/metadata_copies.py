@@ -78,6 +78,16 @@ async def read_last_change(records: GroupRecords, *, in_turn: bool) -> tuple[int
     return note.sequence, is_next and note.epoch == seen.epoch
 
 
+async def _is_damaged(group: Group) -> bool:
+    """Return False also if that cannot be found out."""
+    with trio.move_on_after(NOTE_SECONDS), contextlib.suppress(VmError):
+        try:
+            await group.client.state(group.uuid)
+        except GroupDamagedError:
+            return True
+    return False
+
+
 class MetadataCopies:
     def __init__(
         self,
@@ -106,16 +116,17 @@ class MetadataCopies:
         """Neither addition may fail the change. Without them, a restore only knows less."""
         sequence = 0
         async with turn():
+            was_damaged = await _is_damaged(group)
             try:
                 yield
             finally:
                 with trio.move_on_after(NOTE_SECONDS), contextlib.suppress(NovaCronError):
-                    sequence = await self._note(group, records)
+                    sequence = await self._note(group, records, was_damaged=was_damaged)
         if sequence != self._copied.get(group.uuid):
             with trio.move_on_after(COPY_SECONDS):
                 await self._have_copied(group, sequence)
 
-    async def _note(self, group: Group, records: GroupRecords) -> int:
+    async def _note(self, group: Group, records: GroupRecords, *, was_damaged: bool) -> int:
         """Record the version with which this node's turn ends, and return it; 0 if unknown."""
         seen, turn = await records.last_change(), await records.turn()
         if turn.value is None or turn.value.holder != group.node:
@@ -126,11 +137,13 @@ class MetadataCopies:
             sequence = (await group.client.state(group.uuid)).sequence
         except GroupDamagedError:
             # Or each refused change would cost the restore its evidence.
-            noted, is_current = await read_last_change(records, in_turn=True)
+            sequence, is_current = await read_last_change(records, in_turn=True)
             if not is_current:
                 return 0
-            saved = await VersionsClient(group.client, group.uuid).saved()
-            sequence = max(noted, saved.last_read)
+            # Only this turn's own change may raise it: any other difference is a reason for doubt.
+            if not was_damaged:
+                saved = await VersionsClient(group.client, group.uuid).saved()
+                sequence = max(sequence, saved.last_read)
         note = LastChange(sequence=sequence, turn=turn.value.number, epoch=turn.epoch)
         await records.replace(seen, note)
         return sequence

@@ -42,7 +42,8 @@ class _Situation(Record):
     condition: Condition
     copies: Mapping[str, Copies]
     """By the name of each node that uses the pool and has responded, this one included."""
-    silent: list[str]
+    silent: Mapping[str, str]
+    """By id, the names of the others that may have used it."""
     latest: Latest
 
     def versions(self) -> dict[int, Version]:
@@ -104,12 +105,19 @@ class Restores:
                 _check_stopped(name, now)
             above = max(now.latest.sequence, *now.versions())
             above += UNSEEN_VERSIONS if now.silent else 0
+            is_latest = sequence == now.latest.sequence and not now.latest.doubt
+            # A silent host may be writing to extents that this version takes for free.
+            fencing = self._parts.fencing
+            locks_out = not is_latest and now.silent and await fencing.lock_out(name, now.silent)
             await VersionsClient(group.client, group.uuid).restore(sequence, above)
-        is_latest = sequence == now.latest.sequence and not now.latest.doubt
+            if locks_out:  # Again, if it has checked its open volumes against the former version.
+                await fencing.lock_out(name, now.silent)
         if rewrites:
             log.warning("restored version %d of the metadata of pool %s", sequence, name)
         with stalls.move_on_after(PROBE_SECONDS):
             await self._pools.wait_available([name])
+        note = "was not asked whether it runs VMs of the pool"
+        note += ", and was locked out of the array" if locks_out else ""
         return {
             "pool": name,
             "version": sequence,
@@ -119,9 +127,7 @@ class Restores:
             else "second-area"
             if now.condition.second_area == "damaged"
             else "nothing",
-            "notes": [f"{one} was not asked whether it runs VMs of the pool" for one in now.silent]
-            if rewrites
-            else [],
+            "notes": [f"{one} {note}" for one in now.silent.values()] if rewrites else [],
         }
 
     def _check_version(self, request: RestorePool, now: _Situation, sequence: int) -> None:
@@ -133,7 +139,7 @@ class Restores:
                 why=f"no host that responds has version {sequence}",
                 remedy=f"list the versions with `novacron pool metadata {name}`",
             )
-        wait = f"bring {', '.join(now.silent)} back and try again" if now.silent else ""
+        wait = f"bring {', '.join(now.silent.values())} back and try again" if now.silent else ""
         if not known:
             remedy = wait or "restore its VMs from backups, as the runbook lost-pool shows"
             why = "no host that responds has saved a version, and the LUN has none"
@@ -167,7 +173,7 @@ class Restores:
     async def _survey(self, group: Group, *, in_turn: bool) -> _Situation:
         condition = await VersionsClient(group.client, group.uuid).examine()
         copies = {self._own.name: await self._parts.copies.own(CopiesRequest(uuid=group.uuid))}
-        silent: list[str] = []
+        silent: dict[str, str] = {}
         noted = 0, False
         if group.shared:
             others, failures = await self._parts.copies.of_others(group.uuid)
@@ -182,12 +188,12 @@ class Restores:
                 is_complete = turn.value is not None and turn.value.epoch == turn.epoch
                 nodes = users if is_complete else nodes | users
             nodes -= {self._own.id, *(node.id for node, one in others.items() if one.has_pool)}
-            silent = sorted(map(own.host.name_of, nodes))
+            silent = {node: own.host.name_of(node) for node in sorted(nodes, key=own.host.name_of)}
         on_device = condition.on_device.sequence if condition.on_device else 0
         if not condition.damage:
             return _Situation(condition, copies, silent, Latest(on_device, ""))
         hosts = {name: HostVersions(one.last_read, one.saved()) for name, one in copies.items()}
-        latest = find_latest(Evidence(on_device, hosts, silent, *noted))
+        latest = find_latest(Evidence(on_device, hosts, silent.values(), *noted))
         return _Situation(condition, copies, silent, latest)
 
 

@@ -1,6 +1,7 @@
 """A pool whose LUN was overwritten at its start, with real LVM on loop devices."""
 
 import shutil
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,7 +9,13 @@ from novacron.orchestration.lvm.requests import RestorePool
 from novacron.orchestration.requests import OfVm, StopVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.storage.lvm.service.version_messages import VersionsClient
-from tests.orchestration.lvm.nodes import add_pool, has_pool, local_pool_node, san_cluster
+from tests.orchestration.lvm.nodes import (
+    add_pool,
+    has_pool,
+    local_pool_node,
+    lun_with_hosts,
+    san_cluster,
+)
 from tests.orchestration.lvm.test_pools import findings
 from tests.orchestration.qemu_host import create, do, until
 from tests.vm.storage.lvm.lun_reader import LunReader
@@ -34,6 +41,11 @@ async def add_pool_with_one_area(cluster):
 async def change(member):
     async with member.parts.lvm.saved.groups["san"].changing() as under_way:
         await under_way.create(1, {})
+
+
+def may_write(san, host):
+    with target_of(san.directory) as target:
+        return any(target.may_write(host))
 
 
 async def assert_not_formatted(member, san):
@@ -119,8 +131,12 @@ async def test_a_version_that_may_not_be_the_latest_needs_force(new_data_directo
         await a.stop()
         with pytest.raises(VmConflictError, match="no host that responds has the latest"):
             await restore(b.parts, force=True)
+        assert may_write(cluster.san, "host0")
         done = await restore(b.parts, version=known.sequence, force=True)
         assert not done["is_latest"]
+        # Its guests could still be writing to the volume that this version lacks.
+        assert not may_write(cluster.san, "host0")
+        assert "locked out" in done["notes"][0]
         restored = LunReader(cluster.san).metadata
         assert restored.views == known.views
         saved = await VersionsClient(a.lvm_host.client(), known.uuid).saved()
@@ -135,6 +151,31 @@ async def test_a_version_that_may_not_be_the_latest_needs_force(new_data_directo
         assert (await restore(b.parts))["is_latest"]
 
 
+async def test_a_refused_restore_is_refused_again(new_data_directory, tmp_path):
+    async with san_cluster("ab", new_data_directory, tmp_path, add=False) as cluster:
+        a, _ = cluster.members
+        await add_pool_with_one_area(cluster)
+        await change(a)
+        group = a.parts.lvm.saved.groups["san"]
+        await group.client.create(group.uuid, 1, {})  # outside any turn
+        zero_start(a.lvm_host.device)
+        for _ in range(2):
+            with pytest.raises(VmConflictError, match="the cluster's last change has left"):
+                await restore(a.parts)
+
+
+async def test_a_pools_device_without_a_saved_name_is_not_formatted(host, tmp_path):
+    with lun_with_hosts(tmp_path / "lun", "a") as (san, hosts):
+        async with host.running(lvm_service=str(hosts["a"].socket)) as parts:
+            await make_group_with_one_area(san, owner=parts.lvm.saved.owners.node)
+            await add_pool(parts, hosts["a"])
+            zero_start(hosts["a"].device)
+            write_gpt(hosts["a"].device)
+            # The copies have the name, which a loop device never lacks.
+            shutil.rmtree(hosts["a"].directory / "metadata")
+            await assert_not_formatted(SimpleNamespace(parts=parts, lvm_host=hosts["a"]), san)
+
+
 async def test_a_host_that_never_saw_the_group_does_not_format_its_lun(
     new_data_directory, tmp_path, monkeypatch
 ):
@@ -143,7 +184,8 @@ async def test_a_host_that_never_saw_the_group_does_not_format_its_lun(
         await add_pool_with_one_area(cluster)
         zero_start(a.lvm_host.device)
         b.lvm_host.stop()
-        shutil.rmtree(b.lvm_host.directory / "metadata")
+        for name in "metadata", "groups":
+            shutil.rmtree(b.lvm_host.directory / name)
         b.lvm_host.start()
         # A loop device has no WWID, and another name on each host.
         group, client = a.parts.lvm.saved.groups["san"], b.parts.lvm.saved.client

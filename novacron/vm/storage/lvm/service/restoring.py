@@ -7,7 +7,6 @@ goes only to the device on which the service itself has found that group.
 from __future__ import annotations
 
 import os
-import shutil
 from typing import Any
 
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -21,6 +20,7 @@ from novacron.vm.storage.lvm.service import (
     metadata,
     physical_volume,
     tags,
+    wiping,
 )
 from novacron.vm.storage.lvm.service.archive import Entry
 from novacron.vm.storage.lvm.service.devices import Device
@@ -109,7 +109,7 @@ def restore(call: Call, request: Restore) -> dict[str, Any]:
             numbers = [request.above, *(entry.sequence for entry in group.archive.entries())]
             sequence = max(*numbers, found.sequence, present.sequence if present else 0) + 1
             # What was wiped under another version may hold data under this one.
-            shutil.rmtree(call.host.state / "wiped" / group.uuid, ignore_errors=True)
+            wiping.forget_progress(call, group.uuid)
             call.check_client()
             _write(device, found, metadata.with_settings(found, seqno=sequence))
             lvm.run("vgck", found.name)

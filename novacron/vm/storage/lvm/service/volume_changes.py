@@ -6,7 +6,7 @@ import secrets
 from typing import Any
 
 from novacron.vm.errors import VmCapacityError, VmInvalidError, VmUnavailableError
-from novacron.vm.storage.lvm.service import extents, metadata, tags
+from novacron.vm.storage.lvm.service import extents, metadata, tags, wiping
 from novacron.vm.storage.lvm.service.groups import own_volume
 from novacron.vm.storage.lvm.service.host import Call
 from novacron.vm.storage.lvm.service.lvm_commands import Lvm, changing, repeated
@@ -75,7 +75,8 @@ def retag(call: Call, request: Retag) -> dict[str, Any]:
             own_volume(found, name)
             new[name] = [*tags.without_nodes(found.volumes[name].stored_tags), *tags.encode(wanted)]
         for name in request.free:
-            own_volume(found, name, or_freed=True)
+            if own_volume(found, name, or_freed=True).wiper != request.wiper:
+                wiping.forget_progress(call, request.group, name)
             new[name] = tags.freed_for(request.wiper)
         if not _has_tags(found, new):
             # lvchange would commit each volume by itself.

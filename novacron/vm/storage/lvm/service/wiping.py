@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from novacron.durable import make_directory, write_atomically, write_durably
+from novacron.durable import fsync_directory, make_directory, write_atomically, write_durably
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.storage.lvm.service import direct_io, locks
 from novacron.vm.storage.lvm.service.blanking import Blanker, BrokenGuaranteeError
@@ -93,6 +93,13 @@ def remove(call: Call, request: Remove) -> dict[str, Any]:
             if progress.name not in remaining:
                 progress.unlink(missing_ok=True)
     return {}
+
+
+def forget_progress(call: Call, group: str, pattern: str = "nc*") -> None:
+    """A restore of older metadata, on any host, can revive a volume that was partly wiped."""
+    for progress in (call.host.state / "wiped" / group).glob(pattern):
+        progress.unlink(missing_ok=True)
+        fsync_directory(progress.parent)
 
 
 def _progress_file(call: Call, group: str, name: str) -> Path:

@@ -20,6 +20,7 @@ from novacron.vm.storage.lvm.service import (
     metadata,
     physical_volume,
     restoring,
+    wiping,
 )
 from novacron.vm.storage.lvm.service.devices import Devices
 from novacron.vm.storage.lvm.service.messages import GroupAbsentError, GroupDamagedError
@@ -28,7 +29,7 @@ from novacron.vm.storage.lvm.service.version_messages import VersionsClient
 from tests.vm.storage.lvm.lun_reader import LunReader
 from tests.vm.storage.lvm.service.hosts import LvmHost, San, open_san
 from tests.vm.storage.lvm.service.slips import make_group_with_one_area, write_gpt, zero_start
-from tests.vm.storage.lvm.service.test_volumes import write
+from tests.vm.storage.lvm.service.test_volumes import SECRET, write
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
@@ -145,6 +146,29 @@ async def test_a_restore_spares_open_volumes_file_systems_and_unknown_devices(
     await client.label_group(lvm_group, {"owner": "new"})
     with pytest.raises(VmConflictError, match="back to its former node or cluster"):
         await versions.restore(sequence, 0)
+
+
+async def test_a_wiped_volume_that_another_host_has_revived_is_wiped_again(
+    san: San, lvm_host: LvmHost, lvm_group: str
+) -> None:
+    async def free_and_wipe() -> None:
+        await wiper.retag(lvm_group, {}, [name], "wiper")
+        assert await wiper.wipe(lvm_group, name, "wiper") == 0
+
+    client, wiper = lvm_host.client(), san.add_host().client()
+    name = (await client.create(lvm_group, 1, {})).name
+    sequence = (await client.state(lvm_group)).sequence
+    await free_and_wipe()
+    wiping._distrust(progress := lvm_host.directory / "wiped" / lvm_group, lvm_host.device)
+    (progress / name).write_text("1")
+    await VersionsClient(client, lvm_group).restore(sequence, 0)
+    assert [path.name for path in progress.glob("*")] == [wiping._DISTRUST]
+    [path] = await client.map(lvm_group, [name])
+    write(path, 0, SECRET)
+    await client.unmap(lvm_group, [name])
+    assert san.holds(SECRET)
+    await free_and_wipe()
+    assert not san.holds(SECRET)
 
 
 async def test_a_second_area_that_is_damaged_or_ahead_follows_the_first(
