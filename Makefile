@@ -100,6 +100,7 @@ test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and 
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/networks_on_nodes.py -s)
 	@$(if $(ARGS),,$(install_nfs))
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_clients.py)
+	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_late_writes.py)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_lost_locks.py)
 	@$(if $(ARGS),,$(MAKE) test-nfs)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_launcher.py)

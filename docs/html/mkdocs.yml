@@ -195,6 +195,7 @@ nav:
       - internals/shutdown.md
       - internals/outages.md
       - internals/shared-directory-fencing.md
+      - internals/nfs-late-writes.md
       - internals/lvm-fencing.md
       - internals/lvm-metadata.md
       - internals/projects.md
