@@ -125,7 +125,7 @@ class Agent:
                     # A rollback's retries must not hold the VM while a hung pool times out.
                     raise absent.with_traceback(None)
                 await self._pools.require_present(needed)
-                await self._stalled.check_task(vm)
+                await self._stalled.check_task(task, vm)
         await self._confirm_vm_ownership(task)
         await self._fence.before_task(task)
 

@@ -210,7 +210,8 @@ async def power_off(guest: Guest) -> None:
         with stalls.move_on_after(EXIT_SECONDS):
             with contextlib.suppress(VmError):
                 await guest.wait_connected(EXIT_SECONDS)
-                await guest.execute("quit")
+                # As in Guest.terminate, a QEMU with failed disks must not flush them.
+                await (guest.kill() if guest.disk_errors.failed else guest.execute("quit"))
             await guest.ended.wait()
     await guest.kill()
     with stalls.move_on_after(EXIT_SECONDS):

@@ -23,6 +23,7 @@ from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.vms.disk_guard import RUN_STATE_TASKS
 from novacron.orchestration.watches import watch_events
 from novacron.pacing import stalls
+from novacron.tasks.queue import ENDED, Task
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.pool_access import written_pools
@@ -30,7 +31,7 @@ from novacron.vm.qemu.disk_errors import UNKNOWN_DISK
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS
-from novacron.vm.storage.disk_faults import DiskFault
+from novacron.vm.storage.disk_faults import MAX_REPEATS, DiskFault
 from novacron.vm.storage.drivers import driver_for, has_block_devices
 
 log = logging.getLogger("novacron.vm")
@@ -45,6 +46,7 @@ RESUME_SECONDS: Final = 15.0
 """For an attempt that an operator or a pool's own loop waits for."""
 RESTART_INTERVAL_SECONDS: Final = 300.0
 """A VM that fails again sooner stays paused meanwhile: the restart has not helped."""
+_ENDING_TASKS: Final = ("vm.restart", "vm.delete")
 
 
 class _Attempts:
@@ -163,10 +165,25 @@ class StalledGuests:
         else:
             await guest.resume()
 
-    async def check_task(self, vm: Vm) -> None:
-        """Raise VmError unless a task may work on the disks of *vm*, which can lock them anew."""
-        if self._if_failed(vm.id):
-            await self._confirm_owner(vm, self._power.guests[vm.id])
+    async def check_task(self, task: Task, vm: Vm) -> None:
+        """Raise VmError unless *task* may work on the disks of *vm*, which can lock them anew."""
+        if not self._if_failed(vm.id):
+            return
+        guest = self._power.guests[vm.id]
+        await self._confirm_owner(vm, guest)
+        if guest.disk_errors.why_unfit and task.kind not in _ENDING_TASKS:
+            raise VmConflictError(
+                f"{vm.name} needs a restart after an I/O error",
+                why=guest.disk_errors.why_unfit,
+                remedy=f"novacron vm restart --force {vm.name}",
+            )
+        # The next node would know neither why the guest is paused nor that writes may be lost.
+        if task.kind == "vm.migrate" and task.state not in ENDED and guest.disk_errors.failed:
+            raise VmConflictError(
+                f"cannot migrate {vm.name}",
+                why=f"it is paused by an {_describe(vm, guest)}",
+                remedy="wait until it continues, or stop it first with `novacron vm stop --force`",
+            )
 
     @contextlib.asynccontextmanager
     async def _attempt(self, vm: Vm, guest: Guest, timeout_seconds: float) -> AsyncIterator[None]:
@@ -231,13 +248,19 @@ class StalledGuests:
         if trio.current_time() - attempts.due > MAX_DELAY_SECONDS:
             attempts.repeats = 0
         await self._confirm_owner(vm, guest)
-        why, suspects = "", self._suspects(vm, guest)
+        suspects, incomplete = self._suspects(vm, guest), attempts.incomplete & errors.failed.keys()
+        if incomplete and await _is_source_at_fault(
+            guest, _named(vm, incomplete), attempts.repeats
+        ):
+            suspects = []
         for pool in sorted({disk.pool for disk in suspects}):
             self._check_is_free(vm, guest)
             disks = [one for one in suspects if one.pool == pool]
-            if guest.full_disk is not None or attempts.incomplete.isdisjoint(errors.failed):
-                fault = await _fault_of(guest, disks, attempts.repeats)
-                why = why or await driver_for(self._pools, pool).repair_guest(guest, fault)
+            # Failures that a source may have caused prove nothing about QEMU.
+            fault = await _fault_of(guest, disks, 0 if incomplete else attempts.repeats)
+            if not errors.why_unfit:
+                errors.why_unfit = await driver_for(self._pools, pool).repair_guest(guest, fault)
+                await errors.save()
         # The VM may have been taken before QEMU had its locks again. From now on, that needs them.
         try:
             await self._confirm_owner(vm, guest)
@@ -245,12 +268,12 @@ class StalledGuests:
             await guest.kill()  # Any other end would flush its outdated tables.
             raise
         self._check_is_free(vm, guest)
-        return why
+        return errors.why_unfit
 
     async def _continue(self, vm: Vm, guest: Guest) -> None:
         errors, attempts = guest.disk_errors, self._attempts[guest]
         is_wanted = (errors.has_paused or guest.has_disk_error) and not errors.is_held
-        if not attempts.repeats:
+        if is_wanted and not attempts.repeats:
             log.warning("VM continues after: %s", _describe(vm, guest), extra={"vm": vm.name})
         delay_seconds = FIRST_DELAY_SECONDS * 2 ** min(attempts.repeats, 10)
         attempts.due = trio.current_time() + min(delay_seconds, MAX_DELAY_SECONDS)
@@ -320,6 +343,20 @@ def _named(vm: Vm, names: Collection[str]) -> list[Disk]:
 def failed_disks(vm: Vm, guest: Guest) -> list[Disk]:
     """Return the disks of *vm* that await their repair."""
     return _named(vm, guest.disk_errors.failed)
+
+
+async def _is_source_at_fault(guest: Guest, disks: Collection[Disk], repeats: int) -> bool:
+    """Return whether to spare the driver's repair for *disks*, which are still being copied.
+
+    Lost locks fail the copy too, for ever. Only with direct I/O is a needless repair harmless.
+    """
+    if guest.full_disk is not None:
+        return False
+    if repeats < MAX_REPEATS or await guest.execute("query-block-jobs"):
+        return True
+    names = {drive_of(disk).node_name for disk in disks}
+    nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+    return not all(one["cache"]["direct"] for one in nodes if one["node-name"] in names)
 
 
 async def _fault_of(guest: Guest, disks: Collection[Disk], repeats: int) -> DiskFault:

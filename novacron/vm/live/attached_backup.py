@@ -12,13 +12,14 @@ from novacron.vm.devices.pci import BACKUP_SLOT
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live import hot_plug
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
+from novacron.vm.qemu.disk_errors import ATTACHED_BACKUP_NODE
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import BackupChain
 from novacron.vm.storage import backup_chains, block_nodes
 
 DEVICE: Final = "attached-backup"
-NODE: Final = "attached-backup-disk"
+NODE: Final = ATTACHED_BACKUP_NODE
 SERIAL: Final = "novacron_backup"  # no disk can have this name
 FD_SET: Final = 1000  # with the downloaded file of a disk that release 3012f1f5 has attached
 

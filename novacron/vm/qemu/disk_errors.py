@@ -19,6 +19,8 @@ RECORD_FILE: Final = "disk-errors.json"
 PREFIX: Final = "I/O error on "
 """Begins what a VM's ``why`` says of them."""
 UNKNOWN_DISK: Final = "a disk"
+ATTACHED_BACKUP_NODE: Final = "attached-backup-disk"
+"""Its errors are the guest's to see. They say nothing about the VM's own disks."""
 _GUESTS_OWN: Final = ("No medium found", "Invalid argument")
 
 
@@ -39,12 +41,16 @@ class DiskErrors:
         """The disks whose errors have reached the guest, under the QEMU of an earlier release."""
         self.outlook = ""
         """What the repair waits for."""
+        self.why_unfit = ""
+        """Why this QEMU must never use its disks again. It holds even if the cause goes away."""
         self.restart_reason = ""
         """Set before the node kills a QEMU that cannot continue."""
         self._saved: bytes | None = None
 
     def note_event(self, disk: str, event: Mapping[str, Any]) -> None:
         """Record QEMU's event ``BLOCK_IO_ERROR`` about *disk*."""
+        if event.get("node-name") == ATTACHED_BACKUP_NODE:
+            return
         is_write = event.get("operation") != "read"
         if event.get("action") == "stop":
             self.has_paused = True
@@ -106,8 +112,13 @@ class DiskErrors:
 
     async def save(self) -> None:
         """Keep what QEMU could not tell the next run of the node. A full disk only loses that."""
-        record = {"failed": self.failed, "has_paused": self.has_paused}
-        content = json.dumps(record).encode() if self.failed else None
+        record = {
+            "failed": self.failed,
+            "has_paused": self.has_paused,
+            "is_held": self.is_held,
+            "why_unfit": self.why_unfit,
+        }
+        content = json.dumps(record).encode() if self.failed or self.is_held else None
 
         def store() -> None:
             path = run_records.path_of(self._directory, RECORD_FILE)
@@ -133,3 +144,5 @@ class DiskErrors:
                 record, self._saved = json.loads(content), content
                 self.failed = dict(record["failed"]) | self.failed
                 self.has_paused |= bool(record["has_paused"])
+                self.is_held |= bool(record["is_held"])
+                self.why_unfit = str(record["why_unfit"])

@@ -478,15 +478,18 @@ class Guest:
     async def pause(self, *, for_space: str = "") -> None:
         """Pause the VM's vCPUs; *for_space* becomes :attr:`paused_for_space`."""
         # Before the command, for its event. After a time-out, QEMU may still carry it out.
-        before, self.paused_for_space = self.paused_for_space, for_space
+        before = self.paused_for_space, self.disk_errors.is_held
+        self.paused_for_space, self.disk_errors.is_held = for_space, not for_space
         try:
             await self.execute("stop")
         except QmpError:
-            self.paused_for_space = before
+            self.paused_for_space, self.disk_errors.is_held = before
             raise
         self.disk_errors.is_held = not for_space
         if self._status not in ("suspended", "io-error"):
             self._set_state_from_qemu_status("paused")
+        if self.disk_errors.failed or self.has_disk_error:
+            await self.disk_errors.save()
 
     async def resume(self) -> None:
         """Resume a paused VM, or wake a suspended one. Raises VmConflictError if QEMU refuses."""
@@ -509,6 +512,7 @@ class Guest:
             raise VmConflictError(f"cannot resume {self.name}", why=exc.text) from exc
         if before != "running":
             self._clock_behind.set()
+        await self.disk_errors.save()
         await block_nodes.close_lingering_files(self)
 
     async def reactivate_disks(self, timeout_seconds: float) -> None:
@@ -557,10 +561,11 @@ class Guest:
 
         Raises VmUnresponsiveError: the process has not ended, as when its disk hangs.
         """
-        if not self.freeze_reason:
+        # Before its disks are repaired, QEMU may have tables that another writer has outdated.
+        if may_flush := not (self.freeze_reason or self.disk_errors.failed):
             # A process stopped by a signal can neither flush nor exit.
             await self._signal_qemu_process(signal.SIGCONT)
-        if self._monitor is not None and not self.freeze_reason:
+        if self._monitor is not None and may_flush:
             with contextlib.suppress(VmError):
                 await self.execute("quit", within=QUIT_GRACE_SECONDS, wait_while_busy=False)
             max_seconds = scaled_seconds(MAX_QUIT_SECONDS, self.memory_bytes)

@@ -32,7 +32,7 @@ from novacron.orchestration.storage.requests import (
     TakeSnapshot,
 )
 from novacron.units import GIB
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.live import disk_stream
 from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.storage import block_nodes, nbd
@@ -327,6 +327,36 @@ async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):
     await until(lambda: not holds(HOLDS), "the release of the backup")
     await do(a, a.backups.targets.delete_backup, deletion)
     await assert_no_leftovers(a)
+
+
+async def test_a_copier_is_not_awaited_once_a_deletion_has_removed_its_socket(a, copying):
+    await create(a, "db", start=False)
+    await back_up(a)
+    await do(a, a.vms.delete, DeleteVm(vm="db", force=True))
+    await do(a, a.backups.restores.restore, LIVE)
+    await do(a, a.commands.stop, StopVm(vm="db", force=True))
+    vm = a.inventory.find_vm("db")
+    await wait_for_copier(copier := disk_stream.Copier(a.hypervisor, a.pools, vm.id))
+    async with a.backups.live_copies._locked(vm.id):  # as a step that has yet to connect
+        await do(a, a.vms.delete, DeleteVm(vm="db"))
+        assert await copier.is_running()
+        with pytest.raises(VmNotFoundError, match="was deleted"):
+            async with copier.connected():
+                pass
+    await until(lambda: not a.context.cluster.view(HOLDS), "the release of the backup")
+    assert not await copier.is_running()
+
+
+async def test_an_error_on_an_attached_backup_leaves_the_vm_alone(a):
+    guest = a.power.guests[(await create(a, "db")).id]
+    await back_up(a)
+    await do(a, a.backups.disks.attach, AttachBackup(vm="db", target="vault"))
+    [block] = [one for one in await guest.execute("query-blockstats") if "backup" in one["qdev"]]
+    # What QEMU sends when a guest writes to it, or reads while the target is out of reach.
+    for operation, reason in ("write", "Operation not permitted"), ("read", "Input/output error"):
+        event = {"node-name": block["node-name"], "operation": operation, "reason": reason}
+        guest._handle_qmp_event("BLOCK_IO_ERROR", event | {"action": "report"}, trio.current_time())
+        assert (guest.state, guest.why, guest.disk_errors.failed) == ("running", "", {})
 
 
 @pytest.mark.parametrize("has_guest", [True, False])

@@ -17,8 +17,10 @@ from novacron.orchestration.catalog.records import TAKEOVERS, Takeover, takeover
 from novacron.orchestration.ceph.requests import AddPool
 from novacron.orchestration.doctor.disk_errors import check_disk_errors
 from novacron.orchestration.metrics import faults
-from novacron.orchestration.requests import OfVm
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import OfVm, StopVm
 from novacron.orchestration.storage.requests import OfSnapshot, TakeSnapshot
+from novacron.orchestration.vms import stalled_guests
 from novacron.vm.devices.drive import Drive
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.qemu import error_log
@@ -93,6 +95,8 @@ async def test_a_guest_pauses_is_reported_and_continues(new_data_directory, tmp_
                 await a.vms.resume(OfVm(vm="db"))
             with pytest.raises(VmConflictError, match="I/O error on disk root"):
                 await guest.request_shutdown()
+            task = await a.migration.migrate(MigrateVm(vm="db", to="b"), "test")
+            assert "it is paused by an I/O error on disk root" in (await failure(a, task))["why"]
         await writes(a, vm)
         assert (a.power.guests[vm.id], state(a, "db")["why"]) == (guest, "")
         assert qcow2.is_in_use(path)
@@ -100,6 +104,11 @@ async def test_a_guest_pauses_is_reported_and_continues(new_data_directory, tmp_
         assert (await check_disk_errors(a)).status == "ok"
         await until(lambda: not faults._disk_failing.values, "the end of the alert")
         assert ("db", "team") in faults._disk_failed.values
+        # The first repair must not make the seed or the image pass for disks without direct I/O.
+        with refusing_writes(a, vm):
+            await waits(a, FAILURE + "the VM waits because its disk file cannot be used")
+        await writes(a, vm)
+        assert (a.power.guests[vm.id], await cache_modes(guest)) == (guest, modes)
         # It commits into a file that was reopened while it was read-only.
         await do(a, a.snapshots.delete, OfSnapshot(vm="db", snapshot="s"))
         await writes(a, vm)
@@ -113,8 +122,60 @@ async def test_a_pause_by_an_operator_outlasts_the_repair(new_data_directory, tm
             await a.vms.pause(OfVm(vm="db"))
         await until(lambda: not state(a, "db")["why"], "the repair")
         assert not (await guest.execute("query-status"))["running"]
+
+        await member.stop(power_off=False)
+        await member.boot()
+        a = member.parts
+        await until(lambda: vm.id in a.stalled_guests.failed_at, "the error that QEMU still names")
+        await until(lambda: not state(a, "db")["why"], "the second repair")
+        assert not (await a.power.guests[vm.id].execute("query-status"))["running"]
         await a.vms.resume(OfVm(vm="db"))
         await writes(a, vm)
+
+
+def lock_as_writer(file):
+    for byte in (101, 201):  # As another QEMU writes, and lets no one else.
+        lock = qcow2.LOCK_REQUEST.pack(fcntl.F_RDLCK, os.SEEK_SET, byte, 1, 0)
+        fcntl.fcntl(file, fcntl.F_OFD_SETLK, lock)
+
+
+async def test_a_qemu_never_writes_again_after_another_writer_has_come_and_gone(
+    new_data_directory, tmp_path
+):
+    async with failover_vm(new_data_directory, tmp_path) as (member, vm, _):
+        a = member.parts
+        with disk_path(a, vm.disks[0]).open("rb") as other:
+            with refusing_writes(a, vm) as path:
+                await waits(a, FAILURE)
+                await a.vms.pause(OfVm(vm="db"))  # It delays the restart.
+                lock_as_writer(other)
+            await waits(a, "but an operator has paused it")
+        written_at = path.stat().st_mtime_ns
+
+        await member.stop(power_off=False)
+        await member.boot()
+        a = member.parts
+        await waits(a, "it needs a restart (another process may have written")
+        task = await a.snapshots.create(TakeSnapshot(vm="db", name="s", memory=False), "test")
+        assert (await failure(a, task))["remedy"] == "novacron vm restart --force db"
+        guest = a.power.guests[vm.id]
+        await do(a, a.commands.stop, StopVm(vm="db", force=True))
+        assert not guest.exited_cleanly
+        assert path.stat().st_mtime_ns == written_at
+
+
+async def test_the_pool_is_checked_if_a_disk_keeps_failing_while_it_is_being_copied(
+    new_data_directory, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(stalled_guests, "FIRST_DELAY_SECONDS", 0.05)
+    async with failover_vm(new_data_directory, tmp_path) as (member, vm, guest):
+        a = member.parts
+        a.stalled_guests.forget_attempts(guest)
+        a.stalled_guests._attempts[guest].incomplete.add("root")  # as for a live restore
+        with refusing_writes(a, vm):
+            await waits(a, "its disk file cannot be used")
+        await writes(a, vm)
+        assert a.power.guests[vm.id] is guest
 
 
 async def test_a_qemu_is_not_resumed_if_another_process_has_locked_its_disk(
@@ -126,9 +187,7 @@ async def test_a_qemu_is_not_resumed_if_another_process_has_locked_its_disk(
             with refusing_writes(a, vm):
                 await waits(a, FAILURE)
                 resumed_at = guest.resumed_at
-                for byte in (101, 201):  # As another QEMU writes, and lets no one else.
-                    lock = qcow2.LOCK_REQUEST.pack(fcntl.F_RDLCK, os.SEEK_SET, byte, 1, 0)
-                    fcntl.fcntl(other, fcntl.F_OFD_SETLK, lock)
+                lock_as_writer(other)
             await until(guest.settled.is_set, "the end of QEMU")
         assert guest.resumed_at == resumed_at
         assert "another process may have written to its disks" in guest.exit_reason
@@ -147,8 +206,20 @@ async def test_a_vm_with_lost_uefi_variables_restarts(new_data_directory, tmp_pa
             guest.disk_errors.failed["root"] = False
             guest.set_disk_outlook()
 
+        # A node that dies between the two halves of a reopening leaves this.
+        modes = await cache_modes(guest)
+        nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+        [name] = [
+            one["node-name"]
+            for one in nodes
+            if (one["drv"], one["ro"]) == ("file", False) and one["file"].endswith(".fd")
+        ]
+        line = {"command-line": f'qemu-io {name} "reopen -o cache.direct=off"'}
+        await guest.execute("human-monitor-command", line)
+        assert await cache_modes(guest) != modes
         fail()
         await until(lambda: guest.stopped_at and guest.state == "running", "the repair")
+        assert await cache_modes(guest) == modes
         with (guest.directory / error_log.FILE_NAME).open("a") as log:
             log.write("qemu-system-x86_64: Could not update PFLASH: Input/output error\n")
         fail()

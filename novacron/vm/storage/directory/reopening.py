@@ -47,6 +47,9 @@ async def repair(
     if any(job["type"] == "stream" for job in await guest.execute("query-block-jobs")):
         # Such a job holds the permission with which _why_contested makes QEMU look.
         raise VmConflictError(f"cannot reopen the disks of {guest.name}", why="a merge is running")
+    if disks and pool.shared:
+        # An interrupted repair may have left the UEFI variables without the disks' direct I/O.
+        nodes = [one if one["ro"] else one | {"cache": {"direct": True}} for one in nodes]
     return (
         await _why_contested(guest, written)
         or await _reopen_all(guest, nodes)
@@ -58,12 +61,16 @@ async def _file_nodes(guest: RunningVm, pool: Pool) -> tuple[list[Node], list[No
     """Return the nodes of the pool's files that QEMU has opened, and the writable ones it was passed."""
     paths = await block_nodes.passed_paths(guest)
     opened, passed = [], []
-    for one in await guest.execute("query-named-block-nodes", {"flat": True}):
+    nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+    # A file that was reopened once calls itself writable. The node above it still knows.
+    below = await block_nodes.children(guest)
+    read_only = {below.get(one["node-name"]) for one in nodes if one["ro"]}
+    for one in nodes:
         path = block_nodes.file_key(paths.get(one["file"], one["file"]))
         if one["drv"] != "file" or not Path(path).is_relative_to(block_nodes.file_key(pool.path)):
             continue
         if one["file"] not in paths:
-            opened.append(one | {"file": path})
+            opened.append(one | {"file": path, "ro": one["ro"] or one["node-name"] in read_only})
         elif not one["ro"]:  # A file that is passed for reading has no lock to lose.
             passed.append(one | {"file": path})
     return opened, passed
