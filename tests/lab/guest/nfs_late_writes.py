@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
+from io import FileIO
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -293,14 +294,44 @@ def test_a_restart_of_the_server_gives_no_lock_back_after_a_takeover(
     assert set(outcomes.values()) == {Outcome(REFUSED, NEW)}, outcomes
 
 
-def test_a_lock_is_seen_that_its_host_has_only_cached_under_a_delegation(pool: Pool) -> None:
+def test_a_delegation_lets_no_late_write_through(pool: Pool) -> None:
+    def late_write(host: Host, *, direct: bool) -> tuple[bool, Outcome]:
+        held: set[str] = set()
+
+        def meanwhile(disk: str) -> None:
+            held.update(pool.server.held_by(host.name, disk))
+            pool.take_over(disk)
+
+        outcome = pool.late_request(host, meanwhile=meanwhile, direct=direct)
+        return "deleg" in held, outcome
+
+    pool.server.allow_delegations(allowed=True)
+    outcomes = side_by_side(
+        {
+            "direct": partial(late_write, pool.add_host(), direct=True),
+            "buffered": partial(late_write, pool.add_host(), direct=False),
+            "direct on 4.0": partial(late_write, pool.add_host("vers=4.0"), direct=True),
+        }
+    )
+    assert {outcome for _, outcome in outcomes.values()} == {Outcome(REFUSED, NEW)}, outcomes
+    assert not outcomes["direct"][0], "from NFS 4.1 on, O_DIRECT declines a delegation"
+    assert outcomes["buffered"][0]
+
+
+def test_the_probe_sees_a_lock_that_its_host_has_only_cached(pool: Pool) -> None:
     pool.server.allow_delegations(allowed=True)
     host, disk = pool.add_host(), pool.new_disk()
-    with (host.pool / disk).open("rb", 0) as file:
-        request = qcow2.LOCK_REQUEST.pack(fcntl.F_RDLCK, 0, qcow2.QEMU_LOCK_BYTES[0], 1, 0)
-        fcntl.fcntl(file, fcntl.F_OFD_SETLK, request)
+
+    def request(file: FileIO, command: int, kind: int) -> int:
+        packed = qcow2.LOCK_REQUEST.pack(kind, os.SEEK_SET, *qcow2.QEMU_LOCK_BYTES, 0)
+        return int(qcow2.LOCK_REQUEST.unpack(fcntl.fcntl(file, command, packed))[0])
+
+    with FileIO(host.pool / disk) as holder, FileIO(pool.successor.pool / disk) as reader:
+        request(holder, fcntl.F_OFD_SETLK, fcntl.F_RDLCK)
         assert pool.server.held_by(host.name, disk) == {"open", "deleg"}
-        assert qcow2.is_in_use(pool.successor.pool / disk)
+        seen = request(reader, fcntl.F_OFD_GETLK, fcntl.F_WRLCK)
+        assert seen == fcntl.F_UNLCK, "a reader recalls no delegation"
+        assert pool.is_locked(disk)
 
 
 @dataclass(frozen=True)
