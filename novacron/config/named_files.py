@@ -61,6 +61,7 @@ _KEYS = {
         "vm.launcher",
         "vm.network_service",
         "vm.lvm_service",
+        "vm.watchdog",
     ),
 }
 
