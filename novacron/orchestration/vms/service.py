@@ -35,6 +35,7 @@ from novacron.orchestration.vms.views import (
     live_restore_view,
     summary,
 )
+from novacron.pacing import stalls
 from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
@@ -42,10 +43,11 @@ from novacron.vm.devices.nic import check_queues_apply
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import hot_plug
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.names import is_catalog_name, stored_name
+from novacron.vm.storage.pools import TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -121,15 +123,7 @@ class VmService:
         vm = self._inventory.find_vm(reference)
         conditions.show("VM", vm)
         guest = self._power.guests.get(vm.id)
-        used = {
-            disk.id: await driver_for(self._pools, disk.pool).used_bytes(
-                [disk.file] if disk.file else []
-            )
-            for disk in vm.disks
-            # A mount that hangs would keep the operator from reading why the VM does.
-            if not self._pools.absence_error([disk.pool])
-        }
-        used = {disk.id: 0 for disk in vm.disks} | used
+        used = {disk.id: await self._used_bytes(disk) for disk in vm.disks}
         raw = {pool.name for pool in self._pools.all() if not pool.capabilities.qcow2_volumes}
         disks = [
             one.model_copy(update={"format": "raw"}) if one.pool in raw else one for one in vm.disks
@@ -157,6 +151,13 @@ class VmService:
             "growth": await self.growth.view(vm),
             "images": images_view(vm, self._inventory.images),
         }
+
+    async def _used_bytes(self, disk: Disk) -> int:
+        """A mount that hangs must not keep the operator from reading why the VM does."""
+        if disk.file and not self._pools.absence_error([disk.pool]):
+            with stalls.move_on_after(TIMEOUT_SECONDS):
+                return await driver_for(self._pools, disk.pool).used_bytes([disk.file])
+        return 0
 
     def cloud_init(self, request: OfVm) -> responses.CloudInit:
         vm = self._inventory.find_vm(request.vm)

@@ -6,6 +6,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
+import trio
 
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import RestartVm
@@ -100,3 +101,14 @@ async def test_the_source_of_a_migration_never_waits_for_a_shared_pool(
         with waited_calls(mount) as found:
             await ended(a, await a.migration.migrate(MigrateVm(vm="db", to="b"), "test"))
         assert found == set()
+
+
+async def test_a_vm_is_shown_although_its_mount_hangs_unnoticed(host, monkeypatch):
+    async def hang(*arguments):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr("novacron.orchestration.vms.service.TIMEOUT_SECONDS", 0.01)
+    async with host.running() as parts:
+        await create(parts, "db", start=False)
+        monkeypatch.setattr("novacron.vm.storage.files.used_bytes", hang)
+        assert (await parts.vms.view("db"))["disks"][0]["used_bytes"] == 0
