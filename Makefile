@@ -104,6 +104,7 @@ test-guest: lab ## Test PCI passthrough, large disks, WireGuard, VLANs, NFS and 
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_lost_locks.py)
 	@$(if $(ARGS),,$(MAKE) test-nfs)
 	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/nfs_launcher.py)
+	@$(if $(ARGS),,$(BIN)/python -m tests.lab.machine tests/lab/guest/host_watchdog.py)
 	@$(if $(ARGS),,$(MAKE) test-lab ARGS="$(wildcard tests/lab/guest/san_*.py)")
 	@$(if $(ARGS),,$(MAKE) test-san)
 	@tests/install-packages mmdebstrap:mmdebstrap mkfs.xfs:xfsprogs
