@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from functools import partial
 
 from tests.lab.cluster.nodes import side_by_side
@@ -44,10 +43,9 @@ class Fault:
         """Until another node has the VM, and either waits for the fence or lets the guest write."""
 
         def waits(host: Host) -> bool:
-            done = host.command(f"vm show {self._guest.name} --json")
-            shown = json.loads(done.stdout) if done.returncode == 0 else {}
-            is_here = shown.get("node", host.name) == host.name
-            return is_here and "waiting for the locks" in shown.get("why", "")
+            # Not `vm show`, which the former host would answer only after a look at the pool.
+            vms = [vm for vm in host.ask("vm list")["vms"] if vm["id"] == self._guest.id]
+            return any("waiting for the locks" in vm["why"] for vm in vms)
 
         wait_until(
             lambda: self._guest.writer_among(*self.others) or any(map(waits, self.others)),
