@@ -19,7 +19,8 @@ _FENCES = {LOCKED: "locks", UNFENCED: "none", NFS3: "watchdog"}
 def add_pool(hosts: Hosts, pool: str) -> None:
     """With the guest's image in it, under the same name."""
     added = hosts.c.novacron(f"pool add {pool} --shared /mnt/{pool}")
-    assert [one["result"] for one in added["locks"]] == ["passed"] * 3, added
+    # On NFS 3, the lockd of some kernels hides read locks from a query. The watchdog needs none.
+    assert pool == NFS3 or [one["result"] for one in added["locks"]] == ["passed"] * 3, added
     image = build_image(hosts.tray, "ledger")
     hosts.c.novacron(f"image import {image} --kind disk --name {pool} --pool {pool}")
 
