@@ -84,7 +84,8 @@ def warnings_of(pool: str, path: str, results: Sequence[responses.PoolLockResult
         warnings.append(
             f"file locks in pool {pool} {fault}. So {_RISK}. Mount NFS there without nolock and "
             "with local_lock=none, and GFS2 or OCFS2 without localflocks; OCFS2 with the o2cb "
-            f"stack never shares these locks. Then run {again} again"
+            "stack never shares these locks, and some NFS 3 servers hide them, so prefer NFS 4. "
+            f"Then run {again} again"
         )
     if unsupported := ", ".join(names["unsupported"]):
         warnings.append(
