@@ -11,6 +11,7 @@ Component objects are reused across restarts; dependents are notified by ``depen
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 
 import trio
@@ -41,6 +42,7 @@ class Supervisor:
         self._stop_node = stop_node
         self._on_restored = on_restored
         self._restart_lock = trio.Lock()
+        self._start_locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
@@ -111,7 +113,17 @@ class Supervisor:
         await self._finish_restore(unit)
 
     async def _start(self, unit: Unit, attempts: int) -> bool:
-        """Start *unit*, and return whether it became fully ready."""
+        """Start *unit* unless it runs, and return whether it is fully ready.
+
+        A component that fails together with its dependency is due for two restarts. A second
+        instance beside the first would never be stopped.
+        """
+        async with self._start_locks[unit.name]:
+            if unit.state is not ComponentState.READY:
+                await self._launch(unit, attempts)
+        return unit.state is ComponentState.READY
+
+    async def _launch(self, unit: Unit, attempts: int) -> None:
         settled = trio.Event()
         budget = attempts * self._runtime.start_timeout(unit) + sum(
             self._runtime.options.retry.schedule()[: attempts - 1]
@@ -120,7 +132,6 @@ class Supervisor:
             unit, trio.current_time() + 1.25 * budget, attempts, lambda _: settled.set()
         )
         await settled.wait()
-        return unit.state is ComponentState.READY
 
     async def _finish_restore(self, unit: Unit) -> None:
         """Announce a recovered component, stop its fallback, and restart its failed dependents."""

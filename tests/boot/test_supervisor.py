@@ -77,6 +77,29 @@ async def test_a_critical_component_lost_at_run_time_is_restarted_with_its_depen
     assert [event.name for event in stage.find("component_restored")] == ["a"]
 
 
+async def test_a_component_that_dies_during_its_dependencys_restart_is_started_only_once(
+    autojump_clock: object,
+) -> None:
+    diary: Diary = []
+    stage = Stage(
+        [
+            define(Fake("a", diary, start=dying_once(5.0))),
+            define(Fake("c", diary, start=dying_once(5.1)), ["a"], criticality=Criticality.WARNING),
+            define(
+                Fake("slow", diary, stop=lambda: trio.sleep(0.2)),
+                ["c"],
+                criticality=Criticality.WARNING,
+            ),
+        ],
+        QUICK,
+    )
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stage.engine.run)
+        await trio.sleep(60)
+        stage.engine.request_stop("test")
+    assert diary.count(("enter", "c")) == diary.count(("stop", "c")) == 2
+
+
 async def test_a_critical_component_that_does_not_come_back_stops_the_node_with_exit_1(
     autojump_clock: object,
 ) -> None:
