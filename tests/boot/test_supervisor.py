@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 
@@ -86,7 +88,7 @@ async def test_a_component_that_dies_during_its_dependencys_restart_is_started_o
             define(Fake("a", diary, start=dying_once(5.0))),
             define(Fake("c", diary, start=dying_once(5.1)), ["a"], criticality=Criticality.WARNING),
             define(
-                Fake("slow", diary, stop=lambda: trio.sleep(0.2)),
+                Fake("slow", diary, stop=partial(trio.sleep, 0.2)),
                 ["c"],
                 criticality=Criticality.WARNING,
             ),
