@@ -204,7 +204,9 @@ class Copier:
                     return await QmpMonitor.open(path, lambda *event: None)
                 if not await trio.Path(self._directory).exists():
                     # The process runs on, but its socket has gone with the directory.
-                    raise VmNotFoundError("the VM was deleted while its disks were being copied")
+                    raise VmNotFoundError(
+                        "the VM was deleted while its disks were being copied", missing="vm"
+                    )
                 if not await self.is_running():
                     why = await trio.to_thread.run_sync(error_log.last_error, self._directory)
                     raise VmUnavailableError("the QEMU that copies the disks has exited", why=why)
