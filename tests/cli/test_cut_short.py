@@ -70,6 +70,7 @@ CHANGES = {
     "vm recover": "web",
     "vm place": "web",
     "image import": f"{__file__} --name one",
+    "pool adopt": "san web",
     "replica clone": "web copy",
     "trash restore": "1234",
     "trash purge": "1234",
