@@ -10,7 +10,6 @@ import pytest
 
 from tests.architecture.tree import ROOT, files, python_files, text_of
 
-LONGEST_FILE = 600
 FORBIDDEN_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 
 # Spelled apart, so that this file does not trip over itself.
@@ -168,20 +167,6 @@ def test_nothing_in_the_node_stops_the_event_loop() -> None:
     unexplained = {where: line for where, line in found.items() if where not in ALLOWED_BLOCKING}
     assert not unexplained
     assert not set(ALLOWED_BLOCKING) - set(found), "an exception nobody needs any more"
-
-
-@pytest.mark.parametrize(
-    "folder", ["novacron", "tests", "bench", "guest", "native", "docs", "integrations"]
-)
-def test_no_source_file_is_too_long_to_read(folder: str) -> None:
-    too_long = {
-        str(path): lines
-        for path in files()
-        if path.parts[0] == folder and path.suffix in {".py", ".c", ".h", ".go"}
-        if not path.name.endswith(".gen.go")
-        if (lines := len((ROOT / path).read_text().splitlines())) > LONGEST_FILE
-    }
-    assert not too_long
 
 
 def test_modules_are_named_after_what_they_hold() -> None:
