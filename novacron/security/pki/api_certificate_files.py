@@ -127,7 +127,8 @@ def _pem_blocks(data: bytes, path: Path, setting: str, ending: bytes) -> list[by
     """Return the PEM blocks whose label has *ending*, or raise unless the file is complete."""
     # The library would skip a last block that is cut off, and with it an intermediate certificate.
     rest = _BLOCK.sub(b"", data).strip()
-    if not data.strip() or b"-----" in rest or rest.endswith(b"-"):
+    is_binary = b"\x02" in rest  # DER's tag of an integer. Its signature may end with a dash.
+    if not data.strip() or b"-----" in rest or (rest.endswith(b"-") and not is_binary):
         raise CertificateError(
             f"cannot use {path}",
             why="the file is empty or incomplete",

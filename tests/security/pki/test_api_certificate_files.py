@@ -142,6 +142,11 @@ def test_an_unusable_file_is_refused_with_its_cause_and_key(certbot: Certbot, ca
     assert error.key == f"api.{key}"
 
 
+def test_der_that_ends_with_a_dash_is_not_taken_for_incomplete_pem(certbot: Certbot) -> None:
+    certbot.chain.write_bytes(der(certbot.root.certificate)[:-1] + b"-")
+    assert "not in PEM format" in refusal(certbot).why
+
+
 def test_a_renewed_chain_is_refused_wherever_it_is_cut_off(certbot: Certbot) -> None:
     previous = load(certbot)
     assert load(certbot, previous) is previous
