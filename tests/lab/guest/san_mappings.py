@@ -165,8 +165,13 @@ async def test_an_open_mapping_follows_its_lun_to_a_new_device_but_not_to_a_copy
             assert log_in_again() != disk
             with pytest.raises(OSError, match=os.strerror(errno.EIO)):
                 direct_io.read(guest, 0, len(SECRET))
+            assert await client.map(group, [name]) == [path]
+            await client.grow(group, name, 2 * EXTENT_BYTES)
             assert await outdated() == [name]
-            await client.map(group, [name])
+            with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+                direct_io.read(guest, 0, len(SECRET))
+            await client.map(group, [name], following=[name])
+            assert direct_io.read(guest, EXTENT_BYTES, 512) == bytes(512)
             assert (direct_io.read(guest, 0, len(SECRET)), await outdated()) == (SECRET, [])
 
             log_in_again(is_copy=True)
@@ -174,4 +179,4 @@ async def test_an_open_mapping_follows_its_lun_to_a_new_device_but_not_to_a_copy
                 await client.map(group, [name])
             host.group(group).forget_device()  # As after damage to the original.
             with pytest.raises(VmConflictError, match="but a copy"):
-                await client.map(group, [name])
+                await client.map(group, [name], following=[name])

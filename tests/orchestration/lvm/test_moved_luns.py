@@ -13,7 +13,7 @@ import trio
 from novacron.orchestration.lvm import moved_luns
 from novacron.orchestration.requests import OfVm
 from novacron.orchestration.vms.stalled_guests import PoolGuests
-from novacron.vm.storage.lvm import remapping
+from novacron.vm.storage.lvm import index, remapping
 from tests.orchestration.lvm.nodes import add_pool, lun_with_hosts, san_cluster
 from tests.orchestration.lvm.test_fencing import is_proved, refuse_writes, runs, writing_guest
 from tests.orchestration.qemu_host import create, state, until
@@ -87,7 +87,12 @@ async def test_a_shared_pool_reloads_a_mapping_only_with_a_quorum(
         b.has_quorum = False
         loop_devices.detach(b.lvm_host.device)
         await until(lambda: "this node cannot reach a quorum" in refusals, "the refusal")
-        assert await remapping.find_outdated(group)
+        outdated = await remapping.find_outdated(group)
+        disks = [lv for lv in outdated if index.vm_of(lv)]
+        assert disks
+        # As a header's read or a backup does. The LVs of no VM follow, since they fence nobody.
+        async with group.opened(outdated, claim=False):
+            assert await remapping.find_outdated(group) == disks
         b.has_quorum = True
         await wait_outdated(group, False)
         assert runs(b, "db")

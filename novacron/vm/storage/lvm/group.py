@@ -229,18 +229,23 @@ class Group:
         with contextlib.suppress(VmError):
             await self._list()
 
-    async def _map(self, lvs: Sequence[Lv]) -> list[Path]:
+    async def _map(self, lvs: Sequence[Lv], owned_vm: str) -> list[Path]:
         names = [lv.name for lv in lvs]
+        following = {lv.name for lv in lvs if index.vm_of(lv) in {"", owned_vm}}
         paths: list[Path] = []
         for first in range(0, len(names), MAX_MAPPED_AT_ONCE):
-            paths += await self.client.map(self.uuid, names[first : first + MAX_MAPPED_AT_ONCE])
+            batch = names[first : first + MAX_MAPPED_AT_ONCE]
+            paths += await self.client.map(self.uuid, batch, following)
         return paths
 
     @contextlib.asynccontextmanager
-    async def opened(self, lvs: Sequence[Lv], *, claim: bool = True) -> AsyncIterator[list[Path]]:
+    async def opened(
+        self, lvs: Sequence[Lv], *, claim: bool = True, owned_vm: str = ""
+    ) -> AsyncIterator[list[Path]]:
         """Yield devices that no host wipes during the block, nor while anything has them open.
 
         Without a *claim*, which is a write, another host may. That is enough to look at a header.
+        A VM's open LVs follow the LUN to a new device only if the caller names it as *owned_vm*.
         """
         names, descriptors = Counter(lv.name for lv in lvs), list[int]()
         self.in_use += names
@@ -250,7 +255,7 @@ class Group:
             if self._unmapping.locked():  # That request could remove what is mapped here.
                 async with self._unmapping:
                     pass
-            paths = await self._map(lvs)
+            paths = await self._map(lvs, owned_vm)
             # The service removes a mapping that nothing has open. Opening does no I/O.
             with self._translating_errors():
                 descriptors.extend(map(direct_io.open_device, paths))

@@ -26,5 +26,6 @@ def used_by(vm_id: str, lvs: Sequence[Lv]) -> list[Lv]:
 async def reload(group: Group, vm_id: str) -> None:
     """Let a VM reach the LUN again, so the node must own it. VmConflictError for another LUN."""
     if lvs := used_by(vm_id, await find_outdated(group)):
-        async with group.opened(lvs, claim=False):  # QEMU has them open, so they are claimed.
+        # QEMU has them open, so they are claimed.
+        async with group.opened(lvs, claim=False, owned_vm=vm_id):
             pass

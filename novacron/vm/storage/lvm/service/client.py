@@ -6,7 +6,7 @@ import os
 import socket
 import struct
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +28,7 @@ from novacron.vm.storage.lvm.service.messages import (
     Status,
     Volume,
 )
+from novacron.vm.storage.lvm.service.origins import Remap
 
 RESTART_WAIT_SECONDS = 5.0  # for an absent service, which may be starting
 REQUESTS_AT_ONCE = 8  # for each group and lane; well below what the service accepts
@@ -73,9 +74,17 @@ class LvmClient:
         """Let this host notice that the group's LUN has grown."""
         return GroupState._read(await self.request(messages.Rescan(group)))
 
-    async def map(self, group: str, names: Sequence[str]) -> Sequence[Path]:
-        """Return the devices of volumes as the metadata has them now. Open them within a minute."""
+    async def map(
+        self, group: str, names: Sequence[str], following: Collection[str] = ()
+    ) -> Sequence[Path]:
+        """Return the devices of volumes as the metadata has them now. Open them within a minute.
+
+        If the LUN has a new device, only those open volumes move to it that are in *following*.
+        """
         result = await self.request(messages.Map(group, [*names]))
+        # A service of release 290191266 that is still running leaves no mapping behind.
+        if moving := [name for name in result.get("left_behind", ()) if name in following]:
+            await self.request(Remap(group, moving))
         return [Path(path) for path in result["paths"]]
 
     async def unmap(self, group: str, names: Sequence[str] | None = None) -> Sequence[str]:

@@ -44,14 +44,25 @@ class Mappings:
     def is_open(self, name: str) -> bool:
         return self._mapper.is_open(self._group.uuid, name)
 
-    def map(self, names: Sequence[str]) -> list[Path]:
-        """Make the mappings match the metadata that is on the device now; return their nodes."""
+    def map(self, names: Sequence[str], *, follow: bool = False) -> list[Path]:
+        """Make the mappings match the metadata that is on the device now; return their nodes.
+
+        An open mapping of a former device stays as it is unless *follow* is set, because it would
+        let a QEMU write again whose VM another host may have taken over.
+        """
         self._group.read_whole()
         with self._locked():
             found = self._latest()
             for name in names:
                 own_volume(found, name)
-            return [self._load(found, name, self._owner) for name in names]
+            return [self._load(found, name, self._owner, follow=follow) for name in names]
+
+    def left_behind(self, names: Sequence[str]) -> list[str]:
+        """Return those of *names* that :meth:`map` has left on a former device."""
+        identity = self._group.device().identity
+        with self._locked():
+            origins = {name: self._origins.get(name) for name in names}
+        return [name for name, origin in origins.items() if origin and origin.identity != identity]
 
     def outdated(self) -> list[str]:
         """Return the open mappings that were not loaded on the group's present device."""
@@ -112,22 +123,25 @@ class Mappings:
         # Not what the caller has read: that could undo the growth that a later request has mapped.
         return self._group.latest or self._group.read()
 
-    def _load(self, found: Metadata, name: str, owner: int) -> Path:
+    def _load(self, found: Metadata, name: str, owner: int, *, follow: bool = False) -> Path:
         spans = [
             Span(found.offset_of(run.first), run.length * EXTENT_BYTES)
             for run in found.volumes[name].runs or ()
         ]
         device, origin = self._group.device(), self._origins.get(name)
-        if origin is not None and not origin.is_same_lun(device) and self.is_open(name):
-            raise VmConflictError(
-                f"cannot move the open logical volume {name} to {device.shown}",
-                why=f"{device.shown} is not the LUN on which the volume was opened, but a copy",
-                remedy="connect the original LUN; if the copy replaces it, stop the pool's VMs and start them again",
-            )
+        path = self._directory / name
+        if origin is not None and origin.identity != device.identity and self.is_open(name):
+            if not origin.is_same_lun(device):
+                raise VmConflictError(
+                    f"cannot move the open logical volume {name} to {device.shown}",
+                    why=f"{device.shown} is not the LUN on which the volume was opened, but a copy",
+                    remedy="connect the original LUN; if the copy replaces it, stop the pool's VMs and start them again",
+                )
+            if not follow:
+                return path
         number = self._mapper.load(self._group.uuid, name, device, spans)
         self._origins.save(name, device)
         self._last_used[name] = time.monotonic()
-        path = self._directory / name
         with contextlib.suppress(FileNotFoundError):
             node = path.lstat()
             if (node.st_rdev, node.st_uid, node.st_mode) == (number, owner, stat.S_IFBLK | 0o600):

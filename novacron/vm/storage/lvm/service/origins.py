@@ -23,6 +23,15 @@ class ListOutdated(Record):
     group: str
 
 
+class Remap(Record):
+    """A request to load mappings on the group's present device, even if they are open."""
+
+    kind: ClassVar[str] = "remap"
+    repeatable: ClassVar[bool] = True
+    group: str
+    names: list[str]
+
+
 class Origin(Record):
     name: str
     identity: str

@@ -9,7 +9,7 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage.lvm.service import commands, inspection, messages
 from novacron.vm.storage.lvm.service.host import Call
 from novacron.vm.storage.lvm.service.messages import MAX_MAPPED_AT_ONCE, Status
-from novacron.vm.storage.lvm.service.origins import ListOutdated
+from novacron.vm.storage.lvm.service.origins import ListOutdated, Remap
 
 
 def ping(call: Call, request: messages.Ping) -> dict[str, Any]:
@@ -58,12 +58,14 @@ def list_volumes(call: Call, request: messages.ListVolumes) -> dict[str, Any]:
     }
 
 
-def map_volumes(call: Call, request: messages.Map) -> dict[str, Any]:
+def map_volumes(call: Call, request: messages.Map | Remap) -> dict[str, Any]:
     if len(request.names) > MAX_MAPPED_AT_ONCE:
         raise VmInvalidError(
             f"cannot map more than {MAX_MAPPED_AT_ONCE} volumes at once", remedy="delete snapshots"
         )
-    return {"paths": list(map(str, call.host.mappings(request.group).map(request.names)))}
+    mappings = call.host.mappings(request.group)
+    paths = mappings.map(request.names, follow=isinstance(request, Remap))
+    return {"paths": list(map(str, paths)), "left_behind": mappings.left_behind(request.names)}
 
 
 def unmap(call: Call, request: messages.Unmap) -> dict[str, Any]:
@@ -87,6 +89,7 @@ HANDLERS = {
     messages.Rescan: rescan,
     messages.ListVolumes: list_volumes,
     messages.Map: map_volumes,
+    Remap: map_volumes,
     messages.Unmap: unmap,
     messages.ListMapped: list_mapped,
     ListOutdated: list_outdated,
