@@ -277,7 +277,7 @@ class Hypervisor:
             await self._launcher.ensure()
         if guard is not None and not (bound and await self._launcher.can_guard()):
             guard = None
-        migrating = incoming and not paused and vm.move is not None and vm.move.state == "arriving"
+        migrating = incoming and not paused and vm.is_arriving
         if migrating:
             # Nor can it open private RAM.
             with contextlib.suppress(VmError):

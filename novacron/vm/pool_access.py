@@ -55,7 +55,7 @@ class PoolAccess:
     async def prepare_start(self, vm: Vm, images: Mapping[str, Image], *, fence: bool) -> None:
         """Lock out the VM's earlier QEMUs, and provide the files that QEMU reads from this host."""
         pools = self._pools
-        if fence and (vm.move is None or vm.move.state != "arriving"):
+        if fence and not vm.is_arriving:
             await fence_other_nodes(pools, vm)
         for driver in fencing_drivers(pools, vm):
             await driver.writers(vm.id).release()

@@ -381,6 +381,21 @@ class Move(Stored):
     site: Annotated[str, Since(FIRST_SPEC_VERSION), OMITTED_IF_EMPTY] = ""
     """The id of the pairing, if the other node is at another site."""
 
+    @property
+    def is_arriving(self) -> bool:
+        """Whether this is the destination's record, before the hand-over."""
+        return self.state == "arriving"
+
+    @property
+    def has_arrived(self) -> bool:
+        """Whether this is the destination's record, after the hand-over."""
+        return self.state == "arrived"
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether this is the source's record, which it writes for the hand-over."""
+        return self.state == "leaving"
+
 
 class WriteFence(Stored):
     """What ends a former host's writes in the shared directories of a VM."""
@@ -488,6 +503,24 @@ class Vm(VmSpec):
     that no copy and no snapshot has it."""
     importing: Annotated[VmImport | None, Since(8, _IMPORT), OMITTED_IF_EMPTY] = None
     """The import that the disks depend on; it goes with the last disk's :attr:`Disk.restoring`."""
+
+    @property
+    def is_arriving(self) -> bool:
+        """Whether the VM is migrating to this node, and still belongs to the source."""
+        return self.move is not None and self.move.is_arriving
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether this node has handed the VM over, so that the destination may already run it."""
+        return self.move is not None and self.move.is_leaving
+
+    @property
+    def is_migrating(self) -> bool:
+        """Whether the VM is arriving or leaving, so that the migration decides who owns it.
+
+        It is false on the source while disks and memory are copied, before the hand-over.
+        """
+        return self.is_arriving or self.is_leaving
 
     @property
     def has_late_writes(self) -> bool:

@@ -222,7 +222,7 @@ class BackupLibrary:
             return
         known = self._own_status.pop(before.id, None) or before.id in self.cluster.view(STATUS)
         # After a fail-over this costs the new node one listing, which shows what is done.
-        if known and (before.move is None or before.move.state == "arrived"):
+        if known and not before.is_migrating:
             self.cluster.publish(STATUS, before.id, lambda _: None)
 
 

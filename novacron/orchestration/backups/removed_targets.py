@@ -95,5 +95,4 @@ class RemovedTargets:
 
 def _is_in_use(vm: Vm) -> bool:
     """Return whether a backup may be reading the changes, or another node may have the VM."""
-    is_migrating = vm.move is not None and vm.move.state != "arrived"
-    return is_migrating or any(one.temporary for one in vm.snapshots)
+    return vm.is_migrating or any(one.temporary for one in vm.snapshots)

@@ -146,7 +146,7 @@ class ScheduleRunner:
         # What another site's takeover has left here is outdated, and must not be the last backup.
         away = away_vms(self._library.cluster)
         for vm in self._inventory.vms.values():
-            is_here = vm.id not in away and (vm.move is None or vm.move.state == "arrived")
+            is_here = vm.id not in away and not vm.is_migrating
             if is_here and not schedule.paused and schedule.covers(vm.id, vm.name, vm.tags):
                 done = self._library.status(vm.id).done.get(schedule.name, 0.0)
                 # A clock that was once far ahead must not suspend the schedule.

@@ -347,5 +347,4 @@ class VmCatalog:
 
 def _is_publishable(vm: Vm) -> bool:
     """Return whether *vm* may be published: not while arriving, nor with a newer spec version."""
-    arriving = vm.move is not None and vm.move.state == "arriving"
-    return not arriving and vm.spec_version <= SPEC_VERSION
+    return not vm.is_arriving and vm.spec_version <= SPEC_VERSION

@@ -293,7 +293,7 @@ class NodeDrainer:
             (
                 one
                 for one in self._inventory.vms.values()
-                if one.move is None or one.move.state == "arrived"
+                if not one.is_migrating
                 if not for_shutdown
                 or (one.on_host_shutdown == "migrate" and one.id in self._power.guests)
             ),
@@ -341,10 +341,10 @@ class NodeDrainer:
         left, stayed = [], []
         for vm in list(self._inventory.vms.values()):
             move = vm.move
-            if move is not None and (move.node, move.state) == (node, "leaving"):
+            if move is not None and move.node == node and move.is_leaving:
                 left.append(vm.name)
                 continue
-            if move is None or not move.drained or (move.node, move.state) != (node, "arrived"):
+            if move is None or not (move.drained and move.node == node and move.has_arrived):
                 continue
             # It may be queued behind another task.
             under_way = any(task.kind == "vm.migrate" for task in self._tasks.active(vm.id))

@@ -204,7 +204,7 @@ class HostedVms:
         if (
             vm is None
             or vm.on_node_loss != "restart"
-            or (vm.move is not None and vm.move.state != "arrived")
+            or vm.is_migrating
             or self.failover_obstacle(vm)
             or id in self._fence.too_large
             or self._ownership.is_superseded(vm)

@@ -91,7 +91,7 @@ class VmOwnership:
         proceed: they cannot write to that pool either, and stopping a VM must remain possible.
         """
         vm = self._inventory.vms.get(id)
-        if vm is None or _is_migrating(vm):
+        if vm is None or vm.is_migrating:
             return
         if starting and vm.replicate_seconds and self._cluster.is_in_cluster:
             await self._check_replica_unused(vm)
@@ -132,7 +132,7 @@ class VmOwnership:
     async def new_owner_name(self, id: str) -> str:
         """Return the name of the node that a local VM has moved to, if any. Raises VmError."""
         vm = self._inventory.vms.get(id)
-        if vm is None or _is_migrating(vm):
+        if vm is None or vm.is_migrating:
             return ""
         newer = self._find_takeover_record(vm) or await self._find_newer_record(vm)
         return newer.node_name if newer else ""
@@ -166,7 +166,7 @@ class VmOwnership:
 
     def _record_supersedes(self, record: VmRecord, vm: Vm) -> bool:
         """Return whether the catalog shows a later generation of this VM on another node."""
-        if self._own in (record.node, (record.destination or ("",))[0]) or _is_migrating(vm):
+        if self._own in (record.node, (record.destination or ("",))[0]) or vm.is_migrating:
             return False
         return record.generation > vm.current_generation()
 
@@ -209,7 +209,7 @@ class VmOwnership:
         vm = self._inventory.vms.get(id)
         if vm is not None and self._find_takeover_record(vm):
             await self.drop_vm(id)
-        elif vm is not None and not _is_migrating(vm):
+        elif vm is not None and not vm.is_migrating:
             try:
                 newer = await self._find_newer_record(vm)
             except VmError as exc:
@@ -258,8 +258,3 @@ class VmOwnership:
                 await self._tasks.cancel(task.id)
         if id in self._inventory.vms:
             await self._drop(id)
-
-
-def _is_migrating(vm: Vm) -> bool:
-    """Return whether a migration is in progress, which then decides the VM's owner."""
-    return vm.move is not None and vm.move.state != "arrived"

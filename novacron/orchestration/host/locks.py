@@ -76,9 +76,8 @@ class MissingLocks:
             return True
         if self._tasks.busy(vm.id) or vm.id in self.acquiring:
             return False
-        migrating = vm.move is not None and vm.move.state != "arrived"
         # A QEMU frozen by fencing shows as paused, but does not respond.
-        if migrating or guest.freeze_reason or guest.state not in ("running", "paused"):
+        if vm.is_migrating or guest.freeze_reason or guest.state not in ("running", "paused"):
             return False
         with mark_in_progress(self.acquiring, vm.id):
             if not await acquire_locks(self._pools, vm, guest):

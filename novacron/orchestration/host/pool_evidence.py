@@ -40,9 +40,8 @@ class NodeEvidence:
         for vm in self._inventory.vms.values():
             if not any(disk.pool == pool and drive_of(disk).writable for disk in vm.disks):
                 continue
-            arriving = vm.move is not None and vm.move.state == "arriving"
             active = {task.kind for task in self._tasks.active(vm.id)}
-            if not arriving and INCOMPLETE_DURING.isdisjoint(active):
+            if not vm.is_arriving and INCOMPLETE_DURING.isdisjoint(active):
                 found[directory_of(vm.id)] = f"the VM {vm.name}"
         return found
 

@@ -123,7 +123,7 @@ class VmPower:
     def is_in_use(self, guest: Guest) -> bool:
         """Return whether *guest* is the VM's active QEMU: not migrating, disk-only or stale."""
         vm = self._inventory.vms.get(guest.id)
-        in_transit = vm is not None and vm.move is not None and vm.move.state != "arrived"
+        in_transit = vm is not None and vm.is_migrating
         return not in_transit and self.running_guest(guest.id) is guest
 
     def guest_of(self, vm: Vm) -> Guest:
@@ -163,7 +163,7 @@ class VmPower:
         vm = self._inventory.vms.get(id)
         ours = await self._hypervisor.is_ours(process)
         # A VM migrating between two nodes on one host has two QEMUs: leave the other node's alone.
-        moves = vm and vm.move and vm.move.state != "arrived"
+        moves = vm and vm.is_migrating
         alien = vm and not ours and (moves or await self._hypervisor.has_other_files(vm, process))
         if vm is not None and (ours or (vm.on_node_loss == "wait" and not alien)):
             guest = self._hypervisor.adopt(vm, process, await self._hypervisor.hardware(vm))
@@ -562,7 +562,7 @@ async def _shut_down(
 def check_not_handed_over(vm: Vm) -> None:
     """Raise VmConflictError if *vm* was handed over and may be running on another node."""
     migration = vm.move
-    if migration is not None and migration.state == "leaving":
+    if migration is not None and migration.is_leaving:
         raise VmConflictError(
             f"{vm.name} may already be running on {migration.node_name}",
             why="the migration handed the VM over, and the destination has not yet confirmed the result",

@@ -94,4 +94,4 @@ class StateSaver:
     def _settled_vm(self, id: str) -> Vm | None:
         """Return the VM, unless the other node of a migration may be running it."""
         vm = self._inventory.vms.get(id)
-        return vm if vm and (vm.move is None or vm.move.state == "arrived") else None
+        return vm if vm and not vm.is_migrating else None

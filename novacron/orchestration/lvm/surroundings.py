@@ -117,7 +117,7 @@ class PoolSurroundings:
         """A cluster state that was lost has forgotten its takeovers. The pool's records have not."""
         if (vm := self._inventory.vms.get(id)) is None:
             return True
-        if vm.move is not None and vm.move.state != "arrived":
+        if vm.is_migrating:
             return False  # The hand-over decides which of the two QEMUs writes.
         records = self._fence.catalog.pool_records
         found = await records.read(id, vm.pool) if records.is_pool_shared(vm.pool) else []

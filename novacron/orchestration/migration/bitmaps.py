@@ -102,7 +102,7 @@ class BitmapTransfer:
         if vm is None or guest is None or vm.move is None:
             raise _unknown_migration_error()
         target = exports_of(vm, vm.move.shared).get(request.disk)
-        if target is None or (vm.move.id, vm.move.state) != (request.move, "arriving"):
+        if target is None or vm.move.id != request.move or not vm.is_arriving:
             raise _unknown_migration_error()
         size_bytes = sum(one.size_bytes for one in writable_disks(vm) if one.name == request.disk)
         fetch = partial(self._fetch, vm.move.node, request, _timeout_seconds(size_bytes))

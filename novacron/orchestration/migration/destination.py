@@ -269,7 +269,7 @@ class MigrationDestination:
     def _is_recorded_as_arrived(self, request: MigrationRef) -> bool:
         vm = self._inventory.vms.get(request.id)
         move = vm.move if vm is not None else None
-        return move is not None and (move.id, move.state) == (request.move, "arrived")
+        return move is not None and move.id == request.move and move.has_arrived
 
     async def _receive_vm(self, task: TaskContext, arguments: Arrive) -> None:
         arrival = self._arrivals.get(arguments.move)
@@ -555,7 +555,7 @@ class MigrationDestination:
         vm = self._inventory.vms.get(step.id)
         if vm is None or vm.move is None or vm.move.id != step.move:
             return
-        if vm.move.state == "arrived":
+        if vm.move.has_arrived:
             if (guest := self._power.guests.get(step.id)) is not None:
                 with contextlib.suppress(VmUnresponsiveError):  # Its restart policy decides then.
                     await guest.wait_connected(overlays.IO_TIMEOUT_SECONDS)

@@ -190,7 +190,7 @@ class VmHistoryTransfer:
         return move
 
     async def _receive_history(self, node: str, request: HistoryRequest) -> HistoryResponse:
-        id, arriving = request.id, self._get_migration(node, request).state == "arriving"
+        id, arriving = request.id, self._get_migration(node, request).is_arriving
         guest = self._power.running_guest(id)
         with contained("store the history of a migrated VM", self._inventory.vms[id].name):
             if arriving:

@@ -150,7 +150,7 @@ class Routes:
 
 def check_arrival_recorded(vm: Vm) -> None:
     """Raise VmConflictError while only this node knows that *vm* has come from another site."""
-    if vm.move is not None and vm.move.site and vm.move.state == "arrived":
+    if vm.move is not None and vm.move.site and vm.move.has_arrived:
         raise VmConflictError(
             f"cannot migrate {vm.name}",
             why=f"its arrival from {vm.move.node_name} is not in the cluster state yet",

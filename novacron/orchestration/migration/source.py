@@ -484,7 +484,7 @@ class MigrationSource:
         vm = self._inventory.vms.get(step.id)
         if vm is None:
             return
-        if vm.move is not None and vm.move.state == "leaving":
+        if vm.is_leaving:
             # An offline migration has two of these steps.
             if all(one.kind != Settle.KIND for one in self._tasks.active(step.id)):
                 settle = Settle(id=step.id, stopped=step.stopped)
@@ -522,7 +522,7 @@ class MigrationSource:
         """
         vm = self._inventory.vms.get(arguments.id)
         move = vm.move if vm is not None else None
-        if vm is None or move is None or move.state != "leaving":
+        if vm is None or move is None or not move.is_leaving:
             await task.commit()  # An earlier task has settled it.
             return
         try:

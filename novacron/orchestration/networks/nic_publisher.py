@@ -152,7 +152,7 @@ class NicPublisher:
                 self.local[mac].discard(before.id)
                 if not self.local[mac]:
                     del self.local[mac]
-            if after is None and before.move is not None and before.move.state == "leaving":
+            if after is None and before.move is not None and before.move.is_leaving:
                 moved = (nic.mac.lower() for nic in before.nics if nic.network)
                 self._destinations |= dict.fromkeys(moved, before.move.node)
         if after is not None:
@@ -206,7 +206,7 @@ class NicPublisher:
             vm = vm or next(iter(owners), None)
             if vm is None:
                 self._conflicts.pop(mac, None)
-            elif vm.move is None or vm.move.state != "arriving":
+            elif not vm.is_arriving:
                 await self._publish(vm, next(nic for nic in vm.nics if nic.mac.lower() == mac))
             return None
 

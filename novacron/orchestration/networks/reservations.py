@@ -246,7 +246,7 @@ class NicReservations:
 
     async def release_deleted(self, vm: Vm) -> None:
         """Release the NICs of a VM that was deleted here, unless it lives on elsewhere."""
-        if vm.move is not None and vm.move.state != "arrived":
+        if vm.is_migrating:
             return
         own_id, generation = self._topology.own_id, vm.current_generation()
         await self.publisher.release(

@@ -373,7 +373,7 @@ class VmNameRegistry:
 
 def _is_here(vm: Vm) -> bool:
     """Return whether a VM's name belongs to this node: a migration's source keeps it."""
-    return vm.move is None or vm.move.state != "arriving"
+    return not vm.is_arriving
 
 
 def _name_record_with_holders(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:

@@ -54,7 +54,7 @@ class Interruptions:
 
     def cancellable(self, vm: Vm, lost_pools: Collection[str]) -> list[Task]:
         """Return the tasks that may be cancelled, so that *vm* can leave."""
-        if vm.move is not None and vm.move.state != "arrived":
+        if vm.is_migrating:
             return []  # The other node may be running it.
         kinds = WITHOUT_POOL if lost_pools else WITHOUT_LINK
         return [task for task in self._tasks_of(vm.id) if task.kind in kinds]

@@ -154,8 +154,7 @@ class Replication:
         vm = self._vm_if_replicated(id)
         if vm is None or trio.current_time() < rounds.began + vm.replicate_seconds:
             return None
-        moves = vm.move is not None and vm.move.state != "arrived"
-        return None if moves or self._power.claims.must_wait(Use.REPLICA, vm) else vm
+        return None if vm.is_migrating or self._power.claims.must_wait(Use.REPLICA, vm) else vm
 
     async def _reconcile(self, id: str) -> float | None:
         """Run a VM's replication round if one is due, or remove a replica that it no longer wants."""

@@ -225,9 +225,8 @@ class Originals:
     def _is_own(self, record: Import) -> bool:
         """Return whether this node acts on a record: it follows its VM, and outlives its node."""
         if (vm := self._inventory.vms.get(record.vm_id)) is not None:
-            is_moving = vm.move is not None and vm.move.state != "arrived"
             return record.node == self._neighbours.own.id or not (
-                is_moving or self._is_elsewhere(record)
+                vm.is_migrating or self._is_elsewhere(record)
             )
         members = {one.node.id for one in self._neighbours.cached()}
         return record.node not in members and not self._is_elsewhere(record)

@@ -164,11 +164,7 @@ class PoolService:
             (task.holds, task.arguments, [step.arguments for step in task.undo])
             for task in self._tasks.unfinished()
         ]
-        migrating = [
-            vm.id
-            for vm in self._inventory.vms.values()
-            if vm.move is not None and vm.move.state != "arrived"
-        ]
+        migrating = [vm.id for vm in self._inventory.vms.values() if vm.is_migrating]
         return json.dumps([tasks, migrating, [one.id for one in self._inventory.unreadable]])
 
     async def _without_foreign(self, pool: Pool, findings: list[Finding]) -> list[Finding]:

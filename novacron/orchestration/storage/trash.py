@@ -245,8 +245,7 @@ class Trash:
     def _should_purge(self, entry: TrashEntry) -> bool:
         if self._countdown.seconds_left[entry.id] > 0 or entry.id in self._retry_at:
             return False
-        move = entry.vm.move if entry.vm and not entry.folder else None
-        migrating = move is not None and move.state != "arrived"
+        migrating = entry.vm is not None and not entry.folder and entry.vm.is_migrating
         return not migrating and self._pools.absence_error(pools_of_entry(entry)) is None
 
 

@@ -144,7 +144,7 @@ class Agent:
         """Resume a VM that was paused by a full pool once that has free space."""
         vm, guest = self._inventory.vms.get(id), self._power.guests.get(id)
         # A VM in migration hand-over may already be running on the destination.
-        if vm is not None and guest is not None and not (vm.move and vm.move.state == "leaving"):
+        if vm is not None and guest is not None and not vm.is_leaving:
             await self._resume_if_space_free(vm, guest)
 
     async def _resume_if_space_free(self, vm: Vm, guest: Guest) -> None:

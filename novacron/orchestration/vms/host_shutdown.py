@@ -160,7 +160,7 @@ def _placeholder_vm(id: str) -> Vm:
 
 async def request_shutdown(guest: Guest, vm: Vm | None, timeout_seconds: float) -> str:
     """Press the power button until QEMU exits; return why it did not, or an empty string."""
-    if vm is not None and vm.move is not None and vm.move.state != "arrived":
+    if vm is not None and vm.move is not None and not vm.move.has_arrived:
         return f"the VM is being migrated and may be running on {vm.move.node_name}"
     if vm is not None and vm.importing is not None and vm.importing.halted:
         return f"its import from source {vm.importing.source} was halted"

@@ -108,7 +108,7 @@ class VmPowerCommands:
         guest = self._power.guest_of(vm)
         check_not_handed_over(vm)
         check_not_halted(vm, f"cannot resume {vm.name}")
-        if vm.move is not None and vm.move.state == "arriving":
+        if vm.move is not None and vm.move.is_arriving:
             raise VmConflictError(
                 f"cannot resume {vm.name}",
                 why=f"the VM is still migrating here from {vm.move.node_name}",

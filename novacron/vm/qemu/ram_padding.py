@@ -23,6 +23,6 @@ def is_padded(size_bytes: int) -> bool:
 
 def incoming_is_padded(vm: Vm) -> bool:
     """Return whether the memory that *vm* awaits, by migration or from a snapshot, is padded."""
-    if vm.move is not None and vm.move.state == "arriving":
+    if vm.move is not None and vm.move.is_arriving:
         return vm.move.padded_ram
     return any(one.padded_ram for one in vm.snapshots if one.id == vm.current)

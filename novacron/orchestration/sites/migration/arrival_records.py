@@ -79,4 +79,4 @@ class ArrivalRecords:
 
 
 def _arrival_of(vm: Vm) -> Move | None:
-    return vm.move if vm.move and vm.move.site and vm.move.state == "arrived" else None
+    return vm.move if vm.move and vm.move.site and vm.move.has_arrived else None

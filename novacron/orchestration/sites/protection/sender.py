@@ -222,7 +222,7 @@ class Sender:
         """Return the protection and the VM, if it is for this node to send the copy's rounds."""
         pairing, _, vm_id = key.partition("/")
         vm = self._vms.get(vm_id)
-        if vm is None or (vm.move and vm.move.state != "arrived") or not self._is_primary(vm_id):
+        if vm is None or vm.is_migrating or not self._is_primary(vm_id):
             return None
         protection = self._protections(vm).get(pairing)
         return (protection, vm) if protection and self._pairing(pairing) else None

@@ -75,7 +75,7 @@ def is_migrating(record: Primary, vm: Vm) -> bool:
     move = vm.move
     if move is None or not move.site:
         return False
-    return move.state != "arrived" or vm.generation > record.generation
+    return not move.has_arrived or vm.generation > record.generation
 
 
 def check_may_start(

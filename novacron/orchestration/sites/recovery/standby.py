@@ -197,7 +197,7 @@ class Standby:
         if record.handover is not None:
             await self._settle_if_abandoned(id, record.handover)
             return SETTLE_SECONDS
-        if vm is None or self._host.tasks.busy(id) or (vm.move and vm.move.state != "arrived"):
+        if vm is None or self._host.tasks.busy(id) or vm.is_migrating:
             return POLL_SECONDS
         if record.start_on not in ("", self._own.id) and id not in self._host.power.guests:
             await self._move(vm, record)
@@ -232,9 +232,8 @@ class Standby:
         vm = self._host.inventory.vms.get(id)
         if vm is None or not handover.destination or handover.node != self._own.id:
             return False
-        is_leaving = vm.move is not None and vm.move.state != "arrived"
         # With a later generation it has been on another node, which has not kept the doubt.
-        return not is_leaving and vm.current_generation() < handover.offered
+        return not vm.is_migrating and vm.current_generation() < handover.offered
 
     def _must_wait(self, id: str, record: Primary) -> bool:
         before = record.start_after or ()
