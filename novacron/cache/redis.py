@@ -28,6 +28,7 @@ import trio
 from novacron.cache.memory import HITS, Listener, Load, Loader, MemoryCache
 from novacron.cache.redis_client import RedisClient
 from novacron.config.schema import CacheSettings
+from novacron.pacing.retry import backoff_delays
 
 LOAD_WAIT_SECONDS: Final = 5.0  # for another node that is loading the same value
 FIRST_POLL_SECONDS: Final = 0.001
@@ -165,7 +166,7 @@ class RedisCache(MemoryCache):
         self, key: str, claim: bytes, milliseconds: int
     ) -> tuple[tuple[bytes, float] | None, bool]:
         """Return a key's value and expiry from Redis, if any, and whether *claim* was stored."""
-        name, pause = self._redis_key(key), FIRST_POLL_SECONDS
+        name, pauses = self._redis_key(key), backoff_delays(FIRST_POLL_SECONDS, MAX_POLL_SECONDS)
         give_up = self._clock() + LOAD_WAIT_SECONDS
         while True:
             sent = self._clock()
@@ -177,8 +178,7 @@ class RedisCache(MemoryCache):
                 return found, replies is not None and replies[1] is None
             if not replies[1].startswith(_CLAIM) and replies[0] != _PTTL_MISSING_KEY:
                 await self.client.execute((b"UNLINK", name))  # a foreign or unusable value
-            await trio.sleep(pause)
-            pause = min(pause * 2, MAX_POLL_SECONDS)
+            await trio.sleep(next(pauses))
 
     def _parse_hit(self, replies: list[Any] | None, sent: float) -> tuple[bytes, float] | None:
         """Return the value and expiry from the replies to a PTTL and GET sent at *sent*."""

@@ -18,6 +18,7 @@ from novacron.errors import NovaCronError
 from novacron.log.redaction import mask
 from novacron.log.spans import Span, Value
 from novacron.monitoring.delivery import Endpoint, RejectedError
+from novacron.pacing.retry import backoff_delay
 
 log = logging.getLogger("novacron.tracing")
 
@@ -62,10 +63,12 @@ class SpanExporter:
 
     async def run(self) -> None:
         """Export the queued spans periodically, backing off after failures."""
-        pause = EXPORT_INTERVAL_SECONDS
+        failures = 0
         while True:
             await self.flush()
-            pause = min(MAX_BACKOFF_SECONDS, 2 * pause) if self.failure else EXPORT_INTERVAL_SECONDS
+            failures, pause = failures + 1 if self.failure else 0, EXPORT_INTERVAL_SECONDS
+            if failures:
+                pause = backoff_delay(failures, 2 * EXPORT_INTERVAL_SECONDS, MAX_BACKOFF_SECONDS)
             await trio.sleep(pause)
 
     async def flush(self) -> None:

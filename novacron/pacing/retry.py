@@ -2,7 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import itertools
+import math
+from collections.abc import Callable, Iterator
+
+
+def backoff_delay(
+    failures: int, first_seconds: float, max_seconds: float = math.inf, factor: float = 2.0
+) -> float:
+    """Return the delay in seconds, without jitter, after 1 or more consecutive *failures*."""
+    # The exponent is capped: 2**1024 overflows a float, and no delay ever grows that far.
+    return min(max_seconds, first_seconds * factor ** min(failures - 1, 64))
+
+
+def backoff_delays(
+    first_seconds: float, max_seconds: float, factor: float = 2.0
+) -> Iterator[float]:
+    """Yield the delays after the first failure, the second, and so on without end."""
+    for failures in itertools.count(1):
+        yield backoff_delay(failures, first_seconds, max_seconds, factor)
 
 
 class RetryPolicy:
@@ -31,8 +49,7 @@ class RetryPolicy:
 
     def nominal_delay(self, failures: int) -> float:
         """Return the delay in seconds, before jitter, after 1 or more consecutive *failures*."""
-        # The exponent is capped: 2**1024 overflows a float, and no delay ever grows that far.
-        return min(self.max_delay, self.delay * self.factor ** min(failures - 1, 64))
+        return backoff_delay(failures, self.delay, self.max_delay, self.factor)
 
     def schedule(self) -> list[float]:
         """Return the nominal delays between the attempts of one start."""

@@ -21,6 +21,7 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.log import spans
+from novacron.pacing.retry import backoff_delay
 from novacron.tasks import failures
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
@@ -471,7 +472,7 @@ class Tasks:
         if retry:
             entry.scope = trio.CancelScope()
             with entry.scope:
-                await trio.sleep(RETRY_DELAY_SECONDS * 2 ** (entry.task.attempts - 1))
+                await trio.sleep(backoff_delay(entry.task.attempts, RETRY_DELAY_SECONDS))
             if entry.cancel_requested:
                 await self._mark_task_ended(entry, "cancelled", ())
 

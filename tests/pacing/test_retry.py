@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.pacing.retry import Backoff, RetryPolicy
+from novacron.pacing.retry import Backoff, RetryPolicy, backoff_delay, backoff_delays
 
 MIDDLE = 0.5  # the random number that makes no jitter
 
 
 def backoff(policy: RetryPolicy | None = None, random: float = MIDDLE) -> Backoff:
     return Backoff(policy or RetryPolicy(), lambda: random)
+
+
+def test_delays_grow_by_their_factor_until_they_reach_the_maximum() -> None:
+    assert [*islice(backoff_delays(5.0, 30.0), 5)] == [5.0, 10.0, 20.0, 30.0, 30.0]
+    assert [*islice(backoff_delays(4.0, 10.0, factor=1.5), 4)] == [4.0, 6.0, 9.0, 10.0]
+
+
+def test_a_delay_without_a_maximum_doubles_and_never_overflows() -> None:
+    assert [backoff_delay(failures, 0.5) for failures in (1, 2, 11)] == [0.5, 1.0, 512.0]
+    assert backoff_delay(10**6, 0.5) == backoff_delay(100, 0.5)
 
 
 def test_the_delays_are_one_two_and_four_seconds() -> None:

@@ -14,6 +14,7 @@ import trio
 from novacron.cluster.state.engine import StateEngine
 from novacron.cluster.state.errors import StateError, StateUnavailableError, StateUnknownError
 from novacron.observe import Counter
+from novacron.pacing.retry import backoff_delays
 
 T = TypeVar("T")
 
@@ -88,7 +89,7 @@ class Endpoints:
         longest = MAX_ATTEMPT_SECONDS
         if len(self._engines()) > 1:
             longest = min(longest, max(MAX_FIRST_ATTEMPT_SECONDS, seconds / 2))
-        pause = MIN_BACKOFF_SECONDS
+        pauses = backoff_delays(MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         while True:
             for engine in self._engines_preferred_first():
                 try:
@@ -114,13 +115,14 @@ class Endpoints:
                     break  # This engine was cut off, and may be well.
                 self._prefer_next_after(engine)
                 _RETRIES.inc()
+            pause = next(pauses)
             if trio.current_time() + pause >= deadline:
                 # Use up the deadline, or a caller that retries with no endpoint would spin.
                 await trio.sleep_until(deadline)
                 raise StateUnavailableError(what, why=attempts.why, remedy=STATUS_REMEDY)
             # Nodes that failed together must not retry together.
             await trio.sleep(random.uniform(pause / 2, pause))
-            timeout, pause = min(longest, 2 * timeout), min(MAX_BACKOFF_SECONDS, 2 * pause)
+            timeout = min(longest, 2 * timeout)
 
     def _prefer_next_after(self, failed: StateEngine) -> None:
         """Otherwise each short call might spend all its time on the same dead voters."""

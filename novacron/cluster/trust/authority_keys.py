@@ -18,7 +18,7 @@ from novacron.cluster.trust.messages import KEY, Holder, Keys, encode_trust_mess
 from novacron.errors import NovaCronError
 from novacron.network import Network
 from novacron.network.session import PeerSession
-from novacron.pacing.retry import seconds_to_tick
+from novacron.pacing.retry import backoff_delay, seconds_to_tick
 from novacron.security import Security
 from novacron.security.errors import NotAuthorityError
 from novacron.security.pki import inspection, key_files
@@ -134,16 +134,17 @@ class CaKeyExchange:
     async def run(self) -> None:
         """Fetch or delete this node's copy of the CA key whenever its role changes."""
         seen: object = None
-        due, delay = 0.0, POLL_SECONDS
+        due, tries = 0.0, 0
         while self._certificates.joined is not None or self._certificates.is_first_node:
             self._woken = trio.Event()
             situation = self._change_marker()
             if situation != seen:
-                seen, due, delay = situation, 0.0, POLL_SECONDS
+                seen, due, tries = situation, 0.0, 0
             if trio.current_time() >= due:
                 settled = await self._try_sync_key_with_role()
+                tries += 1
+                delay = backoff_delay(tries, POLL_SECONDS, MAX_RETRY_SECONDS)
                 due = trio.current_time() + (RECONCILE_INTERVAL_SECONDS if settled else delay)
-                delay = min(delay * 2, MAX_RETRY_SECONDS)
             with trio.move_on_after(seconds_to_tick(trio.current_time(), POLL_SECONDS)):
                 await self._woken.wait()
 

@@ -49,6 +49,7 @@ from novacron.database.store import (
 )
 from novacron.errors import DatabaseError
 from novacron.observe import Counter
+from novacron.pacing.retry import backoff_delays
 
 RETRIES = Counter(
     "novacron_database_repeats_total",
@@ -165,7 +166,7 @@ class PostgresqlStore:
         kind = "write" if mode.writing else "read"
         now = trio.current_time()
         deadline, until = now + seconds, now + min(seconds, self.target.settings.retry_for)
-        pause = MIN_BACKOFF_SECONDS
+        pauses = backoff_delays(MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         while True:
             try:
                 connection = await self.pool.acquire(mode, deadline)
@@ -177,6 +178,7 @@ class PostgresqlStore:
                 self._counter.record_success(kind, time.perf_counter() - started)
                 return response
             except DatabaseError as error:
+                pause = next(pauses)
                 if (
                     not isinstance(error, RetryableError | DatabaseReadOnlyError)
                     or self.pool.outage is not None
@@ -186,7 +188,6 @@ class PostgresqlStore:
                     raise
             RETRIES.inc(kind)
             await trio.sleep(pause * random.uniform(0.5, 1.5))
-            pause = min(2 * pause, MAX_BACKOFF_SECONDS)
 
     async def _exchange(
         self,

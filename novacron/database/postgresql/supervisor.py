@@ -16,6 +16,7 @@ from novacron.database.postgresql.dial import dial
 from novacron.database.postgresql.pool import TICK_SECONDS, PgConnectionPool
 from novacron.database.postgresql.target import PgEndpoint
 from novacron.errors import NovaCronError
+from novacron.pacing.retry import backoff_delays
 
 MIN_RECONNECT_SECONDS, MAX_RECONNECT_SECONDS = 0.1, 5.0
 """Exponential back-off. The maximum bounds the recovery delay, and keeps ten thousand nodes to two
@@ -72,7 +73,5 @@ async def _probe_database_server(pool: PgConnectionPool, preferred: PgEndpoint |
 
 def reconnect_delays() -> Iterator[float]:
     """Yield the seconds to wait before each reconnection attempt, with back-off and jitter."""
-    delay = MIN_RECONNECT_SECONDS
-    while True:
+    for delay in backoff_delays(MIN_RECONNECT_SECONDS, MAX_RECONNECT_SECONDS):
         yield delay * random.uniform(0.75, 1.25)
-        delay = min(2 * delay, MAX_RECONNECT_SECONDS)

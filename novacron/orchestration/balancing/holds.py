@@ -11,6 +11,7 @@ from novacron.orchestration.balancing.records import Balancing
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, reader_of
 from novacron.orchestration.migration.records import Migrate
+from novacron.pacing.retry import backoff_delay
 from novacron.placement.moves import AUTOMATIC
 from novacron.vm.spec import Vm
 
@@ -74,7 +75,9 @@ class Holds:
     def _why_pausing(self, vm: Vm) -> str:
         now, arrived_at = time.time(), vm.current_generation() / 1000
         if failures := [at for at in self._failed_at.get(vm.id, ()) if at > arrived_at]:
-            pause_seconds = self._pause_seconds * 2 ** min(len(failures) - 1, MAX_DOUBLINGS)
+            pause_seconds = backoff_delay(
+                min(len(failures), 1 + MAX_DOUBLINGS), self._pause_seconds
+            )
             if now < max(failures) + pause_seconds:
                 return "has a recent migration that failed or was cancelled"
         return "has migrated recently" if now < arrived_at + self._pause_seconds else ""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final, Literal
 
+from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
 
 RANK_DELAY_SECONDS: Final = 2.0
@@ -60,8 +61,4 @@ def may_take_over(rank: int, waited: float) -> bool:
 
 def backoff_seconds(failures: int) -> float:
     """Return the delay before retrying a VM that has failed to start *failures* times."""
-    return (
-        min(MAX_BACKOFF_SECONDS, BACKOFF_SECONDS * 2.0 ** min(failures - 1, 10))
-        if failures
-        else 0.0
-    )
+    return backoff_delay(failures, BACKOFF_SECONDS, MAX_BACKOFF_SECONDS) if failures else 0.0

@@ -14,6 +14,7 @@ from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.lvm.records import LVM_POOLS, LvmPool
+from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
 from novacron.vm.storage.lvm.group import OWNER_LABEL
 from novacron.vm.storage.lvm.saved_pools import LvmSettings, SavedLvmPools
@@ -37,8 +38,8 @@ class _VainSearch(Record):
     wanted: LvmSettings
     devices: frozenset[str]
     why: str
-    at: float
-    pause_seconds: float
+    due: float
+    tries: int
 
 
 def _block_devices() -> frozenset[str]:
@@ -148,15 +149,16 @@ class Adoption:
 
     async def _search_if_due(self, name: str, wanted: LvmSettings) -> str:
         """Return why this host does not see the group, as of the last search."""
-        devices, pause_seconds = await trio.to_thread.run_sync(_block_devices), RETRY_SECONDS
+        devices, tries = await trio.to_thread.run_sync(_block_devices), 1
         searches = self._searches
         last = searches.get(name)
         if last is not None and (last.wanted, last.devices) == (wanted, devices):
-            if trio.current_time() < last.at + last.pause_seconds:
+            if trio.current_time() < last.due:
                 return last.why
-            pause_seconds = min(2 * last.pause_seconds, MAX_PAUSE_SECONDS)
+            tries = last.tries + 1
         why = await self._why_unseen(wanted)
-        searches[name] = _VainSearch(wanted, devices, why, trio.current_time(), pause_seconds)
+        due = trio.current_time() + backoff_delay(tries, RETRY_SECONDS, MAX_PAUSE_SECONDS)
+        searches[name] = _VainSearch(wanted, devices, why, due, tries)
         return why
 
     async def _why_unseen(self, wanted: LvmSettings) -> str:

@@ -17,6 +17,7 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.pacing import stalls
+from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -59,7 +60,7 @@ class DiscardOverlays(UndoStep):
 
 class _Retry(Record):
     due: float
-    delay_seconds: float
+    failures: int
     discarded: frozenset[Volume]
     cause: str = ""
     """What postponed the merge. The log warns only when that changes."""
@@ -219,13 +220,14 @@ class Overlays:
         While a temporary snapshot is being read, it merges only above that one, and not at all if
         *use* waits for its reader.
         """
-        earlier = self._retries.get(id, _Retry(0.0, FIRST_RETRY_SECONDS / 2, frozenset()))
+        earlier = self._retries.get(id, _Retry(0.0, 0, frozenset()))
         volumes = earlier.discarded | {Volume(*one) for one in discarded}
-        delay_seconds = min(2 * earlier.delay_seconds, MAX_RETRY_SECONDS)
         try:
             await self._merge_unneeded_overlays(id, volumes, task, use=use)
         except BaseException as exc:
-            self._retries[id] = _Retry(trio.current_time() + delay_seconds, delay_seconds, volumes)
+            failures = earlier.failures + 1
+            delay_seconds = backoff_delay(failures, FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)
+            self._retries[id] = _Retry(trio.current_time() + delay_seconds, failures, volumes)
             self.controller.enqueue(id)
             if not isinstance(exc, VmCapacityError | VmConflictError | PoolUnavailableError):
                 raise
@@ -287,7 +289,7 @@ class Overlays:
     def _suspect_every_vm(self) -> list[str]:
         """Return the ids of all VMs to check: an earlier run of the node may have left merges."""
         for id in self._inventory.vms:
-            self._retries.setdefault(id, _Retry(0.0, FIRST_RETRY_SECONDS, frozenset()))
+            self._retries.setdefault(id, _Retry(0.0, 1, frozenset()))
         return list(self._retries)
 
     async def _retry_merge_when_due(self, id: str) -> float | None:

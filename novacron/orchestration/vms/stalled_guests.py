@@ -23,6 +23,7 @@ from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.vms.disk_guard import RUN_STATE_TASKS
 from novacron.orchestration.watches import watch_events
 from novacron.pacing import stalls
+from novacron.pacing.retry import backoff_delay
 from novacron.tasks.queue import ENDED, Task
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
@@ -275,9 +276,9 @@ class StalledGuests:
         is_wanted = (errors.has_paused or guest.has_disk_error) and not errors.is_held
         if is_wanted and not attempts.repeats:
             log.warning("VM continues after: %s", _describe(vm, guest), extra={"vm": vm.name})
-        delay_seconds = FIRST_DELAY_SECONDS * 2 ** min(attempts.repeats, 10)
-        attempts.due = trio.current_time() + min(delay_seconds, MAX_DELAY_SECONDS)
         attempts.repeats += 1
+        delay_seconds = backoff_delay(attempts.repeats, FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS)
+        attempts.due = trio.current_time() + delay_seconds
         failed, errors.failed = errors.failed, {}
         try:
             if is_wanted:

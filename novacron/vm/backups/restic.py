@@ -19,6 +19,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.pacing import stalls
+from novacron.pacing.retry import backoff_delays
 from novacron.system.system_calls import memfd_create
 from novacron.units import KIB, MIB
 from novacron.vm.backups.location import Location
@@ -113,7 +114,8 @@ class Restic:
         for a restic that is known to run. Unless it *waits*, a lock is a VmConflictError.
         """
         what = self._describe(action)
-        deadline, delay_seconds = trio.current_time() + LOCK_WAIT_SECONDS, 0.25
+        deadline = trio.current_time() + LOCK_WAIT_SECONDS
+        delays = backoff_delays(0.25, MAX_LOCK_DELAY_SECONDS)
         while True:
             code, output, errors = await self._run_past_vanished(arguments, stdin, stdout, what)
             if code == 0:
@@ -136,8 +138,7 @@ class Restic:
             parts = describe_holders(holders), unlock_advice(self.name, holders)
             held = "; ".join(filter(None, parts))
             self._notify(f"waiting for a lock on {self.name}{held and f', held by {held}'}")
-            await trio.sleep(random.uniform(delay_seconds / 2, delay_seconds))
-            delay_seconds = min(2 * delay_seconds, MAX_LOCK_DELAY_SECONDS)
+            await trio.sleep(next(delays) * random.uniform(0.5, 1.0))
 
     async def written_bytes(self) -> int:
         """Return what the running restic has written; 0 if none runs."""

@@ -16,6 +16,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.pacing import stalls
+from novacron.pacing.retry import backoff_delay
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu import passed_devices
 from novacron.vm.qemu.activity import wait_while_active
@@ -176,8 +177,10 @@ class Guest:
         self.ended.set()
 
     async def _reconnect_qmp_loop(self) -> None:
-        backoff_seconds = RECONNECT_SECONDS
+        tries = 0
         while True:
+            tries += 1
+            backoff_seconds = backoff_delay(tries, RECONNECT_SECONDS, 2.0)
             try:
                 monitor = await QmpMonitor.open(
                     self.directory / MONITOR, self._handle_qmp_event, HEARTBEAT_TIMEOUT_SECONDS
@@ -191,7 +194,7 @@ class Guest:
             else:
                 try:
                     await self._run_monitor(monitor)
-                    backoff_seconds = RECONNECT_SECONDS
+                    tries, backoff_seconds = 1, RECONNECT_SECONDS
                 except Exception:
                     # A guest that has taken over its QEMU can send anything.
                     why = "QEMU sent an invalid QMP response"
@@ -199,7 +202,6 @@ class Guest:
                         log.exception("cannot use the VM's QMP monitor", extra={"vm": self.name})
                     self._set_state_and_notify("unresponsive", why)
             await trio.sleep(backoff_seconds)
-            backoff_seconds = min(2.0, backoff_seconds * 2)
 
     async def _sync_clock_loop(self) -> None:
         """Set the guest's clock through its agent after each pause, since it stops with the vCPUs."""

@@ -21,6 +21,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.pacing import stalls
+from novacron.pacing.retry import backoff_delays
 from novacron.record import Record
 from novacron.system.unix_sockets import connect
 from novacron.units import MIB
@@ -202,7 +203,7 @@ class GuestAgent:
     async def _wait_for_program_exit(self, program: str, pid: int) -> ExecStatus:
         from novacron.vm.qemu.agent_responses import ExecStatus
 
-        pause_seconds = 0.01
+        pauses = backoff_delays(0.01, 0.5, factor=1.5)
         while True:
             try:
                 # One session per poll, so that other callers can run in between.
@@ -223,8 +224,7 @@ class GuestAgent:
                 status = self._validate_response(ExecStatus.model_validate, response)
                 if status.exited:
                     return status
-            await trio.sleep(pause_seconds)
-            pause_seconds = min(0.5, pause_seconds * 1.5)
+            await trio.sleep(next(pauses))
 
     async def _transfer(self, command: str, arguments: JsonObject, max_bytes: int) -> Any:
         """Run an agent command that times out only when stalled: results are delivered only once."""

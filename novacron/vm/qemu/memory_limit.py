@@ -13,6 +13,7 @@ from typing import Any
 import trio
 
 from novacron.pacing import stalls
+from novacron.pacing.retry import backoff_delays
 from novacron.pacing.timeouts import hang_timeout
 from novacron.vm.errors import VmError
 from novacron.vm.qemu import allowances
@@ -59,14 +60,13 @@ class MemoryLimit:
 
     async def follow(self, execute: Execute) -> None:
         """Apply the limit now, and again after each failure, until cancelled."""
-        backoff_seconds = RETRY_SECONDS
+        delays = backoff_delays(RETRY_SECONDS, MAX_RETRY_SECONDS)
         while True:
             await self._stale.wait()
             async with self._lock:
                 await self._update(execute)
             if self._stale.is_set():
-                await trio.sleep(backoff_seconds)
-                backoff_seconds = min(2 * backoff_seconds, MAX_RETRY_SECONDS)
+                await trio.sleep(next(delays))
 
     async def make_room_for_disk(self, execute: Execute, device_id: str, disk: OpenDisk) -> None:
         """Raise the limit for a disk that QEMU is about to open with its backing files."""

@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from novacron.pacing import stalls
+from novacron.pacing.retry import backoff_delays
 from novacron.vm.errors import VmCapacityError, VmError
 from novacron.vm.storage import job_exports
 from novacron.vm.storage.block_nodes import (
@@ -192,7 +193,7 @@ async def _raise_if_failed(guest: RunningVm, job: Mapping[str, Any]) -> None:
 async def _wait_for_merge_job_status(
     guest: RunningVm, states: tuple[str, ...], progress: Progress | None
 ) -> None:
-    delay_seconds = POLL_INTERVAL_SECONDS / 16
+    delays = backoff_delays(POLL_INTERVAL_SECONDS / 16, POLL_INTERVAL_SECONDS)
     while True:
         job = await _query_merge_job(guest) or {"error": "the block job was cancelled"}
         await _raise_if_failed(guest, job)
@@ -200,5 +201,4 @@ async def _wait_for_merge_job_status(
             return
         if progress is not None and job["total-progress"]:
             progress(min(1.0, job["current-progress"] / job["total-progress"]))
-        await trio.sleep(delay_seconds)
-        delay_seconds = min(2 * delay_seconds, POLL_INTERVAL_SECONDS)
+        await trio.sleep(next(delays))

@@ -19,6 +19,7 @@ from contextlib import AbstractAsyncContextManager
 
 import trio
 
+from novacron.pacing.retry import backoff_delays
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmError
@@ -131,7 +132,7 @@ async def _copy_data(source: nbd.Export, target: nbd.Export, offset: int, length
     data = bytes(await source.read(offset, length))
     unsure: Sequence[int] = range(0, length, SECTOR_BYTES)
     runs = [(0, length)]
-    wait_seconds = FIRST_WAIT_SECONDS
+    waits = backoff_delays(FIRST_WAIT_SECONDS, MAX_WAIT_SECONDS)
     for _ in range(MAX_ATTEMPTS):
         for start, end in runs:
             await target.write(offset + start, data[start:end])
@@ -139,8 +140,7 @@ async def _copy_data(source: nbd.Export, target: nbd.Export, offset: int, length
         if after == data or not (unsure := [at for at in unsure if _differs(data, after, at)]):
             return
         # At random, so that no rhythm of the guest's writes can match ours.
-        await trio.sleep(wait_seconds * random.uniform(0.5, 1.0))
-        wait_seconds = min(2 * wait_seconds, MAX_WAIT_SECONDS)
+        await trio.sleep(next(waits) * random.uniform(0.5, 1.0))
         data = bytes(await source.read(offset, length))
         if not (unsure := [at for at in unsure if not _differs(data, after, at)]):
             return

@@ -32,7 +32,7 @@ from novacron.network import Network
 from novacron.network.fragments import Fragments
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.observe import Counter
-from novacron.pacing.retry import seconds_to_tick
+from novacron.pacing.retry import backoff_delay, seconds_to_tick
 from novacron.protocol.session import OVERDUE_PINGS
 
 logger = logging.getLogger("novacron.state")
@@ -55,11 +55,11 @@ SPARE_HUBS: Final = 3
 
 
 class _Peer:
-    __slots__ = ("not_before", "pause", "under_way")
+    __slots__ = ("failures", "not_before", "under_way")
 
     def __init__(self) -> None:
-        self.under_way = 0
-        self.pause = self.not_before = 0.0
+        self.under_way = self.failures = 0
+        self.not_before = 0.0
 
 
 class GossipExchange:
@@ -193,10 +193,10 @@ class GossipExchange:
     async def _exchange_with_backoff(self, id: str, peer: _Peer, message: Message) -> None:
         failure = await self._exchange(id, message)
         peer.under_way -= 1
-        peer.pause = (
-            min(MAX_BACKOFF_SECONDS, 2 * peer.pause or GOSSIP_INTERVAL_SECONDS) if failure else 0.0
-        )
-        peer.not_before = trio.current_time() + peer.pause * self._random.uniform(0.5, 1.0)
+        peer.failures, pause = peer.failures + 1 if failure else 0, 0.0
+        if failure:
+            pause = backoff_delay(peer.failures, GOSSIP_INTERVAL_SECONDS, MAX_BACKOFF_SECONDS)
+        peer.not_before = trio.current_time() + pause * self._random.uniform(0.5, 1.0)
 
     async def _exchange(self, peer: str, message: Message) -> str:
         """Run one gossip exchange with *peer*; return an error message, or "" on success."""
@@ -226,7 +226,7 @@ class GossipExchange:
         if (peer := self._peers.get(session.node_id)) is None:
             self.refresh_peers()
         else:
-            peer.pause = peer.not_before = 0.0
+            peer.failures, peer.not_before = 0, 0.0
         self._has_pushed_news |= bool(request.deltas)
         response = self.replica.handle_request(session.node_id, request)
         return self._fragments.split(session, wire.encode(response))

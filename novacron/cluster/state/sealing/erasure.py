@@ -17,6 +17,7 @@ from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.sealing.clear_text import clear_records, files_with_clear_text
 from novacron.cluster.state.sealing.service import ClusterSecrets
 from novacron.errors import NovaCronError
+from novacron.pacing.retry import backoff_delay
 
 if TYPE_CHECKING:
     from novacron.cluster.state.service import ClusterStateService
@@ -49,7 +50,7 @@ class ClearTextEraser:
 
     async def run(self) -> None:
         """Search after the node's start until nothing is left, and when the doctor asks."""
-        pause = POLL_SECONDS
+        failures = 0
         while True:
             await trio.sleep(POLL_SECONDS)
             if not self._secrets.is_enabled or trio.current_time() < self._search_at:
@@ -59,8 +60,12 @@ class ClearTextEraser:
             except (NovaCronError, OSError) as exc:
                 is_done, self.obstacle = False, str(exc)
                 logger.debug("cannot erase unencrypted secrets, will retry: %s", exc)
-            self._search_at = float("inf") if is_done else trio.current_time() + pause
-            pause = POLL_SECONDS if is_done else min(2 * pause, MAX_RETRY_SECONDS)
+            if is_done:
+                failures, self._search_at = 0, float("inf")
+            else:
+                failures += 1
+                pause = backoff_delay(failures, POLL_SECONDS, MAX_RETRY_SECONDS)
+                self._search_at = trio.current_time() + pause
 
     async def _erase_once(self) -> bool:
         """Erase what can be erased now; return whether nothing is left to do."""

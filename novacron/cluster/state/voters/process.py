@@ -32,6 +32,7 @@ from novacron.cluster.state.voters.exit_reason import describe_exit
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
 from novacron.files.disk_reserve import PIECES, make_room
+from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
 from novacron.security import Security
 
@@ -203,7 +204,7 @@ class EtcdProcess:
         if self.member_config is None or not self._ended.is_set():
             return
         self._stopping, self._ended = trio.Event(), trio.Event()
-        pause, stale_exits = 0.5, 0
+        exits = stale_exits = 0
         try:
             while not self._stopping.is_set():
                 began, self._woken = trio.current_time(), trio.Event()
@@ -227,16 +228,16 @@ class EtcdProcess:
                 self._failure = reason
                 logger.warning("the local etcd exited (%s); restarting it", reason)
                 if trio.current_time() - began > MAX_BACKOFF_SECONDS:
-                    pause, stale_exits = 0.5, 0
+                    exits = stale_exits = 0
+                exits += 1
                 stale_exits = stale_exits + 1 if _STALE_LOG in reason else 0
                 if stale_exits == STALE_AFTER_EXITS:
                     logger.warning(
                         "etcd's data is from a backup; discarding it to resync from the leader"
                     )
                     await trio.to_thread.run_sync(self._discard_data)
-                with trio.move_on_after(pause):
+                with trio.move_on_after(backoff_delay(exits, 0.5, MAX_BACKOFF_SECONDS)):
                     await self._woken.wait()
-                pause = min(2 * pause, MAX_BACKOFF_SECONDS)
         finally:
             self._ended.set()
 

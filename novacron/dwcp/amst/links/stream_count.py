@@ -13,6 +13,7 @@ from collections import deque
 from math import sqrt
 from typing import Final
 
+from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
 
 GROW_GAIN_RATIO: Final = 0.10
@@ -313,8 +314,8 @@ class StreamCountController:
             times = self._failure_streaks.get(number, 0)
             self._failure_streaks[number] = min(times + 1, 8)
             queue = sample.min_rtt > 0 and sample.smoothed_rtt > QUEUE_RATIO * sample.min_rtt
-            backoff = BACKOFF_SECONDS * 2**times * (QUEUE_BACKOFF_FACTOR if queue else 1)
-            backoff = min(backoff, MAX_BACKOFF_SECONDS)
+            first = BACKOFF_SECONDS * (QUEUE_BACKOFF_FACTOR if queue else 1)
+            backoff = backoff_delay(times + 1, first, MAX_BACKOFF_SECONDS)
         self._failed[number] = _FailedCount(self._now + backoff, self._measured.mean_goodput())
 
     def _failed_recently(self, first: int, last: int, promising: float = float("inf")) -> bool:

@@ -27,6 +27,7 @@ from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import LANES, Link, LinkCounters, StreamStatistics
 from novacron.environment.path import NEAR_RTT_US
 from novacron.errors import DwcpError, NovaCronError
+from novacron.pacing.retry import backoff_delay
 from novacron.parsing.address import join_address
 
 logger = logging.getLogger("novacron.dwcp")
@@ -146,7 +147,7 @@ class NativeLinkSupervisor:
         self._handshaking: set[int] = set()
         self._retiring: set[int] = set()
         self._next_id = 1
-        self._backoff = MIN_BACKOFF_SECONDS
+        self._dial_failures = 0
         self._dial_at = 0.0
         self._last_failure = ""
         self._wake = trio.Event()
@@ -222,7 +223,7 @@ class NativeLinkSupervisor:
         self._handshaking.clear()
         self._rdma_streams.clear()
         self._is_old_path_dead = self._rdma_failed = False
-        self._backoff, self._dial_at = MIN_BACKOFF_SECONDS, 0.0
+        self._dial_failures, self._dial_at = 0, 0.0
         if self._dial_rdma is not None:
             self.link.transport, self.rdma_why = "tcp", SETTING_UP
 
@@ -378,7 +379,7 @@ class NativeLinkSupervisor:
                     self.drop_rdma(event.stream_id, why)
                 elif event.kind == "lost":
                     if since is not None and trio.current_time() - since >= STABLE_SECONDS:
-                        self._backoff = MIN_BACKOFF_SECONDS
+                        self._dial_failures = 0
                     self._back_off(event.reason)
                     logger.info(
                         "lost a data connection to %s: %s",
@@ -402,8 +403,9 @@ class NativeLinkSupervisor:
         self._last_failure = why
         now = trio.current_time()
         if now >= self._dial_at:
-            self._dial_at = now + self._backoff
-            self._backoff = min(self._backoff * 2, MAX_BACKOFF_SECONDS)
+            self._dial_failures += 1
+            delay = backoff_delay(self._dial_failures, MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
+            self._dial_at = now + delay
 
     async def _dial_or_retire_streams(self) -> None:
         """Keep opening or retiring the link's TCP connections to match the target count."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.egress import outbound, proxies
+from novacron.pacing.retry import backoff_delay
 from novacron.parsing import urls
 from novacron.parsing.urls import Url
 from novacron.units import MIB
@@ -274,7 +275,7 @@ async def download(
                 if stalled >= (MAX_STALLED_ATTEMPTS if furthest or transfer.size else 2):
                     last_error = exc
                     break
-            await trio.sleep(RETRY_DELAY_SECONDS * 2**stalled)
+            await trio.sleep(backoff_delay(stalled + 1, RETRY_DELAY_SECONDS))
         else:
             last_error = _RetryableError(f"the download connection failed {MAX_ATTEMPTS} times")
         raise VmUnavailableError(
