@@ -61,7 +61,12 @@ class Repeats(Group):
         self._local: LocalLedger | None = None
 
     async def perform(
-        self, operation: Operation, request: BaseModel, node: str, state: dict[str, Any], work: Work
+        self,
+        operation: Operation,
+        request: BaseModel,
+        node: str,
+        state: dict[str, Any],
+        work: Callable[[], Awaitable[Response]],
     ) -> Response:
         """Return the response of *work*, or that of the first request with the same key."""
         caller: Caller = state["caller"]
@@ -90,7 +95,9 @@ class Repeats(Group):
                 raise
             if isinstance(found, Entry):
                 attempt = Attempt(self._attempts, ledger, found, operation, caller)
-                response = await attempt.run(lambda: work(attempt))
+                state["before_handler"] = attempt.before_handler
+                caller.takes_json_text = False  # The response is stored.
+                response = await attempt.run(work)
                 state["replayed"] = False
                 return response
         response = await self._replay(found, operation, caller, request)

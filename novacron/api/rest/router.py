@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import parse_qsl
 
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.projects.guard import CallGuard
-    from novacron.api.repeats.attempt import Attempt
     from novacron.api.repeats.service import Repeats
     from novacron.orchestration.failover.stranded import StrandedVms
 
@@ -132,32 +131,28 @@ class Router:
         # Imported lazily to keep boot fast.
         from novacron.api.shaping import shaped
 
-        return await shaped(
-            operation,
-            state["caller"],
-            request,
-            lambda request: self._perform_once(operation, request, node, state),
-        )
+        async def respond(request: Any) -> Response:
+            work = partial(self._dispatch_and_recover, operation, request, node, state)
+            if "idempotency_key" in state and not operation.is_dry_run(dict(request)):
+                return await self.repeats.perform(operation, request, node, state, work)
+            return await work()
 
-    async def _perform_once(
+        return await shaped(operation, state["caller"], request, respond)
+
+    async def _dispatch_and_recover(
         self, operation: Operation, request: Any, node: str, state: dict[str, Any]
     ) -> Response:
-        if "idempotency_key" not in state or operation.is_dry_run(dict(request)):
-            return await self._perform_or_relay(operation, request, node, state)
-
-        async def perform_attempt(attempt: Attempt) -> Response:
-            state["before_handler"] = attempt.before_handler
-            state["caller"].takes_json_text = False  # The response is stored.
-            return await self._perform_or_relay(operation, request, node, state)
-
-        return await self.repeats.perform(operation, request, node, state, perform_attempt)
-
-    async def _perform_or_relay(
-        self, operation: Operation, request: Any, node: str, state: dict[str, Any]
-    ) -> Response:
+        """Dispatch a call, and again if it failed on outdated records or needs a voter."""
         caller: Caller = state["caller"]
+        dispatch = partial(self._dispatch, operation, request, node, state)
         try:
-            return await self._perform_confirmed(operation, request, node, state)
+            try:
+                return await dispatch()
+            except NotFoundError as exc:
+                from novacron.api.operations.absence import confirmed
+
+                follows_vm = hasattr(request, "vm") and not node
+                return await confirmed(exc, self._services, dispatch, follows_vm=follows_vm)
         except VmNotFoundError as exc:
             from novacron.api.name_hints import point_to_project
 
@@ -172,24 +167,10 @@ class Router:
                 raise
             return relayed
 
-    async def _perform_confirmed(
+    async def _dispatch(
         self, operation: Operation, request: Any, node: str, state: dict[str, Any]
     ) -> Response:
-        try:
-            return await self._perform(operation, request, node, state)
-        except NotFoundError as exc:
-            from novacron.api.operations.absence import confirmed
-
-            return await confirmed(
-                exc,
-                self._services,
-                lambda: self._perform(operation, request, node, state),
-                follows_vm=hasattr(request, "vm") and not node,
-            )
-
-    async def _perform(
-        self, operation: Operation, request: Any, node: str, state: dict[str, Any]
-    ) -> Response:
+        """Confine a call to the caller's projects, and run its handler here or on another node."""
         caller: Caller = state["caller"]
         guard = None
         if (shared := self._services.state) and (service := shared.started_service):

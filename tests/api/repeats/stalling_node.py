@@ -23,7 +23,7 @@ async def _stall(step: str, name: object) -> None:
 
 
 def _arm() -> None:
-    perform, begin, finish = Router._perform_or_relay, Attempt._begin, Attempt._finish
+    perform, begin, finish = Router._dispatch_and_recover, Attempt._begin, Attempt._finish
 
     async def stalling_perform(self: Router, operation: Any, request: Any, *rest: Any) -> Any:
         await _stall("claimed", getattr(request, "name", None))
@@ -40,7 +40,7 @@ def _arm() -> None:
         await _stall("node.uncordon", self._operation.name)
         await finish(self, response)
 
-    Router._perform_or_relay = stalling_perform
+    Router._dispatch_and_recover = stalling_perform
     Attempt._begin, Attempt._finish = stalling_begin, stalling_finish
 
 
