@@ -18,8 +18,8 @@ from novacron.environment.probes.cgroup import (
 )
 from novacron.environment.probes.hardware import parse_cpu_list, parse_cpuinfo, parse_meminfo
 from novacron.environment.probes.network import parse_count, parse_speed_bps
-from novacron.environment.probes.storage import Mount, mount_of, parse_mountinfo
 from novacron.environment.probes.system import parse_os_release, parse_uptime
+from novacron.system.mountinfo import Mount, parse_mountinfo
 
 LENIENT: list[Callable[[str], object]] = [
     parse_cpuinfo,
@@ -137,40 +137,10 @@ def test_meminfo_is_in_bytes_where_it_says_kb() -> None:
     assert parse_meminfo(text) == {"MemTotal": 16384 * 1024, "HugePages_Total": 7}
 
 
-MOUNTS = """\
-27 1 254:0 / / rw,relatime - ext4 /dev/vda rw,discard
-36 27 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory
-50 27 8:1 / /data\\040one rw,relatime shared:1 master:2 - xfs /dev/sda1 rw
-51 27 8:2 / /data\\040one rw,relatime - ext4 /dev/sdb1 ro
-broken line
-"""
-
-
-def test_mounts_are_read_with_their_optional_fields_and_escapes() -> None:
-    mounts = parse_mountinfo(MOUNTS)
-    assert [mount.point for mount in mounts] == [
-        "/",
-        "/sys/fs/cgroup/memory",
-        "/data one",
-        "/data one",
-    ]
-    assert mounts[1].options == {"rw", "memory"}
-
-
-def test_a_path_lies_on_the_deepest_and_latest_mount() -> None:
-    mounts = parse_mountinfo(MOUNTS)
-    found = mount_of("/data one/x", mounts)
-    assert found is not None
-    assert found.source == "/dev/sdb1"
-    other = mount_of("/data oneself", mounts)
-    assert other is not None
-    assert other.point == "/"
-    assert mount_of("/x", []) is None
-
-
 @given(st.text(alphabet="ab/.", max_size=20), st.text(alphabet="ab/.", max_size=20))
 def test_a_groups_directories_never_leave_the_mount(path: str, root: str) -> None:
-    found = group_directories("/" + path, Mount("/" + root, "/mnt", "cgroup2", "", frozenset()))
+    mount = Mount("2", "1", "0:26", "/" + root, "/mnt", "cgroup2", "", ())
+    found = group_directories("/" + path, mount)
     assert found[-1] == "/mnt"
     assert all(entry == "/mnt" or entry.startswith("/mnt/") for entry in found)
     assert all(".." not in entry.split("/") for entry in found)

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from novacron.environment.fact import Value
 from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.hardware import parse_cpu_list
-from novacron.environment.probes.storage import Mount, parse_mountinfo
 from novacron.record import Record
+from novacron.system.mountinfo import MOUNTINFO, Mount, parse_mountinfo
 
 NO_LIMIT_BYTES = 2**62
 """cgroup v1 writes "no limit" as about 2**63; the exact value depends on the page size."""
@@ -93,7 +93,7 @@ def group_directories(path: str, mount: Mount) -> list[str]:
 def read_limits(host: HostFiles) -> Limits:
     """Return this process's effective cgroup limits. Raises OSError or ValueError, never guesses."""
     memberships = parse_membership(host.read("/proc/self/cgroup"))
-    mounts = parse_mountinfo(host.read("/proc/self/mountinfo"))
+    mounts = parse_mountinfo(host.read(MOUNTINFO))
     groups = dict(_controller_directories(memberships, mounts))
     cpu, memory = groups.get("cpu", []), groups.get("memory", [])
     pids, cpuset = groups.get("pids", []), groups.get("cpuset", [])
@@ -136,7 +136,7 @@ def read_limits(host: HostFiles) -> Limits:
 def top_directories(host: HostFiles) -> dict[str, str]:
     """Return by controller the topmost cgroup that this process sees; v2 has the empty name."""
     memberships = parse_membership(host.read_optional("/proc/self/cgroup") or "")
-    mounts = parse_mountinfo(host.read("/proc/self/mountinfo"))
+    mounts = parse_mountinfo(host.read(MOUNTINFO))
     return {name: found[-1] for name, found in _controller_directories(memberships, mounts)}
 
 
@@ -153,10 +153,10 @@ def _controller_directories(
     for membership in memberships:
         for mount in mounts:
             if not membership.controllers:
-                if mount.kind == "cgroup2":
+                if mount.type == "cgroup2":
                     yield "", group_directories(membership.path, mount)
                     break
-            elif mount.kind == "cgroup" and membership.controllers <= mount.options:
+            elif mount.type == "cgroup" and membership.controllers <= set(mount.options):
                 for controller in membership.controllers:
                     yield controller, group_directories(membership.path, mount)
                 break

@@ -7,6 +7,7 @@ import os
 from novacron.environment.fact import Value
 from novacron.environment.host_files import HostFiles
 from novacron.record import Record
+from novacron.system.mountinfo import MOUNTINFO, mount_containing, parse_mountinfo
 
 
 class Space(Record):
@@ -43,14 +44,14 @@ def probe_disk(host: HostFiles) -> Value:
     """Return the size, free space and type of the data directory's file system."""
     space = measure_space(host.data_directory)
     path = nearest_existing(host.data_directory)
-    mount = mount_of(path, parse_mountinfo(host.read("/proc/self/mountinfo")))
+    mount = mount_containing(path, parse_mountinfo(host.read(MOUNTINFO)))
     return {
         "path": host.data_directory,
         "total_bytes": space.total_bytes,
         "free_bytes": space.free_bytes,
         "free_inodes": space.free_inodes,
         "read_only": space.read_only,
-        "file_system": mount.kind if mount else None,
+        "file_system": mount.type if mount else None,
         "source": mount.source if mount else None,
         "mount_point": mount.point if mount else None,
         "rotational": _is_rotational_disk(host, space.device),
@@ -65,56 +66,6 @@ def _is_rotational_disk(host: HostFiles, device: int) -> bool | None:
         if text in ("0", "1"):
             return text == "1"
     return None
-
-
-_ESCAPES = {"\\040": " ", "\\011": "\t", "\\012": "\n", "\\134": "\\"}
-
-
-class Mount(Record):
-    root: str  # the directory inside the file system that is mounted
-    point: str
-    kind: str
-    source: str
-    options: frozenset[str]
-    """Options of the file system, such as the controllers of a version 1 cgroup mount."""
-
-
-def parse_mountinfo(text: str) -> list[Mount]:
-    """Parse proc_pid_mountinfo(5), skipping malformed lines. Later mounts hide earlier ones."""
-    mounts = []
-    for line in text.splitlines():
-        before, separator, after = line.partition(" - ")
-        left, right = before.split(), after.split()
-        if not separator or len(left) < 6 or len(right) < 2:
-            continue
-        options = frozenset(right[2].split(",")) if len(right) > 2 else frozenset()
-        mounts.append(
-            Mount(
-                _unescape_mount_path(left[3]),
-                _unescape_mount_path(left[4]),
-                right[0],
-                _unescape_mount_path(right[1]),
-                options,
-            )
-        )
-    return mounts
-
-
-def mount_of(path: str, mounts: list[Mount]) -> Mount | None:
-    """Return the mount that contains the absolute, resolved *path*."""
-    best: Mount | None = None
-    for mount in mounts:
-        inside = mount.point == "/" or path == mount.point or path.startswith(mount.point + "/")
-        if inside and (best is None or len(mount.point) >= len(best.point)):
-            best = mount
-    return best
-
-
-def _unescape_mount_path(text: str) -> str:
-    if "\\" in text:
-        for escape, character in _ESCAPES.items():
-            text = text.replace(escape, character)
-    return text
 
 
 def probe_partitions(host: HostFiles) -> Value:

@@ -26,6 +26,7 @@ from novacron.orchestration.doctor.findings import (
 )
 from novacron.orchestration.doctor.launcher import is_reachable, probe, vm_user
 from novacron.parsing.text import format_size
+from novacron.system.mountinfo import mount_containing, read_mounts
 from novacron.vm.errors import VmCapacityError, VmError
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.drivers import pool_driver
@@ -37,7 +38,6 @@ LOW_SPACE_RATIO: Final = 0.05
 CLEANUP_SECONDS: Final = 5.0
 HIDDEN_BY_UNITS: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 """Hidden by ProtectHome= and PrivateTmp=; ReadWritePaths= does not expose them again."""
-MOUNTS = Path("/proc/self/mountinfo")
 
 
 async def check_pool(
@@ -242,10 +242,5 @@ def _commands_to_make_pool_writable(unit: str, pool: Pool) -> tuple[str, ...]:
 
 def _file_system_is_read_only(path: Path) -> bool:
     """Return whether the file system itself is read-only, not just the unit's view of it."""
-    depth, read_only = -1, False
-    for line in MOUNTS.read_text(errors="surrogateescape").splitlines():
-        fields = line.split(" ")
-        point = Path(re.sub(r"\\([0-7]{3})", lambda escape: chr(int(escape[1], 8)), fields[4]))
-        if path.is_relative_to(point) and len(point.parts) >= depth:
-            depth, read_only = len(point.parts), fields[-1].split(",")[0] == "ro"
-    return read_only
+    mount = mount_containing(str(path), read_mounts())
+    return mount is not None and mount.options[0] == "ro"

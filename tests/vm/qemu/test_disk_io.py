@@ -5,6 +5,7 @@ import json
 import pytest
 
 from novacron.orchestration.storage.requests import AddDisk
+from novacron.system import mountinfo
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.live import point_in_time
 from novacron.vm.qemu import disk_io
@@ -31,8 +32,8 @@ def test_modes_fit_the_file_system(file_system, direct, suits):
 
 
 def test_the_innermost_and_latest_mount_tells_the_file_system(tmp_path, monkeypatch):
-    monkeypatch.setattr(mounts, "MOUNTINFO", tmp_path / "mountinfo")
-    mounts.MOUNTINFO.write_text(
+    monkeypatch.setattr(mountinfo, "MOUNTINFO", tmp_path / "mountinfo")
+    mountinfo.MOUNTINFO.write_text(
         "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
         "2 1 0:2 / /pool rw - autofs systemd-1 rw\n"
         "3 2 0:3 / /pool rw - nfs4 server:/pool rw\n"

@@ -7,6 +7,7 @@ import re
 from pathlib import Path
 from typing import Final
 
+from novacron.system.mountinfo import unescape
 from novacron.vm.storage import mounts
 from novacron.vm.storage.host_fence import LockMount
 
@@ -44,11 +45,11 @@ def _why_no_fence(options: tuple[str, ...]) -> str:
     return ""
 
 
-def _lease_seconds(point: Path) -> float:
+def _lease_seconds(point: str) -> float:
     with contextlib.suppress(OSError):
         for section in MOUNTSTATS.read_text(errors="surrogateescape").split("\ndevice "):
             where = re.search(r" mounted on (\S+) with fstype nfs4\b", section)
             lease = re.search(r"\blease_time=([1-9]\d*)", section)
-            if where and lease and mounts.unescape_mount_path(where[1]) == point:
+            if where and lease and unescape(where[1]) == point:
                 return float(lease[1])
     return DEFAULT_LEASE_SECONDS

@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron.vm.storage import mounts
+from novacron.system import mountinfo
 from novacron.vm.storage.directory import nfs_mounts
 
 SOUND = "rw,vers=4.2,rsize=262144,hard,proto=tcp,timeo=600,sec=sys,local_lock=none,addr=192.0.2.5"
@@ -13,14 +13,14 @@ def mounted(tmp_path, monkeypatch):
     point = tmp_path / "my team"
     escaped = str(point).replace(" ", "\\040")
     for module, name in (
-        (mounts, "MOUNTINFO"),
+        (mountinfo, "MOUNTINFO"),
         (nfs_mounts, "MOUNTSTATS"),
         (nfs_mounts, "RECOVER_LOST_LOCKS"),
     ):
         monkeypatch.setattr(module, name, tmp_path / name)
 
     def mount(kind="nfs4", options=SOUND, recovers="N", lease=",lease_time=20,lease_expired=0"):
-        mounts.MOUNTINFO.write_text(
+        mountinfo.MOUNTINFO.write_text(
             "22 1 254:0 / / rw - ext4 /dev/vda rw\n"
             f"40 22 0:45 / {escaped} rw,relatime shared:7 - {kind} 192.0.2.5:/srv/team {options}\n"
         )

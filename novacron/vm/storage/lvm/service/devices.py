@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from novacron.record import Record
+from novacron.system.mountinfo import read_mounts
 from novacron.vm.errors import VmInvalidError
 
 SECTOR_BYTES = 512
@@ -140,8 +141,8 @@ class Device(Record):
 
     def mount_point(self) -> str:
         number = f"{os.major(self.number)}:{os.minor(self.number)}"
-        mounts = map(str.split, Path("/proc/self/mountinfo").read_text("latin-1").splitlines())
-        return next((fields[4] for fields in mounts if fields[2] == number), "")
+        point = next((mount.point for mount in read_mounts() if mount.device == number), "")
+        return os.fsencode(point).decode(errors="replace")  # It becomes part of a message.
 
     def is_mounted(self) -> bool:
         """Return whether it, or one of its partitions, is."""

@@ -1,0 +1,26 @@
+"""Each protocol is written once. These tests look for what a second copy could not do without."""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+
+import pytest
+
+from tests.architecture.tree import ROOT, python_files
+
+MARKS = {
+    "mountinfo": (r"/mountinfo\b|\[0-7\]\{3\}|\\\\040", "novacron/system/mountinfo.py"),
+}
+"""By protocol: a pattern that its code contains, and the one module that may contain it."""
+
+
+@cache
+def sources() -> dict[str, str]:
+    return {str(path): (ROOT / path).read_text() for path in python_files("novacron")}
+
+
+@pytest.mark.parametrize("protocol", MARKS)
+def test_one_module_speaks_each_protocol(protocol: str) -> None:
+    pattern, home = MARKS[protocol]
+    assert [path for path, text in sources().items() if re.search(pattern, text)] == [home]
