@@ -17,6 +17,7 @@ from novacron.vm.storage.backup_chains import ATTACHMENTS_DIRECTORY, restored_ch
 
 if TYPE_CHECKING:
     from novacron.orchestration.backups.wiring import BackupServices
+    from novacron.orchestration.host.hooks import RestoredVm
 
 
 class Backups(Feature["BackupServices"]):
@@ -45,6 +46,7 @@ class Backups(Feature["BackupServices"]):
         self._security = security
         self._provide(orchestration.hooks.live_restores, lambda services: services.live_copies)
         orchestration.hooks.schedule_names.provide(self._schedule_names)
+        orchestration.hooks.schedules_lost_by.provide(self._schedules_lost_by)
 
     async def is_needed_by_running_vms(self) -> bool:
         """A QEMU that reads from a backup is waiting for its server."""
@@ -70,6 +72,11 @@ class Backups(Feature["BackupServices"]):
         from novacron.orchestration.backups.schedule_index import ScheduleIndex
 
         return [*ScheduleIndex.of(self.context.cluster)]
+
+    def _schedules_lost_by(self, restore: RestoredVm) -> list[str]:
+        from novacron.orchestration.backups.schedule_notes import notes_on_restore
+
+        return notes_on_restore(self.context.cluster, restore)
 
     def _cluster_id(self) -> str:
         return self._security.certificates.cluster_hashes()[0][:32] if self._security else ""

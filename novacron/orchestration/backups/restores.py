@@ -12,6 +12,7 @@ from novacron.orchestration.backups.network_definitions import create_command
 from novacron.orchestration.backups.requests import RestoreBackup
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.identity.core import ancestors_of
 from novacron.orchestration.identity.restore_notes import Restore, notes_on_restore
 from novacron.orchestration.imports.vm_imports import Adapt, VmImports
@@ -62,11 +63,13 @@ class BackupRestores:
     def __init__(
         self,
         host: Host,
+        hooks: Hooks,
         library: BackupLibrary,
         imports: VmImports,
         networks: NetworkTopology,
         live: LiveRestores,
     ) -> None:
+        self._hooks = hooks
         self._live = live
         self._library = library
         self._inventory = host.inventory
@@ -159,7 +162,8 @@ class BackupRestores:
                 f"several VMs had the name {vm.name}, and this is the one with the id {vm.id[:8]}; `novacron backup list {vm.name}` shows the backups of all"
             )
         restore = Restore(self._library.census(), vm, _new_name(request, vm.name))
-        return notes + notes_on_restore(self._library.cluster, self._inventory.vms, restore)
+        local = self._inventory.vms
+        return notes + notes_on_restore(self._library.cluster, self._hooks, local, restore)
 
 
 def _new_name(request: RestoreBackup, former: str) -> str:

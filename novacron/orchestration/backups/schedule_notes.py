@@ -1,12 +1,13 @@
-"""What a command says about the backups of a VM that changes site or project."""
+"""What a command says about the backups of a VM that is restored, or changes site or project."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from novacron.orchestration.backups.records import STATUS
+from novacron.orchestration.backups.records import STATUS, may_cover
 from novacron.orchestration.backups.schedule_index import ScheduleIndex
 from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.host.hooks import RestoredVm
 from novacron.parsing.project_names import project_of
 
 
@@ -40,6 +41,18 @@ def notes_on_move(
             f"cannot use them; make a new one with `novacron backup create {new_name}`"
         )
     return notes
+
+
+def notes_on_restore(cluster: ClusterRecords, restore: RestoredVm) -> list[str]:
+    """Return a sentence for each schedule that names the original, but misses the restored VM."""
+    name, original = restore.name, restore.original
+    return [
+        f"unlike the original, {name} gets no backups by schedule {schedule.name}"
+        for _, schedule in sorted(ScheduleIndex.of(cluster).items())
+        if not schedule.paused and not schedule.covers("", name, original.tags)
+        # Another project's schedule is not the caller's business.
+        if may_cover(schedule.name, original.name) and restore.is_left_out_by(schedule.vms or {})
+    ]
 
 
 def active_schedules(

@@ -72,7 +72,9 @@ class BackupServices(FeatureServices):
         )
         self.live_copies = RestoreCopies(host, library, Fence(context.hooks))
         live = LiveRestores(host, self.live_copies)
-        self.restores = BackupRestores(host, library, images.imports, networks.topology, live)
+        self.restores = BackupRestores(
+            host, context.hooks, library, images.imports, networks.topology, live
+        )
         self.cluster_restores = ClusterRestores(
             host, library, networks, RestoreNodes(host, context.peers, nodes)
         )

@@ -316,6 +316,18 @@ class LiveRestores(Protocol):
     def progress(self, vm: Vm) -> tuple[int, str]: ...
 
 
+class RestoredVm(Protocol):
+    """Documented in :class:`novacron.orchestration.identity.restore_notes.Restore`."""
+
+    @property
+    def original(self) -> Vm: ...
+
+    @property
+    def name(self) -> str: ...
+
+    def is_left_out_by(self, named: Mapping[str, str]) -> bool: ...
+
+
 class LiveImports(Protocol):
     """Documented in :class:`novacron.orchestration.live_copies.imports.ImportCopies`."""
 
@@ -324,6 +336,10 @@ class LiveImports(Protocol):
     def view(self, vm: Vm) -> responses.LiveImportView | None: ...
 
     async def cancel(self, id: str) -> str: ...
+
+
+def _no_notes(restore: RestoredVm) -> Sequence[str]:
+    return ()
 
 
 async def _has_no_api(*call: object) -> Any:
@@ -365,16 +381,20 @@ class Hooks:
         # backups
         self.live_restores: Hook[LiveRestores] = Hook()
         self.schedule_names: FunctionHook[[], Sequence[str]] = FunctionHook(tuple)
+        self.schedules_lost_by: FunctionHook[[RestoredVm], Sequence[str]] = FunctionHook(_no_notes)
         # sources
         self.live_imports: Hook[LiveImports] = Hook()
         # failover
         self.takeovers: Hook[Takeover] = Hook()
-        # site_protection: by a node's id, and by a project's name
+        # site_protection: the first takes a node's id, the second a project's name
         self.site_copies_on: FunctionHook[[str], Sequence[HeldSiteCopy]] = FunctionHook(
             lambda node: ()
         )
         self.site_uses_of: FunctionHook[[str], Mapping[str, set[str]]] = FunctionHook(
             lambda project: {}
+        )
+        self.protections_lost_by: FunctionHook[[RestoredVm], Sequence[str]] = FunctionHook(
+            _no_notes
         )
         # site_pairing: whether all paired sites support a spec version; None if unknown
         self.sites_support: FunctionHook[[int], Awaitable[bool | None]] = FunctionHook(

@@ -1,21 +1,21 @@
-"""What a restored VM does not inherit. It has a new id, and all that names a VM stores the id."""
+"""Tells the operator which schedules, protections and firewall rules a restored VM does not inherit.
+
+They name a VM by its id, and a restored VM has a new one.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from novacron.orchestration.backups.records import may_cover
-from novacron.orchestration.backups.schedule_index import ScheduleIndex
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.identity.core import AwayVm, Census
-from novacron.orchestration.sites.pairing.records import PAIRINGS
-from novacron.orchestration.sites.protection.records import PROTECTIONS, protections_of
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
 
 if TYPE_CHECKING:
     from novacron.orchestration.cluster_records import ClusterRecords
+    from novacron.orchestration.host.hooks import Hooks
     from novacron.vm.spec import Vm
 
 
@@ -29,13 +29,15 @@ class Restore(Record):
     """Whether it stands in for a deleted original under any name, as a VM from the trash does."""
 
     def is_left_out_by(self, named: Mapping[str, str]) -> bool:
-        """Return whether *named*, names by id, has a VM that this one replaces, and stays so."""
+        """Return whether a schedule or a protection names a VM that this one replaces, but will not
+        follow it to this one. *named* has the names of that schedule's or protection's VMs, by id.
+        """
         return any(
             self._takes_name_of(id) or self._is_not_followed(id, name) for id, name in named.items()
         )
 
     def replaces(self, id: str, name: str) -> bool:
-        """Return whether it takes the place of a VM, which a copy beside that VM does not."""
+        """Return whether the restored VM takes the place of the VM *id*, rather than copying it."""
         if self.census.fate(id, name).state == "deleted":
             return id == self.original.id or name.lower() == self.name.lower()
         # The original may also be on a lost node, which had to release the name.
@@ -60,13 +62,13 @@ class Restore(Record):
 
 
 def notes_on_restore(
-    cluster: ClusterRecords, local: Mapping[str, Vm], restore: Restore
+    cluster: ClusterRecords, hooks: Hooks, local: Mapping[str, Vm], restore: Restore
 ) -> list[str]:
-    """Return what ends or is held up by *restore*. *local* has this node's VMs."""
+    """Return a sentence for each thing that *restore* ends or blocks. *local* has this node's VMs."""
     return [
         *notes_on_name(restore.census.away, restore.name),
-        *_schedules(cluster, restore),
-        *_protections(cluster, restore),
+        *hooks.schedules_lost_by(restore),
+        *hooks.protections_lost_by(restore),
         *_firewalls(cluster, local, restore),
     ]
 
@@ -78,28 +80,6 @@ def notes_on_name(away: Mapping[str, AwayVm], name: str, id: str = "") -> list[s
         for vm in away.values()
         if vm.is_paired and vm.id != id and vm.name.lower() == name.lower()
     ]
-
-
-def _schedules(cluster: ClusterRecords, restore: Restore) -> Iterator[str]:
-    name, original = restore.name, restore.original
-    for _, schedule in sorted(ScheduleIndex.of(cluster).items()):
-        if schedule.paused or schedule.covers("", name, original.tags):
-            continue
-        # Another project's schedule is not the caller's business.
-        if may_cover(schedule.name, original.name) and restore.is_left_out_by(schedule.vms or {}):
-            yield f"unlike the original, {name} gets no backups by schedule {schedule.name}"
-
-
-def _protections(cluster: ClusterRecords, restore: Restore) -> Iterator[str]:
-    name, protections = restore.name, cluster.view(PROTECTIONS).values()
-    ended = {one.pairing for one in protections if restore.is_left_out_by(one.vms)}
-    ended -= protections_of(protections, "", name, restore.original.tags).keys()
-    for _, site in sorted(cluster.view(PAIRINGS).items()):
-        if site.id in ended and site.state != "revoked":
-            yield (
-                f"unlike the original, {name} is not copied to site {site.name} "
-                f"until `novacron site protect {name} --to {site.name}`"
-            )
 
 
 def _firewalls(cluster: ClusterRecords, local: Mapping[str, Vm], restore: Restore) -> Iterator[str]:

@@ -51,7 +51,7 @@ class FolderRecovery:
         store: TrashStore,
         reservations: Reservations,
     ) -> None:
-        self._cluster, self._own = context.cluster, context.own
+        self._cluster, self._own, self._hooks = context.cluster, context.own, context.hooks
         self._reservations = reservations
         self._inventory = host.inventory
         self._pools = host.pools
@@ -135,7 +135,7 @@ class FolderRecovery:
         local = self._inventory.vms
         census = take_census(self._cluster, self._own, local)
         restore = Restore(census, original, name, keeps_identity=True)
-        return notes_on_restore(self._cluster, local, restore)
+        return notes_on_restore(self._cluster, self._hooks, local, restore)
 
     async def _save_last_state_files(self, vm: Vm, last: Vm) -> Vm:
         """Copy the state files for the entry of the VM's *last* state, which has no copies."""

@@ -12,7 +12,7 @@ from novacron.orchestration.sites.copies.component import SiteCopies
 from novacron.orchestration.storage.component import Storage
 
 if TYPE_CHECKING:
-    from novacron.orchestration.host.hooks import HeldSiteCopy
+    from novacron.orchestration.host.hooks import HeldSiteCopy, RestoredVm
     from novacron.orchestration.sites.protection.wiring import ProtectionServices
 
 
@@ -33,6 +33,7 @@ class SiteProtection(Feature["ProtectionServices"]):
         super().__init__(orchestration, copies, storage, replication, nodes)
         orchestration.hooks.site_copies_on.provide(self._copies_on)
         orchestration.hooks.site_uses_of.provide(self._uses_of)
+        orchestration.hooks.protections_lost_by.provide(self._protections_lost_by)
 
     def build(self) -> ProtectionServices:
         from novacron.orchestration.sites.protection.wiring import ProtectionServices
@@ -46,7 +47,7 @@ class SiteProtection(Feature["ProtectionServices"]):
         )
 
     def _copies_on(self, node: str) -> list[HeldSiteCopy]:
-        """Like :meth:`_uses_of`, it reads only records, and so works while the component is down."""
+        """Like the two hooks below, it reads only records, so it works while the component is down."""
         from novacron.orchestration.sites.protection.uses import copies_on
 
         return copies_on(self.context.cluster, node)
@@ -55,3 +56,8 @@ class SiteProtection(Feature["ProtectionServices"]):
         from novacron.orchestration.sites.protection.uses import uses_of_project
 
         return uses_of_project(self.context.cluster, project)
+
+    def _protections_lost_by(self, restore: RestoredVm) -> list[str]:
+        from novacron.orchestration.sites.protection.restore_notes import notes_on_restore
+
+        return notes_on_restore(self.context.cluster, restore)
