@@ -172,6 +172,7 @@ SHORT_NAMES = {
     "ceph": "ceph.pools",
     "lvm": "lvm",
     "sources": "sources",
+    "foreign_imports": "sources.foreign_imports",
 }
 """Where an object's own name is taken by another feature, or says too little."""
 

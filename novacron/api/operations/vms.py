@@ -10,6 +10,7 @@ from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.metrics.component import VmMetrics
 from novacron.orchestration.migration.component import Migration
 from novacron.orchestration.scheduler.component import Scheduling
+from novacron.orchestration.sources.component import Sources
 from novacron.orchestration.storage.component import Storage
 from novacron.orchestration.vms.component import Vms
 
@@ -105,7 +106,7 @@ class VmOperations(Group):
         self, caller: Caller, request: import_requests.PlanImport
     ) -> responses.ImportPlan:
         """Show the VM that an import from another hypervisor would create, and what it would lose."""
-        return await (await self._use(Scheduling)).foreign_imports.plan(request)
+        return await (await self._use(Sources)).foreign_imports.plan(request)
 
     @operation("vm.edit", "PATCH /vms/{vm}")
     @members(_CHANGED_VM_FIELDS)

@@ -48,7 +48,7 @@ from novacron.http.websocket import (
     unwrap_group,
 )
 from novacron.orchestration.images.component import VmImages
-from novacron.orchestration.scheduler.component import Scheduling
+from novacron.orchestration.sources.component import Sources
 from novacron.orchestration.storage.component import Storage
 from novacron.orchestration.vms.component import Vms
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
@@ -185,7 +185,7 @@ class Streams(Group):
         await stream.accept()
         file = _uploaded_file(stream, request.data_bytes)
         if request.foreign:
-            task = await (await self._use(Scheduling)).foreign_imports.receive(
+            task = await (await self._use(Sources)).foreign_imports.receive(
                 request, str(caller), file
             )
         else:

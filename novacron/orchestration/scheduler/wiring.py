@@ -6,9 +6,7 @@ from novacron.ml.component import Ml
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.images.wiring import ImageServices
-from novacron.orchestration.imports.foreign_imports import ForeignImports
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.service import Scheduler
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
@@ -25,6 +23,3 @@ class SchedulerServices(FeatureServices):
     ) -> None:
         self.predictor = LifetimePredictor(host, context.settings.by_lifetimes, ml)
         self.scheduler = Scheduler(host, context, nodes, self.predictor, images.fetcher)
-        self.foreign_imports = ForeignImports(
-            host, Reservations(context.hooks), images.imports, self.scheduler.common_platform
-        )

@@ -1,4 +1,4 @@
-"""The component for sources, and for the imports of their VMs."""
+"""The component that imports the VMs of other hypervisors, from files and from sources."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
+from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.scheduler.component import Scheduling
 from novacron.orchestration.vms.component import Vms
@@ -19,9 +20,14 @@ class Sources(Feature["SourceServices"]):
     loads: ClassVar[Loads] = Loads.AFTER_READY
 
     def __init__(
-        self, orchestration: Orchestration, vms: Vms, nodes: Nodes, scheduling: Scheduling
+        self,
+        orchestration: Orchestration,
+        vms: Vms,
+        nodes: Nodes,
+        images: VmImages,
+        scheduling: Scheduling,
     ) -> None:
-        super().__init__(orchestration, vms, nodes, scheduling)
+        super().__init__(orchestration, vms, nodes, images, scheduling)
         self._provide(orchestration.hooks.live_imports, lambda services: services.copies)
 
     async def is_needed_by_running_vms(self) -> bool:
@@ -36,5 +42,6 @@ class Sources(Feature["SourceServices"]):
             self.context,
             self._services_of(Vms),
             self._services_of(Nodes),
+            self._services_of(VmImages),
             self._services_of(Scheduling),
         )

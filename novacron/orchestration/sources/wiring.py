@@ -1,4 +1,4 @@
-"""Constructs the services for sources."""
+"""Constructs the services that import the VMs of other hypervisors, from files and from sources."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.images.wiring import ImageServices
+from novacron.orchestration.imports.foreign_imports import ForeignImports
 from novacron.orchestration.live_copies.imports import ImportCopies
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.scheduler.wiring import SchedulerServices
@@ -31,16 +33,21 @@ class SourceServices(FeatureServices):
         context: NodeContext,
         vms: VmServices,
         nodes: NodeServices,
+        images: ImageServices,
         scheduling: SchedulerServices,
     ) -> None:
         cluster, provisioner = context.cluster, vms.provisioner
+        reservations = Reservations(context.hooks)
+        self.foreign_imports = ForeignImports(
+            host, reservations, images.imports, scheduling.scheduler.common_platform
+        )
         self.registry = registry = SourceRegistry(cluster, host.inventory)
         self.originals = originals = Originals(host, cluster, nodes.neighbours, registry)
         self.copies = copies = ImportCopies(host, Fence(context.hooks), originals)
-        planner = Planner(host, cluster, scheduling.foreign_imports, originals)
+        planner = Planner(host, cluster, self.foreign_imports, originals)
         self.plans = Plans(registry, planner, originals)
         self.takeovers = Takeovers(
-            host, registry, planner, originals, copies, provisioner, Reservations(context.hooks)
+            host, registry, planner, originals, copies, provisioner, reservations
         )
         self.waves = Waves(host, registry, self.plans, originals, copies, provisioner)
         self.cancellations = Cancellations(host, originals, copies, provisioner)
