@@ -157,6 +157,7 @@ nav:
       - reference/apply-file.md
       - reference/opentofu.md
       - reference/rest.md
+      - reference/tasks.md
       - reference/metrics.md
       - reference/access.md
       - reference/quick-reference.md

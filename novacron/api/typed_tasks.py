@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from novacron.tasks.kinds import KINDS, created_by, resource_of
+from novacron.tasks.kinds import is_known
+from novacron.tasks.resources import created_by, resource_of
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -53,7 +54,7 @@ def _complete_task(task: Json) -> Json:
         "resource": resource,
         "created": created_by(kind, resource, result, is_done=is_done),
         # A later release may have kinds for which this one's schema has no member.
-        "typed_result": {result_field(kind): result} if is_done and kind in KINDS else None,
+        "typed_result": {result_field(kind): result} if is_done and is_known(kind) else None,
     }
 
 

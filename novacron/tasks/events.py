@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from novacron.record import Record
+from novacron.tasks.resources import for_event
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -64,9 +65,6 @@ class Events:
 
     def publish_task(self, task: Task) -> None:
         """Append an event with the present state of *task*."""
-        # Imported lazily to keep boot fast.
-        from novacron.tasks.kinds import for_event
-
         data = {"task": task.kind, "state": task.state}
         resource = for_event(task.resource(), task.subject)
         self._append(Event(self._next, time.time(), "task", task.id, task.subject, data, resource))

@@ -25,6 +25,7 @@ from novacron.pacing.retry import backoff_delay
 from novacron.tasks import failures
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
+from novacron.tasks.kinds import holding_of, traits_of
 from novacron.tasks.progress import Progress, Speed
 from novacron.tasks.record import LastingEffect, Task, TaskArguments, Undo, UndoStep
 from novacron.tasks.references import find, matching_ids
@@ -129,8 +130,6 @@ class Tasks:
         self._handlers: dict[str, Handler] = {}
         self._rollbacks = Rollbacks(self._save_task, missing_handlers)
         self._held: set[str] = set()
-        self._idle: set[str] = set()
-        self._despite_rollback: set[str] = set()
         self.unreadable: Sequence[UnreadableRecord] = ()
         self._running = 0
         self._started = trio.Event()
@@ -145,20 +144,14 @@ class Tasks:
         idle: bool = False,
         despite_rollback: bool = False,
     ) -> None:
-        """Register *handler* for tasks of *kind*; it must end with :meth:`TaskContext.commit`.
-
-        *idle*: the task only waits for other tasks, and counts against no limit.
-        *despite_rollback*: it runs even if an earlier rollback fails again, as a stop must.
-        """
+        """Register *handler* for tasks of *kind*; it must end with :meth:`TaskContext.commit`."""
 
         async def call_task_handler(context: TaskContext) -> None:
             await handler(context, kind.model_validate(context.task.arguments))
 
+        assert not despite_rollback or holding_of(kind.KIND).despite_rollback
+        assert not (idle and traits_of(kind.KIND).takes_slot)
         self._handlers[kind.KIND] = call_task_handler
-        if idle:
-            self._idle.add(kind.KIND)
-        if despite_rollback:
-            self._despite_rollback.add(kind.KIND)
 
     def register_undo(
         self,
@@ -392,12 +385,11 @@ class Tasks:
                     self._nursery.start_soon, self._run_task_with_retries, entry
                 )
                 continue
-            idle = task.kind in self._idle
-            if self._running >= self._settings.parallel_tasks and not idle:
+            if self._running >= self._settings.parallel_tasks and task.traits.takes_slot:
                 continue
-            may_pass = task.kind in self._despite_rollback or stalled.isdisjoint(task.holds)
+            may_pass = task.holding.despite_rollback or stalled.isdisjoint(task.holds)
             if may_pass and needed.isdisjoint(task.holds):
-                self._running += not idle
+                self._running += task.traits.takes_slot
                 self._held.update(task.holds)
                 entry.scope = trio.CancelScope()
                 spans.context_with(entry.trace.span).run(
@@ -414,7 +406,7 @@ class Tasks:
             log.error("cannot save task %s: %s", entry.task.id, exc)
         finally:
             if not entry.task.overtakes:
-                self._running -= entry.task.kind not in self._idle
+                self._running -= entry.task.traits.takes_slot
                 self._held.difference_update(entry.task.holds)
             entry.scope = None
         # Not in `finally`: when the node stops, each task would be cancelled and start the next.
@@ -489,7 +481,7 @@ class Tasks:
             related = other is entry or not set(other.task.holds).isdisjoint(task.holds)
             if other.task.rollback_error and related:
                 done = await self._rollbacks.run(other)
-                if not done and (other is entry or task.kind not in self._despite_rollback):
+                if not done and (other is entry or not task.holding.despite_rollback):
                     raise pending_rollback_error(other.task, task)
 
     async def _retry_rollbacks(self) -> None:

@@ -9,7 +9,10 @@ from pydantic import Field
 
 from novacron.errors import VmConflictError, VmError
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored, new_id
+from novacron.tasks.kinds import declare, holding_of, traits_of
 from novacron.tasks.progress import Progress
+from novacron.tasks.resources import resource_of_task
+from novacron.tasks.traits import Holding, Traits
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -19,9 +22,18 @@ NO_PROGRESS = Progress()
 
 
 class TaskArguments(Stored):
-    """The stored arguments of one kind of task. Never rename a field; new ones need a default."""
+    """The stored arguments of one kind of task. Never rename a field; new ones need a default.
+
+    A class that names a ``KIND`` also declares its ``TRAITS``, and may not inherit them.
+    """
 
     KIND: ClassVar[str]
+    TRAITS: ClassVar[Traits]
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        if "TRAITS" in vars(cls):
+            declare(cls.KIND, cls.TRAITS)
 
 
 class UndoStep(Stored):
@@ -74,11 +86,17 @@ class Task(Stored):
     error: dict[str, str] | None = None
     result: dict[str, Any] = Field(default_factory=dict)
 
+    @property
+    def traits(self) -> Traits:
+        return traits_of(self.kind)
+
+    @property
+    def holding(self) -> Holding:
+        """What the task needs and does while it holds a VM."""
+        return holding_of(self.kind)
+
     def resource(self) -> responses.TaskResource | None:
         """Return what the task makes or works on."""
-        # Imported lazily to keep boot fast.
-        from novacron.tasks.kinds import resource_of_task
-
         return resource_of_task(
             self.id, self.kind, self.subject, self.arguments, self.holds, self.result
         )

@@ -27,6 +27,7 @@ from novacron.tasks.queue import ENDED, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.networks import messages
 from novacron.vm.networks.host_service import NetworkService
+from tests.tasks.plain_traits import PLAIN
 
 if TYPE_CHECKING:
     from tests.api.nodes import Node
@@ -126,6 +127,7 @@ async def add_disk_with_data(node: Node, name: str) -> None:
 
 class _Hold(TaskArguments):
     KIND = "test.hold"
+    TRAITS = PLAIN
 
 
 class HeldTask:

@@ -13,6 +13,7 @@ from pathlib import Path
 import trio
 
 from novacron.database.host_records import HostRecords
+from novacron.tasks.kinds import traits_of
 from novacron.tasks.record import TaskArguments
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.directory.trash import DirectoryTrash
@@ -63,7 +64,9 @@ async def _main(root: str, kind: str, arguments: str, moment: str, vm: str = "{}
             await parts.power.guests[held].wait_connected(60)
         _arm(moment)
         stored = type(
-            "Stored", (TaskArguments,), {"KIND": kind, "model_config": {"extra": "allow"}}
+            "Stored",
+            (TaskArguments,),
+            {"KIND": kind, "TRAITS": traits_of(kind), "model_config": {"extra": "allow"}},
         )
         # As the trash does: the clean-up of a restored VM must wait until that VM is on record.
         holds = [held, given["new_id"]] if "new_id" in given else [held]

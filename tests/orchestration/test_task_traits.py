@@ -9,6 +9,7 @@ from novacron.orchestration.outages import interruptions
 from novacron.orchestration.vms import agent, disk_guard, power_commands, stalled_guests, views
 from novacron.security.access import scope
 from novacron.tasks import kinds
+from novacron.tasks.traits import DERIVED_ID, Resource
 
 KINDS = """
     backup.apply backup.attach backup.cleanup backup.create backup.delete backup.detach
@@ -155,13 +156,16 @@ PINNED = {
 """Each result, with all the kinds for which it holds."""
 
 
-def results_of(kind, tasks):
+def results_of(kind):
     """Return the names in PINNED that hold for *kind*."""
-    use, resource = claim_rules.use_of_task(kind), kinds.KINDS.get(kind, kinds.TaskKind())
+    use, resource = (
+        claim_rules.use_of_task(kind),
+        kinds.traits_of(kind).resource or Resource("", "", None),
+    )
     projects = {scope._project_of_task(kind, subject) for subject in ("web", "shop_web")}
     results = {
-        "takes no slot in the queue": kind in tasks._idle,
-        "runs despite a pending rollback": kind in tasks._despite_rollback,
+        "takes no slot in the queue": not kinds.traits_of(kind).takes_slot,
+        "runs despite a pending rollback": kinds.holding_of(kind).despite_rollback,
         f"claims as {use.value}": use is not claim_rules.Use.CHANGE,
         "runs beside a view": kind in claim_rules.BESIDE_VIEW,
         "runs although QEMU keeps a view": use is claim_rules.Use.LAUNCH or kind == "vm.delete",
@@ -189,19 +193,13 @@ def results_of(kind, tasks):
         f"balancing waits for {automatic._GOES_FIRST.get(kind)}": kind in automatic._GOES_FIRST,
         "is hidden from all members": projects == {None},
         "is hidden from members of default": projects == {None, "shop"},
-        f"is about: {resource.resource}": resource.resource,
-        f"has the id in {resource.id_at}": resource.id_at,
+        f"is about: {resource.kind.partition('_or_')[0]}": resource.kind,
+        f"has the id in {resource.id_at}": resource.id_at not in ("", DERIVED_ID),
         f"makes: {resource.makes}": resource.makes,
     }
     return {name for name, holds in results.items() if holds}
 
 
-@pytest.mark.slow
-async def test_each_kind_of_task_is_treated_as_pinned(host):
-    async with host.running() as parts:
-        for feature in parts.node["orchestration"].features.values():
-            await feature.use()
-        found = {kind: results_of(kind, parts.tasks) for kind in KINDS}
-    assert found == {
-        kind: {name for name, listed in PINNED.items() if kind in listed.split()} for kind in KINDS
-    }
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_kind_of_task_is_treated_as_pinned(kind):
+    assert results_of(kind) == {name for name, listed in PINNED.items() if kind in listed.split()}

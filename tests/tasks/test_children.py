@@ -5,11 +5,13 @@ import trio
 from novacron.tasks.children import run_child
 from novacron.tasks.record import TaskArguments
 from tests.network.conftest import until
+from tests.tasks.plain_traits import PLAIN
 from tests.tasks.test_queue import Make, handle, making, tasks_on
 
 
 class Parent(TaskArguments):
     KIND = "parent"
+    TRAITS = PLAIN
 
 
 async def start_family(tasks, path, then, *, names_parent):

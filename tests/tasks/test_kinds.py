@@ -2,50 +2,38 @@
 
 from __future__ import annotations
 
-import ast
 import sqlite3
 import tarfile
 from contextlib import closing
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 from pydantic import ValidationError
 
+from docs.generate.tasks import task_classes
 from novacron import responses
 from novacron.api.typed_tasks import result_field, with_typed_tasks
 from novacron.tasks.events import Events
-from novacron.tasks.kinds import KINDS
-from novacron.tasks.record import Task, TaskArguments
-from tests.architecture.tree import ROOT, python_files
+from novacron.tasks.kinds import is_known, traits_of
+from novacron.tasks.record import Task
+from novacron.tasks.traits import DERIVED_ID
+from tests.architecture.tree import ROOT
 from tests.tasks.typed_results import check_result, results_checked
 
 
-@pytest.fixture(scope="module")
-def arguments() -> dict[str, type[TaskArguments]]:
-    """The product's kinds of task, with their arguments."""
-    found = {}
-    for path in python_files("novacron"):
-        if "    KIND = " in (source := (ROOT / path).read_text()):
-            module = import_module(".".join(path.with_suffix("").parts))
-            names = [one.name for one in ast.parse(source).body if isinstance(one, ast.ClassDef)]
-            for one in (getattr(module, name) for name in names):
-                if issubclass(one, TaskArguments) and hasattr(one, "KIND"):
-                    found[one.KIND] = one
-    return found
+def test_every_kind_of_task_has_a_type_of_result() -> None:
+    fields = map(result_field, task_classes())
+    assert sorted(fields) == sorted(responses.TypedResult.__annotations__)
 
 
-def test_every_kind_of_task_has_a_resource_and_a_type_of_result(arguments) -> None:
-    assert arguments.keys() == KINDS.keys(), "see novacron/tasks/kinds.py"
-    assert sorted(map(result_field, arguments)) == sorted(responses.TypedResult.__annotations__)
-
-
-def test_each_id_is_looked_for_in_an_argument_that_exists(arguments) -> None:
-    for kind, declared in KINDS.items():
-        found = arguments[kind]
-        for name in filter(None, declared.id_at.split(".")):
-            found = found.model_fields[name].annotation
-        assert found is str or not declared.id_at, kind
+def test_each_id_is_looked_for_in_an_argument_that_exists() -> None:
+    for kind, arguments in task_classes().items():
+        for declared in (traits_of(kind).resource, traits_of(kind).reads):
+            if declared is not None and declared.id_at not in ("", DERIVED_ID):
+                found = arguments
+                for name in declared.id_at.split("."):
+                    found = found.model_fields[name].annotation
+                assert found is str or found.__supertype__ is str, kind
 
 
 @pytest.mark.parametrize("result", [{"id": "1"}, {"id": "1", "name": "web", "colour": "red"}])
@@ -76,7 +64,7 @@ def test_the_tasks_that_a_release_has_stored_are_typed(name: str, tmp_path: Path
     for task in tasks:
         check_result(task)
         resource = task.view()["resource"]
-        assert task.kind in KINDS
+        assert is_known(task.kind)
         if task.kind.startswith("vm."):
             assert resource["kind"] == "vm"
             assert resource["id"]

@@ -13,11 +13,13 @@ from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.tasks.record import LastingEffect, TaskArguments, UndoStep
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
+from tests.tasks.plain_traits import PLAIN
 from tests.waiting import DEADLINE, until
 
 
 class Make(TaskArguments):
     KIND = "make"
+    TRAITS = PLAIN
     name: str = ""
 
 

@@ -6,20 +6,24 @@ import trio
 from novacron.tasks import queue
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
+from tests.tasks.plain_traits import PLAIN
 from tests.tasks.test_queue import tasks_on
 from tests.waiting import DEADLINE
 
 
 class Fail(TaskArguments):
     KIND = "fail"
+    TRAITS = PLAIN
 
 
 class Work(TaskArguments):
     KIND = "work"
+    TRAITS = PLAIN
 
 
 class Stop(TaskArguments):
     KIND = "stop"
+    TRAITS = PLAIN._replace(holds=PLAIN.holds._replace(despite_rollback=True))
 
 
 class Remove(UndoStep):
@@ -37,7 +41,7 @@ class Pool:
     def register(self, tasks):
         tasks.register(Fail, self.fail)
         tasks.register(Work, self.work)
-        tasks.register(Stop, self.work, despite_rollback=True)
+        tasks.register(Stop, self.work)
         tasks.register_undo(Remove, self.remove)
 
     async def fail(self, context, arguments):

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from novacron.tasks.events import Events
-from novacron.tasks.kinds import KINDS
+from novacron.tasks.kinds import is_known
 from novacron.tasks.record import Task
 
 
@@ -29,7 +29,7 @@ def results_checked() -> Iterator[None]:
 
     def note_and_publish(events: Events, task: Task) -> None:
         # Stand-ins that only borrow a kind have neither arguments nor a result.
-        if task.state == "done" and task.kind in KINDS and (task.arguments or task.result):
+        if task.state == "done" and is_known(task.kind) and (task.arguments or task.result):
             done[task.id] = task
         publish(events, task)
 

@@ -16,8 +16,8 @@ from novacron.api.typed_tasks import resource_in
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.requests import FollowEvents, WatchTask
 from novacron.tasks.events import Event
-from novacron.tasks.kinds import for_event
 from novacron.tasks.queue import ENDED
+from novacron.tasks.resources import for_event
 
 if TYPE_CHECKING:
     from novacron import responses

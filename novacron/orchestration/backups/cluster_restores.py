@@ -31,6 +31,7 @@ from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.parsing.text import format_count
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Resource, Traits
 from novacron.vm.backups.index import Backup, Index, plausible
 from novacron.vm.backups.manifest import Lineage, Manifest
 from novacron.vm.backups.reader import BackupReader
@@ -48,6 +49,15 @@ MAX_PARALLEL_READS: Final = 4  # each restic takes up to 60 MiB to derive its ke
 
 class RestoreAllTask(TaskArguments):
     KIND = "backup.restore_all"
+    TRAITS = Traits(
+        resource=Resource("backup_target", id_at="", makes=None),
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="the restore of all VMs",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     request: RestoreAllBackups
 
 
@@ -94,7 +104,7 @@ class ClusterRestores:
         self._networks = networks.topology
         self._administration = networks.networks
         self._nodes = nodes
-        host.tasks.register(RestoreAllTask, self._run, idle=True)
+        host.tasks.register(RestoreAllTask, self._run)
 
     async def restore_all(self, request: RestoreAllBackups, caller: str) -> Task:
         target = await self._library.find_target(request.target)

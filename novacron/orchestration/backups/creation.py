@@ -42,6 +42,7 @@ from novacron.orchestration.storage.temporary_snapshots import (
 )
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Reading, Resource, Traits
 from novacron.vm.backups.index import Backup, plausible
 from novacron.vm.backups.manifest import ClusterOutline
 from novacron.vm.backups.writer import BackupWriter, bitmap_name
@@ -60,6 +61,15 @@ OUTLINE_SECONDS: Final = 5.0
 
 class BackupTask(TaskArguments):
     KIND = BACKUP_KIND
+    TRAITS = Traits(
+        resource=Resource("backup", id_at="", makes="backup"),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=Reading(id_at="vm", reader="backup"),
+        holds=None,
+    )
     vm: str
     target: str
     full: bool = False
@@ -93,7 +103,7 @@ class BackupCreation:
             partial(trio.Semaphore, MAX_PARALLEL_BACKUPS)
         )
         self._locks: WeakValueDictionary[tuple[str, str], trio.Lock] = WeakValueDictionary()
-        host.tasks.register(BackupTask, self._run, idle=True)
+        host.tasks.register(BackupTask, self._run)
 
     async def create(self, request: CreateBackup, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)

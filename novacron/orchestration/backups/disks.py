@@ -31,6 +31,7 @@ from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.parsing.project_names import with_project
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.backups.reader import BackupReader, RestoredDisk
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import optional_devices, validate_devices, writable_disks
@@ -48,6 +49,15 @@ Step = Callable[[TaskContext, Vm], Awaitable[None]]
 
 class ReplaceTask(TaskArguments):
     KIND = "backup.replace"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="vm", makes=None),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     vm: str
     target: str
     source: str
@@ -57,22 +67,82 @@ class ReplaceTask(TaskArguments):
 
 class AttachTask(ReplaceTask):
     KIND = "backup.attach"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="vm", makes=None),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     disk: str | None
 
 
 class DetachTask(TaskArguments):
     KIND = "backup.detach"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
 
 
 class ApplyTask(TaskArguments):
     KIND = "backup.apply"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     parent: str  # the task that has downloaded the disks
 
 
 class PlugTask(ApplyTask):
     KIND = "backup.plug"  # unlike the other, it leaves the VM's own disks alone
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
 
 
 class DiscardRestored(UndoStep):
@@ -102,8 +172,8 @@ class BackupDisks:
         self._restores = restores
         self._trash = trash
         self._steps: dict[str, Step] = {}
-        host.tasks.register(ReplaceTask, self._run_replace, idle=True)
-        host.tasks.register(AttachTask, self._run_attach, idle=True)
+        host.tasks.register(ReplaceTask, self._run_replace)
+        host.tasks.register(AttachTask, self._run_attach)
         host.tasks.register(DetachTask, self._run_detach)
         host.tasks.register(ApplyTask, self._run_step)
         host.tasks.register(PlugTask, self._run_step)

@@ -12,6 +12,7 @@ from novacron.orchestration.vms.views import summary
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Resource, Traits
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmError
@@ -22,6 +23,15 @@ if TYPE_CHECKING:
 
 class LiveRestoreTask(TaskArguments):
     KIND = "backup.restore_live"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="", makes="vm"),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     restore: str  # the task that creates the VM
 
 
@@ -32,7 +42,7 @@ class LiveRestores:
         self._power = host.power
         self._hypervisor = host.hypervisor
         self._copies = copies
-        host.tasks.register(LiveRestoreTask, self._run, idle=True)
+        host.tasks.register(LiveRestoreTask, self._run)
 
     async def start_after(self, restore: Task) -> Task:
         """Queue a task that waits for *restore*, and then starts the VM that it has created."""

@@ -17,6 +17,7 @@ from novacron.orchestration.peers import Peers
 from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Resource, Traits
 from novacron.vm.backups.locks import Holder, Lock, ResticNode, describe_holders, unlock_advice
 from novacron.vm.backups.processes import Processes, State
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
@@ -48,6 +49,15 @@ LOCK_HOLDERS: Final = PeerCall("backup.lock_holders", LockQuery, LockStates)
 
 class UnlockTask(TaskArguments):
     KIND = "backup.unlock"
+    TRAITS = Traits(
+        resource=Resource("backup_target", id_at="", makes=None),
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     request: UnlockBackupTarget
 
 
@@ -91,7 +101,7 @@ class TargetLocks:
             expected=(VmError,),
         )
         LOCK_HOLDERS.serve(peers, self._send_states)
-        tasks.register(UnlockTask, self._run_unlock, idle=True)
+        tasks.register(UnlockTask, self._run_unlock)
 
     async def _send_states(self, node: str, query: LockQuery) -> LockStates:
         locks = [Lock(id, one.host, one.pid, one.renewed_at) for id, one in query.locks.items()]

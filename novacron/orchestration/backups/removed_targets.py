@@ -16,6 +16,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.watches import watch_events, watch_signal
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.backups.writer import bitmap_name
 from novacron.vm.spec import Vm
 from novacron.vm.storage.bitmaps import BACKUP_PREFIX
@@ -29,6 +30,23 @@ BUSY_RETRY_SECONDS: Final = 2.0
 
 class ReleaseBitmapsTask(TaskArguments):
     KIND = "backup.release"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
 
 

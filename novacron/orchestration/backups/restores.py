@@ -28,6 +28,7 @@ from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.references import as_name
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.archive import UnpackedVm
 from novacron.vm.backups.index import Index
 from novacron.vm.backups.manifest import Lineage
@@ -51,6 +52,23 @@ class PlannedChanges(Stored):
 
 class RestoreTask(TaskArguments):
     KIND = "backup.restore"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes="vm"),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     request: RestoreBackup
     changes: PlannedChanges | None = None
@@ -78,7 +96,7 @@ class BackupRestores:
         self._admission = host.admission
         self._imports = imports
         self._networks = networks
-        host.tasks.register(RestoreTask, self._run_restore, idle=True)
+        host.tasks.register(RestoreTask, self._run_restore)
 
     async def restore(
         self, request: RestoreBackup, caller: str, usable: Projects = frozenset()

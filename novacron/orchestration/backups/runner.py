@@ -26,6 +26,7 @@ from novacron.orchestration.identity.census import away_vms
 from novacron.parsing.project_names import project_of
 from novacron.tasks.queue import ENDED, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Resource, Traits
 from novacron.vm.backups.index import Backup, plausible
 from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.spec import Vm
@@ -51,6 +52,15 @@ _not_expired = Gauge(
 
 class RetentionTask(TaskArguments):
     KIND = "backup.expire"
+    TRAITS = Traits(
+        resource=Resource("backup_schedule", id_at="", makes=None),
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     schedule: str
     target_is_full: bool = False
 
@@ -79,7 +89,7 @@ class ScheduleRunner:
             keys=lambda: self._running,
             workers=UNLIMITED,
         )
-        tasks.register(RetentionTask, self._delete_expired, idle=True)
+        tasks.register(RetentionTask, self._delete_expired)
 
     async def _run_schedules(self, key: str) -> float:
         self._update_gauges()

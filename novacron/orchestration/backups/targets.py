@@ -21,6 +21,7 @@ from novacron.pacing import stalls
 from novacron.parsing.project_names import project_of
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Resource, Traits
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.location import Location
 from novacron.vm.errors import (
@@ -40,6 +41,15 @@ MAX_PARALLEL_LISTINGS: Final = 4  # each restic takes up to 60 MiB to derive its
 
 class DeleteBackupTask(TaskArguments):
     KIND = "backup.delete"
+    TRAITS = Traits(
+        resource=Resource("backup", id_at="", makes=None),
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     target: str
     backup: str
     skips_prune: Annotated[bool, OMITTED_IF_EMPTY] = False
@@ -49,11 +59,29 @@ class MembersDeletionTask(DeleteBackupTask):
     """A kind of its own, which no earlier release runs, and whose subject is the backup's VM."""
 
     KIND = "backup.remove"
+    TRAITS = Traits(
+        resource=Resource("backup", id_at="backup", makes=None),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     project: str
 
 
 class PruneTargetTask(TaskArguments):
     KIND = "backup.prune"
+    TRAITS = Traits(
+        resource=Resource("backup_target", id_at="", makes=None),
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     target: str
 
 
@@ -62,9 +90,9 @@ class BackupTargets:
         self._library = library
         self._tasks = tasks
         self._listings = trio.CapacityLimiter(MAX_PARALLEL_LISTINGS)
-        tasks.register(DeleteBackupTask, self._run_delete, idle=True)
-        tasks.register(MembersDeletionTask, self._run_members_deletion, idle=True)
-        tasks.register(PruneTargetTask, self._run_prune, idle=True)
+        tasks.register(DeleteBackupTask, self._run_delete)
+        tasks.register(MembersDeletionTask, self._run_members_deletion)
+        tasks.register(PruneTargetTask, self._run_prune)
 
     async def list(self) -> responses.BackupTargetList:
         await self._library.cluster.load()

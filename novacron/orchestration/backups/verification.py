@@ -22,6 +22,7 @@ from novacron.pacing import stalls
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import as_name
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import GIB
 from novacron.vm import archive
 from novacron.vm.backups.reader import BackupReader
@@ -39,6 +40,23 @@ POLL_INTERVAL_SECONDS: Final = 0.25
 
 class VerifyTask(TaskArguments):
     KIND = "backup.verify"
+    TRAITS = Traits(
+        resource=Resource("backup_or_target", id_at="", makes=None),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str  # of the throw-away VM
     request: VerifyBackup
     schedule: str = ""  # with one, the request's source is a VM's id
@@ -66,7 +84,7 @@ class BackupVerification:
         self._hypervisor = host.hypervisor
         self._power = host.power
         self._provisioner = provisioner
-        host.tasks.register(VerifyTask, self._run, idle=True)
+        host.tasks.register(VerifyTask, self._run)
         host.tasks.register_undo(RemoveTrialVm, self._remove_vm, safe_later=True)
 
     async def verify(

@@ -88,8 +88,8 @@ class NodeDrainer:
         self._retry_seconds = context.settings.drain_retry_timeout
         self._shuts_down = False
         self._tasks = host.tasks
-        host.tasks.register(Drain, self._run_drain_task, idle=True)
-        host.tasks.register(Undrain, self._undrain, idle=True)
+        host.tasks.register(Drain, self._run_drain_task)
+        host.tasks.register(Undrain, self._undrain)
         ROOM.serve(context.peers, self._report_free_memory)
         RETURN.serve(context.peers, self._return_vms)
 

@@ -37,6 +37,7 @@ from novacron.placement.moves import MANUAL
 from novacron.security import Principal, Role
 from novacron.tasks.queue import ENDED, Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -51,6 +52,15 @@ _NODE: Final = Principal("node", "node", Role.OPERATOR)
 
 class RebalanceCluster(TaskArguments):
     KIND = "cluster.rebalance"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="the rebalance",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     wanted: Rebalance
     principal: tuple[str, str, Role, tuple[str, ...]]
     """The caller's kind, name, role and resources: other nodes authorise each migration anew."""
@@ -81,7 +91,7 @@ class Rebalancer:
         self.controller = Controller(
             "rebalance VMs", self._check_load, after=partial(trio.sleep, self._interval)
         )
-        host.tasks.register(RebalanceCluster, self._run, idle=True)
+        host.tasks.register(RebalanceCluster, self._run)
 
     async def _check_load(self, key: str) -> float:
         await self._migrate_if_too_full()

@@ -1,10 +1,20 @@
 """The stored arguments of the tasks that drain a node and end the drain."""
 
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Traits
 
 
 class Drain(TaskArguments):
     KIND = "node.drain"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="the drain",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     to: str | None = None
     reason: str = ""
     for_shutdown: bool = False
@@ -12,3 +22,12 @@ class Drain(TaskArguments):
 
 class Undrain(TaskArguments):
     KIND = "node.undrain"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="the drain",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )

@@ -24,6 +24,7 @@ from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Vm, next_generation
 
@@ -33,6 +34,23 @@ if TYPE_CHECKING:
 
 class AdoptTask(TaskArguments):
     KIND = "vm.adopt"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     pool: str
 

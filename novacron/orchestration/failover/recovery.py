@@ -38,6 +38,7 @@ from novacron.orchestration.vms.overlays import Overlays
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Taken, Vm, WriteFence, next_generation
 from novacron.vm.storage.driver import FormerHosts, stay_of
@@ -52,6 +53,23 @@ DEBOUNCE_SECONDS: Final = 0.5
 
 class RecoverTask(TaskArguments):
     KIND = "vm.recover"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="the recovery of a VM",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     node_is_off: bool = False
     start: bool = True
@@ -59,6 +77,23 @@ class RecoverTask(TaskArguments):
 
 class ForgetTask(TaskArguments):
     KIND = "vm.forget"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
 
 

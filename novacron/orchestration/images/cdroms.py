@@ -13,6 +13,7 @@ from novacron.orchestration.images.requests import ChangeCdrom
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices.cdrom import cdrom_disk, with_iso, without_iso
 from novacron.vm.devices.registry import cdrom_drives
 from novacron.vm.errors import VmNotFoundError
@@ -22,6 +23,23 @@ from novacron.vm.spec import Disk, Hardware, Image, Vm
 
 class ChangeCdromTask(TaskArguments):
     KIND = "vm.cdrom.change"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="not given up",
+            needs_whole_disks=False,
+            displaces_view=False,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     drive: str
     iso: str | None
@@ -38,7 +56,7 @@ class Cdroms:
         self._overlays = overlays
         self._fetcher = fetcher
         # Idle, because it may wait for the task that receives the image.
-        host.tasks.register(ChangeCdromTask, self._run_change_task, idle=True)
+        host.tasks.register(ChangeCdromTask, self._run_change_task)
 
     async def change(self, request: ChangeCdrom, caller: str) -> Task:
         """Queue a task that inserts or ejects an ISO. Raises VmError."""

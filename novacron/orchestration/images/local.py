@@ -20,6 +20,7 @@ from novacron.orchestration.images.users import is_user_in
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Resource, Traits
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import driver_for, pool_driver
@@ -70,12 +71,30 @@ class _Upload(Stored):
 
 class ImportTask(_NewImage):
     KIND = "image.import"
+    TRAITS = Traits(
+        resource=Resource("image", id_at="", makes="image"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
 
     received: _Upload
 
 
 class FetchTask(_NewImage):
     KIND = "image.fetch"
+    TRAITS = Traits(
+        resource=Resource("image", id_at="", makes="image"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
 
     url: str
     pool: str

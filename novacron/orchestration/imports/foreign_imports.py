@@ -21,6 +21,7 @@ from novacron.parsing.project_names import DEFAULT_PROJECT, in_project
 from novacron.parsing.text import format_count, format_size
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import MIB
 from novacron.vm.archive import UnpackedVm, disk_member_name
 from novacron.vm.devices.boot_order import boot_name
@@ -48,6 +49,23 @@ MAX_NOTE_CHARACTERS = 300
 
 class ImportForeign(TaskArguments):
     KIND = "vm.import.foreign"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="vm.id", makes="vm"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="create",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     vm: Vm
     staged: staging.StagedFiles
     omitted: tuple[str, ...]

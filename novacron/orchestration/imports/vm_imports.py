@@ -33,6 +33,7 @@ from novacron.parsing.project_names import (
 )
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm import archive
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices.registry import with_image
@@ -69,6 +70,23 @@ class ImageNames(Protocol):
 
 class Import(TaskArguments):
     KIND = "vm.import"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes="vm"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="create",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     name: str
     """Empty: the short name in the archive."""

@@ -120,8 +120,8 @@ class MigrationDestination:
         self._receipts = MigrationReceipts(host.records)
         self._arrivals: dict[str, _IncomingMigration] = {}
         # An arrival waits for its source and for image imports, which need a turn themselves.
-        host.tasks.register(Arrive, self._receive_vm, idle=True)
-        host.tasks.register(ArriveFromSite, self._receive_vm, idle=True)
+        host.tasks.register(Arrive, self._receive_vm)
+        host.tasks.register(ArriveFromSite, self._receive_vm)
         host.tasks.register_undo(EndArrival, self._end_arrival, safe_later=True)
         OFFER.serve(peers, self._handle_migration_offer)
         PREPARE.serve(peers, self.prepare)

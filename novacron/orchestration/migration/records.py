@@ -8,6 +8,7 @@ from pydantic import Field
 
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.spec import Move
 
 
@@ -32,6 +33,23 @@ class SiteTarget(Stored):
 
 class Migrate(TaskArguments):
     KIND = "vm.migrate"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="send",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     node: str
     node_name: str
@@ -55,18 +73,69 @@ class Stay(UndoStep):
 
 class Settle(TaskArguments):
     KIND = "vm.settle"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="settle",
+            pools="none",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=True,
+        ),
+    )
     id: str
     stopped: bool
 
 
 class Arrive(TaskArguments):
     KIND = "vm.arrive"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="receive",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     move: str
 
 
 class ArriveFromSite(Arrive):
     KIND = "site.arrive"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="receive",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
 
 
 class EndArrival(UndoStep):

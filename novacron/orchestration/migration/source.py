@@ -119,7 +119,7 @@ class MigrationSource:
         self._storage = SharedStorage(host.pools, context.peers, storage.sharing)
         self.routes = Routes(context, self._storage, history, self.bitmaps)
         host.tasks.register(Migrate, self._run_migration_task)
-        host.tasks.register(Settle, self._resolve_handover, despite_rollback=True)
+        host.tasks.register(Settle, self._resolve_handover)
         host.tasks.register_undo(Stay, self._roll_back_migration)
         self._migrations: dict[str, VmError | None] = {}
         """Active migrations by id, each with the error that its destination reported, if any."""

@@ -26,6 +26,7 @@ from novacron.orchestration.vms.views import nic_view
 from novacron.parsing.project_names import full_name, project_of
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.cloud_init.network_config import network_config
 from novacron.vm.cloud_init.seed import overwrite_open_seed
 from novacron.vm.devices.boot_order import boot_name
@@ -43,6 +44,23 @@ if TYPE_CHECKING:
 
 class AddNicTask(TaskArguments):
     KIND = "vm.nic.add"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes="nic"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=False,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     nic: JsonObject
     """The fields of a NewNic."""
@@ -52,6 +70,23 @@ class AddNicTask(TaskArguments):
 
 class RemoveNicTask(TaskArguments):
     KIND = "vm.nic.remove"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=False,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     nic: Nic
 

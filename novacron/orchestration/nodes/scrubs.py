@@ -14,6 +14,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.nodes.departures import Departures
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmUnavailableError
 
 RENEW_SECONDS: Final = EXTENSION_SECONDS / 4
@@ -22,6 +23,15 @@ DEADLINE_SECONDS: Final = 3600.0
 
 class Scrub(TaskArguments):
     KIND = "cluster.scrub"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
 
 
 class Scrubs:
@@ -30,7 +40,7 @@ class Scrubs:
         self._tasks = tasks
         self._departures = departures
         self._lock = trio.Lock()
-        tasks.register(Scrub, self._run, idle=True)
+        tasks.register(Scrub, self._run)
 
     async def submit(self, caller: str) -> Task:
         return await self._tasks.enqueue(

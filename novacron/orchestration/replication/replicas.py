@@ -20,6 +20,7 @@ from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import Vm
 from novacron.vm.storage import replica_files
@@ -32,6 +33,23 @@ if TYPE_CHECKING:
 
 class CloneReplicaTask(TaskArguments):
     KIND = "replica.clone"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="clone_id", makes="vm"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     """Id of the replicated VM. The clone's name is the task's subject."""
     clone_id: str = Field(default_factory=new_id)

@@ -25,6 +25,7 @@ from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.project_names import TEST_PROJECT_PREFIX
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmInvalidError
 
 if TYPE_CHECKING:
@@ -37,6 +38,15 @@ CLEANUP_ATTEMPTS: Final = 5
 
 class ClusterTestTask(TaskArguments):
     KIND = "cluster.test"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="the cluster test",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     request: RunClusterTest
     project: str
 
@@ -55,7 +65,7 @@ class ClusterTests:
         self._orchestration = orchestration
         self._cleanup = cleanup
         self._fsync = fsync
-        host.tasks.register(ClusterTestTask, self._run, idle=True)
+        host.tasks.register(ClusterTestTask, self._run)
 
     async def submit(self, request: RunClusterTest, caller: str) -> Task:
         """Queue a test. Raises NovaCronError if it cannot run here, or not now."""

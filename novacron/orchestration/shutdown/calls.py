@@ -6,10 +6,20 @@ from typing import Final
 
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Traits
 
 
 class ShutdownTask(TaskArguments):
     KIND = "cluster.shutdown"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="the shutdown",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     timeout: float | None = None
     force: bool = False
     skip_unreachable: bool = False

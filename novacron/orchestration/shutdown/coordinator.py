@@ -43,7 +43,7 @@ class ShutdownCoordinator:
         self._own = context.own
         self._peers = context.peers
         self._local = local
-        tasks.register(calls.ShutdownTask, self._run_task, idle=True)
+        tasks.register(calls.ShutdownTask, self._run_task)
 
     async def plan(self) -> responses.ShutdownPlan:
         """Return the order of the running guests and the nodes that would stop."""

@@ -18,6 +18,7 @@ from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Resource, Traits
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
 
@@ -27,6 +28,15 @@ if TYPE_CHECKING:
 
 class CancelTask(TaskArguments):
     KIND = "source.cancel"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     id: str
     discards_writes: bool
     preview: dict[str, Any]
@@ -43,7 +53,7 @@ class Cancellations:
         self._originals = originals
         self._copies = copies
         self._provisioner = provisioner
-        host.tasks.register(CancelTask, self._run, idle=True)
+        host.tasks.register(CancelTask, self._run)
 
     def preview(self, reference: str) -> responses.ImportCancellation:
         return self._describe(self._inventory.find_vm(reference))

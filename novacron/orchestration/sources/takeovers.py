@@ -29,6 +29,7 @@ from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices.registry import create_files
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.sources.driver import Driver
@@ -42,6 +43,23 @@ if TYPE_CHECKING:
 
 class TakeTask(TaskArguments):
     KIND = "source.take"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes="vm"),
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     source_id: str
     request: ImportFromSource
@@ -74,7 +92,7 @@ class Takeovers:
         self._provisioner = provisioner
         self._reservations = reservations
         # It mostly waits for the source, and must not keep the start of another VM waiting.
-        host.tasks.register(TakeTask, self._run, idle=True)
+        host.tasks.register(TakeTask, self._run)
         host.tasks.register_undo(RemoveTakenVm, self._remove, safe_later=True)
 
     async def _run(self, task: TaskContext, arguments: TakeTask) -> None:

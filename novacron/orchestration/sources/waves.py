@@ -27,6 +27,7 @@ from novacron.parsing.text import format_count
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 
 if TYPE_CHECKING:
@@ -50,6 +51,15 @@ class WaveVm(Stored):
 
 class WaveTask(TaskArguments):
     KIND = "source.import"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     request: ImportFromSource
     vms: tuple[WaveVm, ...]
 
@@ -72,7 +82,7 @@ class Waves:
         self._originals = originals
         self._copies = copies
         self._provisioner = provisioner
-        host.tasks.register(WaveTask, self._run, idle=True)
+        host.tasks.register(WaveTask, self._run)
 
     async def begin(self, request: ImportFromSource, caller: str) -> Task:
         """Queue an import if all its VMs pass their plans. Raises VmError or StateError."""

@@ -27,6 +27,7 @@ from novacron.orchestration.vms.views import summary
 from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices import registry, state_files
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.settings import SETTINGS
@@ -41,6 +42,23 @@ if TYPE_CHECKING:
 
 class CreateClone(TaskArguments):
     KIND = "vm.clone"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="machine.id", makes="vm"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("link", "pool"),
+        reads=None,
+        holds=Holding(
+            effect="create",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     original: str
     machine: Vm
     """The clone as submitted. Only its id and name are used: the original may have changed."""

@@ -34,6 +34,7 @@ from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices import registry, state_files
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import disk_move, disk_setup, overlays
@@ -48,6 +49,23 @@ AnyHardware = TypeVar("AnyHardware", bound=Hardware)
 
 class MoveDiskTask(TaskArguments):
     KIND = "vm.disk.move"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("link",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     disk: str
     pool: str

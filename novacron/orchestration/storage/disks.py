@@ -30,6 +30,7 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
 from novacron.tasks.rollback import Trashed
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnresponsiveError
@@ -49,6 +50,23 @@ MAX_NAME_LENGTH = 20
 
 class AddDiskTask(TaskArguments):
     KIND = "vm.disk.add"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes="disk"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     name: str
     pool: str
@@ -61,6 +79,23 @@ class AddDiskTask(TaskArguments):
 
 class ResizeDiskTask(TaskArguments):
     KIND = "vm.disk.resize"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     disk: str
     size: int = 0
@@ -70,12 +105,46 @@ class ResizeDiskTask(TaskArguments):
 
 class RemoveDiskTask(TaskArguments):
     KIND = "vm.disk.remove"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="not given up",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     disk: str
 
 
 class LimitDiskTask(TaskArguments):
     KIND = "vm.disk.limit"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=False,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     disk: str
     limits: dict[str, int]

@@ -21,6 +21,7 @@ from novacron.orchestration.storage.temporary_snapshots import (
 )
 from novacron.tasks.queue import ENDED, Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Reading, Resource, Traits
 from novacron.vm import archive
 
 POLL_INTERVAL_SECONDS = 1.0
@@ -28,6 +29,15 @@ POLL_INTERVAL_SECONDS = 1.0
 
 class Export(TaskArguments):
     KIND = "vm.export"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("link",),
+        reads=Reading(id_at="id", reader="export"),
+        holds=None,
+    )
     id: str
     snapshot: str
 

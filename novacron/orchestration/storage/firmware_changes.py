@@ -23,6 +23,7 @@ from novacron.orchestration.vms.trash.entries import (
 from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices import state_files
 from novacron.vm.devices.firmware import (
     VARIABLES_NAME,
@@ -43,6 +44,23 @@ if TYPE_CHECKING:
 
 class ChangeFirmwareTask(TaskArguments):
     KIND = "vm.firmware.change"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     change: dict[str, str | bool]
     """The fields of the request: an earlier task may still change what they apply to."""

@@ -31,6 +31,7 @@ from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_ent
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import LastingEffect, TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.firmware import firmware_of, variables_file
 from novacron.vm.devices.registry import writable_disks
@@ -57,6 +58,23 @@ class CleanUpTask(TaskArguments):
     """Deletes the listed files that no record needs any more, and merges overlays."""
 
     KIND = "vm.clean_up"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="not given up",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=True,
+        ),
+    )
     id: str
     gone: tuple[tuple[str, str], ...] = ()
     files: tuple[str, ...] = ()
@@ -89,7 +107,7 @@ class VmRestores:
         self._overlays = overlays
         self._trash = trash_store
         self._reuse = VolumeReuse(host, overlays)
-        host.tasks.register(CleanUpTask, self._run_clean_up_task, despite_rollback=True)
+        host.tasks.register(CleanUpTask, self._run_clean_up_task)
         host.tasks.register_undo(UndoRestore, self._roll_back)
         host.tasks.register_undo(FinishReuse, self._roll_forward, safe_later=True)
 

@@ -23,6 +23,7 @@ from novacron.orchestration.vms.trash.store import pools_of_vm
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import check_state_can_be_saved, writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
@@ -45,6 +46,23 @@ log = logging.getLogger("novacron.vm")
 
 class SnapshotTask(TaskArguments):
     KIND = "vm.snapshot"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes="snapshot"),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("link", "pool"),
+        reads=None,
+        holds=Holding(
+            effect="pause",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     snapshot: str
     name: str
@@ -53,6 +71,23 @@ class SnapshotTask(TaskArguments):
 
 class RestoreTask(TaskArguments):
     KIND = "vm.restore"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="pause",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     snapshot: str
     discard: Annotated[bool, OMITTED_IF_EMPTY] = False
@@ -60,6 +95,23 @@ class RestoreTask(TaskArguments):
 
 class DeleteSnapshotTask(TaskArguments):
     KIND = "vm.snapshot.delete"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="not scrapped",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=True,
+        ),
+    )
     id: str
     snapshot: str
     gone: tuple[tuple[str, str], ...] = ()
@@ -85,7 +137,7 @@ class Snapshots:
         self._restores = restores
         host.tasks.register(SnapshotTask, self._run_snapshot_task)
         host.tasks.register(RestoreTask, self._run_restore_task)
-        host.tasks.register(DeleteSnapshotTask, self._run_delete_task, despite_rollback=True)
+        host.tasks.register(DeleteSnapshotTask, self._run_delete_task)
         host.tasks.register_undo(RemoveFile, self._remove_saved_file, safe_later=True)
 
     def find(self, vm: Vm, reference: str) -> Snapshot:

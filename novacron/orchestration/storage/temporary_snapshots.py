@@ -23,6 +23,7 @@ from novacron.orchestration.storage.capture import Capture, capture
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep, check_done
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
@@ -36,6 +37,23 @@ Arguments = TypeVar("Arguments", "CreateExportSnapshot", "DeleteExportSnapshot")
 
 class CreateExportSnapshot(TaskArguments):
     KIND = "vm.export.prepare"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks="export {}",
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     snapshot: str
     """The snapshot's name, which is random and identifies its reader."""
@@ -43,24 +61,109 @@ class CreateExportSnapshot(TaskArguments):
 
 class DeleteExportSnapshot(TaskArguments):
     KIND = "vm.export.cleanup"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="not given up",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=True,
+        ),
+    )
     id: str
     snapshot: str
 
 
 class CreateBackupSnapshot(CreateExportSnapshot):
     KIND = "backup.prepare"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks="back up {}",
+            displaces_view=True,
+            failover="suspended",
+            is_brief=True,
+            despite_rollback=False,
+        ),
+    )
 
 
 class DeleteBackupSnapshot(DeleteExportSnapshot):
     KIND = "backup.cleanup"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=True,
+            despite_rollback=True,
+        ),
+    )
 
 
 class CreateSiteSnapshot(CreateExportSnapshot):
     KIND = "site.prepare"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks="copy {} to another site",
+            displaces_view=True,
+            failover="yields",
+            is_brief=True,
+            despite_rollback=False,
+        ),
+    )
 
 
 class DeleteSiteSnapshot(DeleteExportSnapshot):
     KIND = "site.cleanup"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="yields",
+            is_brief=True,
+            despite_rollback=True,
+        ),
+    )
 
 
 _TASK_KINDS: dict[Use, tuple[type[CreateExportSnapshot], type[DeleteExportSnapshot]]] = {
@@ -106,7 +209,7 @@ class TemporarySnapshots:
         )
         for create, delete in _TASK_KINDS.values():
             host.tasks.register(create, self._leased(self._create_snapshot))
-            host.tasks.register(delete, self._leased(self._delete_snapshot), despite_rollback=True)
+            host.tasks.register(delete, self._leased(self._delete_snapshot))
         host.tasks.register_undo(
             ReleaseSnapshot, lambda step: self._release(step.id, step.name), safe_later=True
         )

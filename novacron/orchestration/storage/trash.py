@@ -28,6 +28,7 @@ from novacron.security.access.scope import ORPHANS_SUBJECT
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.stored_records import load_records
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for, trash_of
@@ -47,6 +48,23 @@ PURGE_RETRY_SECONDS: Final = 3600.0
 
 class RestoreEntryTask(TaskArguments):
     KIND = "trash.restore"
+    TRAITS = Traits(
+        resource=Resource("vm_or_trash_entry", id_at="", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     entry: str
     holder: str
     """Id of the VM or folder that had the entry when the task was submitted."""
@@ -57,6 +75,23 @@ class RestoreEntryTask(TaskArguments):
 
 class PurgeEntryTask(TaskArguments):
     KIND = "trash.purge"
+    TRAITS = Traits(
+        resource=Resource("trash_entry", id_at="entry", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="not given up",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=True,
+        ),
+    )
     entry: str
     holder: str
     gone: tuple[tuple[str, str], ...] = ()
@@ -93,7 +128,7 @@ class Trash:
             "purge expired trash entries", self._purge_expired, after=self._load_countdown
         )
         host.tasks.register(RestoreEntryTask, self._run_restore_task)
-        host.tasks.register(PurgeEntryTask, self._run_purge_task, despite_rollback=True)
+        host.tasks.register(PurgeEntryTask, self._run_purge_task)
 
     async def list(self) -> responses.TrashList:
         """List the trash entries, oldest first."""

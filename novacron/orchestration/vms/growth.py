@@ -19,6 +19,7 @@ from novacron.orchestration.vms.blueprint import needs_restart
 from novacron.pacing.timeouts import hang_timeout
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.qemu.guest import Guest
@@ -38,6 +39,23 @@ AGENT_POLL_SECONDS: Final = 3.0
 
 class GrowTask(TaskArguments):
     KIND = "vm.grow"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=False,
+            displaces_view=False,
+            failover="stays",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     was_current: bool = False
     """Whether only the edit's new size keeps the VM from running as its spec says."""
@@ -63,7 +81,7 @@ class VmGrowth:
         self._tasks = host.tasks
         self._fence = fence
         # It is brief, and must not wait for a slot behind the copies of other VMs.
-        host.tasks.register(GrowTask, self._run_task, idle=True)
+        host.tasks.register(GrowTask, self._run_task)
         host.tasks.register_undo(RecordPlugged, self._record_plugged)
         self.controller = Controller(
             "bring the hot-plugged vCPUs and memory of guests online",

@@ -21,6 +21,7 @@ from novacron.orchestration.host import Host
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Resource, Traits
 from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
@@ -86,6 +87,15 @@ def classify_lifetimes(lives: Iterable[VmLifetime]) -> dict[VmLifetime, tuple[in
 
 class Train(TaskArguments):
     KIND = "ml.train"
+    TRAITS = Traits(
+        resource=Resource("model", id_at="", makes=None),
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     model: str
     traces: str | None = None
     seed: int = 0
@@ -101,7 +111,7 @@ class LifetimePredictor:
         self._tasks = host.tasks
         self._use_in_placement = use_in_placement
         self.ml = ml
-        host.tasks.register(Train, self._run_training_task, idle=True)
+        host.tasks.register(Train, self._run_training_task)
 
     async def engine(self) -> MlEngine:
         """Return the ML engine. Raises ModelUnavailableError."""

@@ -21,6 +21,7 @@ from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
@@ -47,6 +48,23 @@ MAX_RETRY_SECONDS: Final = 900.0
 
 class MergeOverlays(TaskArguments):
     KIND = "vm.merge"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=("pool",),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="not given up",
+            needs_whole_disks=False,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=True,
+        ),
+    )
     id: str
     gone: tuple[tuple[str, str], ...] = ()
     """Pool and name of the volumes whose content may be deleted."""
@@ -83,7 +101,7 @@ class Overlays:
             keys=self._suspect_every_vm,
             after=partial(trio.sleep, FIRST_RETRY_SECONDS),
         )
-        host.tasks.register(MergeOverlays, self._run_merge_task, despite_rollback=True)
+        host.tasks.register(MergeOverlays, self._run_merge_task)
         host.tasks.register_undo(DiscardOverlays, self._discard)
 
     async def reconciled_guest(self, id: str) -> Guest | None:

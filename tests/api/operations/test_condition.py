@@ -26,6 +26,7 @@ from tests.api.nodes import Node, Pair, running
 from tests.api.vm_layer import create_vm, features, parts
 from tests.integration.commands import Done, run_here
 from tests.prerequisites import tmpfs
+from tests.tasks.plain_traits import PLAIN
 
 
 @pytest.fixture(autouse=True)
@@ -135,6 +136,7 @@ def test_an_older_release_is_unknown_but_shows_its_pools() -> None:
 
 class _Fail(TaskArguments):
     KIND = "test.fail"
+    TRAITS = PLAIN
 
 
 async def test_an_error_names_the_node_on_which_it_happened(pair: Pair) -> None:

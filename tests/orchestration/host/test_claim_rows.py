@@ -21,6 +21,7 @@ from novacron.orchestration.requests import EditVm
 from novacron.orchestration.shutdown import local
 from novacron.orchestration.shutdown.calls import GuestsRequest
 from novacron.orchestration.storage.requests import DeleteSnapshot
+from novacron.tasks.kinds import traits_of
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.storage.drivers import driver_for
@@ -48,6 +49,7 @@ class Gates:
     async def enqueue(self, kind, id):
         class Arguments(TaskArguments):
             KIND = kind
+            TRAITS = traits_of(kind)
 
         self._tasks.register(Arguments, self._run)
         return await self._tasks.enqueue(Arguments(), "db", holds=[id])

@@ -16,6 +16,7 @@ from tests.orchestration.qemu_host import MIB, Host, create, ended, failure, sta
 from tests.orchestration.replicas import hurry, next_round
 from tests.orchestration.twins import Switchboard
 from tests.prerequisites import tmpfs
+from tests.tasks.plain_traits import PLAIN
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
@@ -151,6 +152,7 @@ async def test_a_migration_ends_when_its_destination_fills_up(host, other, monke
 
 class Write(TaskArguments):
     KIND = "test.write"
+    TRAITS = PLAIN
     pool: str
 
 

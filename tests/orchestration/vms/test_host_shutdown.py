@@ -16,6 +16,7 @@ from novacron.orchestration.backups.host_shutdown import serve_backup
 from novacron.orchestration.requests import OfVm
 from novacron.orchestration.vms.host_shutdown import EXIT_SECONDS, dependents, shut_down_guests
 from novacron.security.keys.keyring import Keyring
+from novacron.tasks.kinds import traits_of
 from novacron.tasks.record import TaskArguments
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.guest import Guest
@@ -142,6 +143,7 @@ async def test_a_vm_whose_task_the_shutdown_interrupted_returns_too(host):
 
         class Migrate(TaskArguments):
             KIND = "vm.migrate"
+            TRAITS = traits_of(KIND)
 
         parts.tasks.register(Migrate, lambda context, arguments: endless(context))
         task = await parts.tasks.enqueue(Migrate(), "web", holds=[machine.id])

@@ -14,6 +14,7 @@ from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu.guest import Guest
 from tests.orchestration.qemu_host import bring, create, ended, state, until
+from tests.tasks.plain_traits import PLAIN
 from tests.waiting import DEADLINE
 
 SUSPENDING_BOOT_SECTOR = bytes.fromhex("b07ee670e4713c5a740fb07ee670b05ae671ba0406b80024eff4ebfd")
@@ -22,6 +23,7 @@ SUSPENDING_BOOT_SECTOR = bytes.fromhex("b07ee670e4713c5a740fb07ee670b05ae671ba04
 
 class Hold(TaskArguments):
     KIND = "test.hold"
+    TRAITS = PLAIN
 
 
 async def hold(parts, vm, then=None):

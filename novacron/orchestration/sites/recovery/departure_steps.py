@@ -13,6 +13,7 @@ from novacron.orchestration.sites.recovery.primaries import Primaries
 from novacron.orchestration.sites.recovery.steps import NodeSteps, Step
 from novacron.orchestration.sites.rounds.sender import RoundDisplacedError
 from novacron.tasks.queue import TaskContext
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 ROUND_ATTEMPTS: Final = 5
@@ -22,6 +23,23 @@ LATE_SHUTDOWN_SECONDS: Final = 3600.0
 
 class StopStep(Step):
     KIND = "site.step.stop"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="vm", makes=None),
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     # A guest that has seen the power button cannot be called back, and must be started again.
     ENDS_WITH_PARENT: ClassVar[bool] = False
     token: str
@@ -31,7 +49,15 @@ class StopStep(Step):
 
 class RoundStep(Step):
     KIND = "site.step.round"
-    HOLDS_VM: ClassVar[bool] = False  # The round takes it for its snapshot.
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="vm", makes=None),
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,  # The round takes the VM for its snapshot.
+    )
     pairing: str
 
 

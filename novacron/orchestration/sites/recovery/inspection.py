@@ -34,6 +34,7 @@ from novacron.orchestration.vms.blueprint import new_mac
 from novacron.parsing.project_names import project_of
 from novacron.parsing.text import format_size
 from novacron.record import Record
+from novacron.tasks.traits import Holding, Traits
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.site_copies.copy import SiteCopy
@@ -45,6 +46,23 @@ INSPECT_SECONDS: Final = 300.0
 
 class TrialStep(Step):
     KIND = "site.step.test"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     key: str
     round: str
     networks: dict[str, str]

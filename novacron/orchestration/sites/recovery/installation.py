@@ -25,6 +25,7 @@ from novacron.orchestration.vms.nic_warnings import notes_on_import
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm import archive
 from novacron.vm.errors import VmConflictError
 from novacron.vm.pool_layout import PoolChoice
@@ -38,6 +39,23 @@ RESTORES_AT_ONCE: Final = 4
 
 class InstallStep(Step):
     KIND = "site.step.install"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="vm", makes="vm"),
+        visible_to="no member",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     key: str
     round: str
     token: str

@@ -19,6 +19,7 @@ from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.messages import Answer, Offer, Outcome, result_of
 from novacron.tasks.queue import ENDED, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Traits
 from novacron.vm.errors import ProjectRuleError, VmConflictError, VmNotFoundError
 
 WAIT_SECONDS: Final = 2.0
@@ -28,6 +29,15 @@ MAX_SWITCHES: Final = 4
 
 class TakeTask(TaskArguments):
     KIND = "site.take"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="the move between sites",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     pairing: str
     offer: Offer
 
@@ -48,7 +58,7 @@ class Offers:
         self._host, self._tasks, self._own = host, host.tasks, own
         self._sites, self._arrivals, self._hearing = sites, arrivals, hearing
         self._primaries = hearing.primaries
-        host.tasks.register(TakeTask, self._run, idle=True)
+        host.tasks.register(TakeTask, self._run)
         sites.serve(messages.CHECK, self._check)
         sites.serve(messages.TAKE, self._take)
 

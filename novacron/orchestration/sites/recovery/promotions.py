@@ -21,11 +21,21 @@ from novacron.orchestration.sites.recovery.requests import PromoteSiteCopies
 from novacron.orchestration.sites.recovery.search import PartnerSearch
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmInvalidError
 
 
 class PromoteTask(TaskArguments):
     KIND = "site.promote"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="the move between sites",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     request: PromoteSiteCopies
 
 
@@ -41,7 +51,7 @@ class Promotions:
     ) -> None:
         self._tasks, self._chooser, self._arrivals = host.tasks, chooser, arrivals
         self._primaries, self._hearing, self._search = primaries, hearing, search
-        host.tasks.register(PromoteTask, self._run, idle=True)
+        host.tasks.register(PromoteTask, self._run)
 
     async def promote(self, request: PromoteSiteCopies, caller: str) -> Task:
         await self._chooser.choose(request, with_offered=True)

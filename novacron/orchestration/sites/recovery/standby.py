@@ -38,6 +38,7 @@ from novacron.pacing.retry import RetryPolicy
 from novacron.tasks.events import Event
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -54,6 +55,23 @@ Seed = Callable[[Vm, Primary], Awaitable[None]]
 
 class RetireTask(TaskArguments):
     KIND = "site.step.retire"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="no member",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=True,
+        ),
+    )
     id: str
 
 
@@ -65,7 +83,7 @@ class Retirement:
     ) -> None:
         self._host, self.vms, self._primaries, self._seed = host, vms, primaries, seed
         self._reservations = Reservations(context.hooks)
-        host.tasks.register(RetireTask, self._run, despite_rollback=True)
+        host.tasks.register(RetireTask, self._run)
 
     async def retire(self, vm: Vm) -> None:
         host = self._host

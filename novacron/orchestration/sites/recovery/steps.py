@@ -36,7 +36,6 @@ class Parent(Stored):
 
 class Step(TaskArguments):
     ENDS_WITH_PARENT: ClassVar[bool] = True
-    HOLDS_VM: ClassVar[bool] = True
     vm: str
     name: str
     parent: Parent
@@ -107,7 +106,7 @@ class NodeSteps:
         self, kind: type[AnyStep], handler: Callable[[TaskContext, AnyStep], Awaitable[None]]
     ) -> None:
         self._kinds[kind.KIND] = kind
-        self._tasks.register(kind, handler, idle=True)
+        self._tasks.register(kind, handler)
 
     def parent(self, task: TaskContext) -> Parent:
         return Parent(node=self._own.id, task=task.task.id)
@@ -224,7 +223,7 @@ class NodeSteps:
                 f"{step.name} is busy with task {other.id[:8]}",
                 remedy="wait for it, or cancel it: novacron task list",
             )
-        holds = [step.vm] if step.HOLDS_VM else []
+        holds = [step.vm] if step.TRAITS.holds else []
         task = await self._tasks.enqueue(step, step.name, caller=request.caller, holds=holds)
         return OfTask(task=task.id)
 

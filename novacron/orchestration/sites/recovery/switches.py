@@ -42,6 +42,7 @@ from novacron.orchestration.sites.recovery.steps import SILENCE_SECONDS, NodeSte
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -52,6 +53,15 @@ ROUNDS_AT_ONCE: Final = 4
 
 class SwitchTask(TaskArguments):
     KIND = "site.switch"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="the move between sites",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     request: SwitchSite
 
 
@@ -90,7 +100,7 @@ class Switches:
     ) -> None:
         self._host, self._context, self._sites = host, context, sites
         self._steps, self._primaries, self._hearing = steps, primaries, hearing
-        host.tasks.register(SwitchTask, self._run, idle=True)
+        host.tasks.register(SwitchTask, self._run)
 
     async def switch(self, request: SwitchSite, caller: str) -> Task:
         site, _ = await self._choose(request)

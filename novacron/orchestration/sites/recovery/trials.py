@@ -24,6 +24,7 @@ from novacron.orchestration.sites.recovery.steps import TEST_KIND, NodeSteps, Ru
 from novacron.parsing.project_names import full_name, project_of
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 
 SPARE_RANGE: Final = ip_network("198.18.0.0/15")
@@ -35,6 +36,15 @@ RETRY_SECONDS: Final = 0.5
 
 class TrialTask(TaskArguments):
     KIND = TEST_KIND
+    TRAITS = Traits(
+        resource=None,
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     request: TrySiteCopies
 
 
@@ -66,7 +76,7 @@ class Trials:
     ) -> None:
         self._tasks, self._steps, self._chooser = tasks, steps, chooser
         self._inspector, self._networks = inspector, networks
-        tasks.register(TrialTask, self._run, idle=True)
+        tasks.register(TrialTask, self._run)
         tasks.register_undo(RemoveTestNetwork, self._remove_when_released, safe_later=True)
 
     async def test(self, request: TrySiteCopies, caller: str) -> Task:

@@ -9,6 +9,7 @@ from novacron.orchestration.sites.copies.holder import Holder
 from novacron.orchestration.sites.copies.records import Copy
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
+from novacron.tasks.traits import Traits
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.site_copies.copy import CopyDamagedError
 from novacron.vm.spec import Vm
@@ -23,6 +24,15 @@ DAMAGED = Counter(
 
 class VerifyRound(TaskArguments):
     KIND = "site.verify"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
     key: str
     round: str
 
@@ -31,7 +41,7 @@ class Verifier:
     def __init__(self, tasks: Tasks, holder: Holder) -> None:
         self._tasks, self._holder = tasks, holder
         # It can take hours, and must not keep the VMs from starting.
-        tasks.register(VerifyRound, self._run, idle=True)
+        tasks.register(VerifyRound, self._run)
 
     async def begin(self, copy: Copy, round: str, vm: Vm) -> None:
         if any(disk.pool == copy.pool for disk in writable_disks(vm)):

@@ -32,6 +32,7 @@ from novacron.pacing.rates import Bucket
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm import archive
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import writable_disks
@@ -70,6 +71,23 @@ class SentRound(Record):
 
 class Untrack(TaskArguments):
     KIND = "site.untrack"
+    TRAITS = Traits(
+        resource=Resource("vm", id_at="id", makes=None),
+        visible_to="project except default",
+        takes_slot=True,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=Holding(
+            effect="none",
+            pools="all",
+            needs_whole_disks=True,
+            displaces_view=True,
+            failover="suspended",
+            is_brief=False,
+            despite_rollback=False,
+        ),
+    )
     id: str
     tracker: str
 
