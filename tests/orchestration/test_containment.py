@@ -42,11 +42,11 @@ async def test_usage_is_sampled_although_one_qemu_answers_nonsense(host):
 
     async with host.running() as parts:
         vm = await create(parts, "web")
-        parts.power.guests[vm.id].execute = nonsense
+        parts.power.state(vm.id).guest.execute = nonsense
         parts.usage.controller.enqueue_all()
         await until(lambda: asked)
         await trio.sleep(0.05)
-        del parts.power.guests[vm.id].execute
+        del parts.power.state(vm.id).guest.execute
     assert asked == ["query-blockstats"]
 
 

@@ -69,14 +69,14 @@ class BackupAttachments:
 
     async def detach(self, id: str) -> None:
         """The calling task holds the VM. Raises VmConflictError if the guest holds on."""
-        if guest := self._power.running_guest(id):
+        if guest := self._power.state(id).running_guest:
             await attached_backup.detach(guest)
         async with self._sources.locked(id):
             await self._end(id)
 
     async def _reconcile(self, id: str) -> float | None:
         async with self._sources.locked(id):
-            chain, guest = self._chains.get(id), self._power.running_guest(id)
+            chain, guest = self._chains.get(id), self._power.state(id).running_guest
             if chain is None or guest is None or not await attached_backup.is_attached(guest):
                 await self._end(id)
                 return None

@@ -52,7 +52,7 @@ class Holds:
 
     def _why_busy(self, vm: Vm) -> str:
         power, tasks = self._host.power, self._host.tasks
-        guest = power.guests.get(vm.id)
+        guest = power.state(vm.id).guest
         if guest is None or not power.is_in_use(guest) or guest.state != "running":
             return "is not running"
         if kind := tasks.busy(vm.id):

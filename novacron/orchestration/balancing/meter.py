@@ -144,7 +144,7 @@ class LoadMeter:
         return interval
 
     async def _read(self) -> Reading:
-        pids = {id: guest.process.pid for id, guest in self._host.power.guests.items()}
+        pids = {guest.id: guest.process.pid for guest in self._host.power.all_guests()}
         tasks = (task for task in self._host.tasks.unfinished() if task.kind in MIGRATION_TASKS)
         migrating = {id for task in tasks for id in task.holds}
         try:

@@ -12,7 +12,7 @@ MAX_NAMED_VMS: Final = 5
 
 async def check_disk_errors(host: Host) -> Finding:
     def describe(ids: list[str]) -> str:
-        guests = sorted((host.power.guests[id] for id in ids), key=lambda guest: guest.name)
+        guests = sorted((by_id[id] for id in ids), key=lambda guest: guest.name)
         named = [
             f"{guest.name}: {guest.disk_errors.describe(pools(guest.id), is_running=True)}"
             for guest in guests[:MAX_NAMED_VMS]
@@ -24,7 +24,8 @@ async def check_disk_errors(host: Host) -> Finding:
         vm = host.inventory.vms.get(id)
         return {disk.name: disk.pool for disk in vm.disks} if vm else {}
 
-    errors = {id: guest.disk_errors for id, guest in host.power.guests.items()}
+    by_id = {guest.id: guest for guest in host.power.all_guests()}
+    errors = {id: guest.disk_errors for id, guest in by_id.items()}
     if ids := [id for id, one in errors.items() if one.failed]:
         return failed(
             "vm_disks.failing",

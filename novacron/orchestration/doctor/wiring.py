@@ -94,7 +94,7 @@ class DoctorServices(FeatureServices):
         secure_boot = partial(check_secure_boot, self._host.inventory, self._host.pools)
         own: dict[str, Check] = {"disk": disk, "secure-boot": secure_boot}
         own["secrets"] = partial(check_secrets, self._context)
-        own["running-vms"] = partial(check_running_vms, self._host.power.guests.values())
+        own["running-vms"] = lambda: check_running_vms(self._host.power.all_guests())
         own["vm-disks"] = partial(check_disk_errors, self._host)
         if self.paths is not None:
             own |= path_checks(self.paths, named_network(self._cluster), self._cluster)

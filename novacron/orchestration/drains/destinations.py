@@ -60,8 +60,10 @@ class DrainDestinations:
         if vm.on_node_loss == "restart" and self._departures.has_quorum_gone():
             return Placement(None, "the quorum ends, because most voters are shutting down")
         own = await self._own.status()
-        need = need_of(self._power.at_committed_size(vm), own, runs=vm.id in self._power.guests)
-        if vm.id in self._power.guests:
+        need = need_of(
+            self._power.at_committed_size(vm), own, runs=self._power.state(vm.id).has_qemu
+        )
+        if self._power.state(vm.id).has_qemu:
             need = need._replace(life=self._learner.class_and_age(vm))
         decision = fleet.decide(need)
         beside = ""

@@ -141,7 +141,7 @@ class Evacuation:
         placement = await self._destinations.choose(vm, fleet)
         if (node := placement.node) is None:
             return placement, None
-        memory_bytes = vm.memory_bytes if vm.id in self._host.power.guests else 0
+        memory_bytes = vm.memory_bytes if self._host.power.state(vm.id).has_qemu else 0
         pba, known = self._peers.pba, self._host.inventory.images
         band = await pba.predict_rate(node.id, memory_bytes) if pba else None
         seconds = memory_bytes / (band.low if band else ASSUMED_BYTES_PER_SECOND)

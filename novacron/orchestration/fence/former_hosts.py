@@ -61,7 +61,7 @@ class FormerHostWrites:
         if node != self._own and id in self._inventory.vms:
             return WritesResponse()
         with trio.move_on_after(RESPONSE_SECONDS):
-            if id in self._power.guests or await self._hypervisor.find_own(id) is not None:
+            if self._power.state(id).has_qemu or await self._hypervisor.find_own(id) is not None:
                 return WritesResponse()
             # An empty mount point would have no writes either.
             await self._pools.require_present(request.pools)

@@ -51,7 +51,7 @@ class VmGuards:
         self._peers = context.peers
         self.fences = WriteFences(context)
         self._covers: WeakKeyDictionary[Guest, _Cover] = WeakKeyDictionary()
-        self._adopted: WeakSet[Guest] = WeakSet(host.power.guests.values())
+        self._adopted: WeakSet[Guest] = WeakSet(host.power.all_guests())
         self._shown: dict[str, FenceVerdict] = {}
         self.controller = Controller(
             "guard VMs in shared directories",
@@ -80,7 +80,7 @@ class VmGuards:
 
     async def _reconcile(self, key: str) -> None:
         """Guard what has no guard, such as a QEMU of an earlier release, and announce changes."""
-        for guest in list(self._power.guests.values()):
+        for guest in self._power.all_guests():
             vm = self._inventory.vms.get(guest.id)
             # A QEMU whose VM has left, or has given up fail-over, keeps the guard that it has.
             if vm is not None and (guard := guard_of(self._pools, vm)) is not None:
@@ -106,7 +106,7 @@ class VmGuards:
 
     def _cover_of(self, vm: Vm) -> tuple[bool, float]:
         """Return whether the VM's QEMU is guarded, and the timeout of the watchdog that covers it."""
-        guest = self._power.guests.get(vm.id)
+        guest = self._power.state(vm.id).guest
         if guest is not None and (cover := self._covers.get(guest)) is not None:
             return cover.is_guarded, cover.watchdog_seconds
         if guest in self._adopted:
@@ -134,7 +134,7 @@ class VmGuards:
         if not (pools := shared_directories(self._pools, vm)):
             is_shared = any(one.shared and one.name == vm.pool for one in self._pools.all())
             return FenceVerdict("storage") if is_shared else None
-        if vm.wanted != "running" and vm.id not in self._power.guests:
+        if vm.wanted != "running" and not self._power.state(vm.id).has_qemu:
             vm = vm.model_copy(update={"taken": None})  # Its next start takes the locks.
         promise = self.promise(vm) or WriteFence()
         fences = {pool.name: self.fences.of_pool(pool) for pool in pools}

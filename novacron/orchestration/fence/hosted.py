@@ -186,7 +186,7 @@ class HostedVms:
         return self._fence.marked
 
     def is_running(self, id: str) -> bool:
-        return id in self._power.guests
+        return self._power.state(id).has_qemu
 
     def is_busy(self, id: str) -> bool:
         """Return whether a task or a replica promotion is changing what a takeover needs."""
@@ -275,7 +275,8 @@ class HostedVms:
 
     def report_frozen(self, *, frozen: bool, is_certain: bool) -> None:
         """Mark and log the running fail-over VMs as frozen by fencing, or as resumed."""
-        for id, guest in list(self._power.guests.items()):
+        for guest in self._power.all_guests():
+            id = guest.id
             if frozen == bool(guest.freeze_reason):
                 continue
             if frozen:
@@ -364,7 +365,7 @@ class HostedVms:
         except NovaCronError as exc:
             if not vm.replicate_seconds:
                 raise
-            self._power.last_exit[id] = f"failed to start from its replica: {exc}"
+            self._power.report_failed_start(id, f"failed to start from its replica: {exc}")
             log.error("cannot start VM from its replica: %s", exc, extra={"vm": vm.name})
             return
         if vm.taken is not None and vm.taken.why:
@@ -382,7 +383,7 @@ class HostedVms:
     async def drop(self, id: str) -> None:
         """Kill and unregister a VM that another node now owns."""
         vm = self._inventory.vms.get(id)
-        guest = self._power.guests.get(id)
+        guest = self._power.state(id).guest
         if guest is not None:
             # It must not flush cached writes. A guarded QEMU stays frozen until its requests end.
             await guest.kill()

@@ -148,7 +148,7 @@ class LateWrites:
             try:
                 await self._end_writes(vm, awaited, directories)
             finally:
-                self._power.waiting.pop(id, None)
+                self._power.report_waiting(id, "")
             has_locks = {*directories} <= {*awaited.locks}
             # The record and its cache must not come to differ.
             with trio.CancelScope(shield=True):
@@ -159,8 +159,8 @@ class LateWrites:
         check_same_stay(self._inventory.vms.get(vm.id), vm)
 
     def _report(self, vm: Vm, why: str) -> None:
-        if self._power.waiting.get(vm.id) != why:
-            self._power.waiting[vm.id] = why
+        if self._power.state(vm.id).waiting != why:
+            self._power.report_waiting(vm.id, why)
             self._events.publish("vm", vm.id, vm.name, state="stopped", why=why)
             log.warning("%s", why, extra={"vm": vm.name})
 

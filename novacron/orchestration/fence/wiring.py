@@ -156,7 +156,9 @@ class FenceServices(FeatureServices):
                 assert self.fence.engine is not None
                 # Without QEMU, qemu-img would change the volumes, and nothing fences that.
                 is_unfenced = (
-                    vm and guard_of(self._host.pools, vm) and id not in self._host.power.guests
+                    vm
+                    and guard_of(self._host.pools, vm)
+                    and not self._host.power.state(id).has_qemu
                 )
                 if is_unfenced or not keeps_failover(task.kind, vm):
                     await self._release_for_task(id, task.subject)

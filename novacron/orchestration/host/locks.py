@@ -8,8 +8,9 @@ from typing import Final
 import trio
 
 from novacron.orchestration.containment import contained
-from novacron.orchestration.host.in_progress import mark_in_progress
+from novacron.orchestration.host import run_state
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.run_table import RunTable
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.registry import drive_of, state_files, writable_disks
 from novacron.vm.qemu.guest import Guest
@@ -50,12 +51,11 @@ async def acquire_locks(pools: Pools, vm: Vm, guest: Guest) -> bool:
 class MissingLocks:
     """Acquires the locks that a fail-over has skipped, once the former QEMU's are gone."""
 
-    def __init__(self, inventory: Inventory, pools: Pools, tasks: Tasks) -> None:
+    def __init__(self, inventory: Inventory, pools: Pools, tasks: Tasks, states: RunTable) -> None:
         self._inventory = inventory
         self._pools = pools
         self._tasks = tasks
-        self.acquiring: dict[str, trio.Event] = {}
-        """VMs whose QEMU is acquiring its locks; each event is set when done."""
+        self._states = states
 
     async def acquire_when_free(self, guest: Guest) -> None:
         delay_seconds = RETRY_SECONDS
@@ -74,12 +74,14 @@ class MissingLocks:
         vm = self._inventory.vms.get(guest.id)
         if vm is None or vm.taken is None or vm.taken.locks:
             return True
-        if self._tasks.busy(vm.id) or vm.id in self.acquiring:
+        if self._tasks.busy(vm.id) or self._states.get(vm.id).is_acquiring_locks:
             return False
         # A QEMU frozen by fencing shows as paused, but does not respond.
         if vm.is_migrating or guest.freeze_reason or guest.state not in ("running", "paused"):
             return False
-        with mark_in_progress(self.acquiring, vm.id):
+        with self._states.during(
+            vm.id, run_state.begin_acquiring_locks, run_state.end_acquiring_locks
+        ):
             if not await acquire_locks(self._pools, vm, guest):
                 return False
             await self._inventory.update(vm.id, taken=vm.taken.model_copy(update={"locks": True}))

@@ -6,25 +6,25 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
-from novacron.orchestration.host import cold_starts
+from novacron.orchestration.host import cold_starts, run_state
 from novacron.orchestration.host.admission import Purpose, VmAdmission
 from novacron.orchestration.host.claims import DiskClaims
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence, guard_of
 from novacron.orchestration.host.guest_networks import Ports
-from novacron.orchestration.host.in_progress import mark_in_progress
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.locks import MissingLocks, locked_volume
 from novacron.orchestration.host.ports import check_forwarding
+from novacron.orchestration.host.run_state import Phase, RunState
+from novacron.orchestration.host.run_table import RunTable
 from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
 from novacron.orchestration.host.state_saver import StateSaver
-from novacron.orchestration.host.vm_exits import describe_exit, restarts_after
 from novacron.pacing import stalls
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices import state_files
@@ -40,9 +40,6 @@ from novacron.vm.storage.pools import Pools, PoolUnavailableError, pools_of
 
 log = logging.getLogger("novacron.vm")
 
-MAX_BACKOFF_SECONDS = 300.0
-STABLE_UPTIME_SECONDS = 600.0
-"""Uptime after which the restart back-off is reset."""
 POLL_INTERVAL_SECONDS = 0.25
 SETTLE_SECONDS = 10.0
 """How long a cancellation waits for the clean-up after QEMU's exit, which a lost pool can block."""
@@ -51,7 +48,10 @@ PRESS_INTERVAL_SECONDS = 5.0
 
 
 class VmPower:
-    """Starts, stops and supervises the QEMU processes of this node's VMs."""
+    """Starts, stops and supervises the QEMU processes of this node's VMs.
+
+    Other features ask :meth:`state` about a VM. Only this class launches a QEMU or records its exit.
+    """
 
     def __init__(
         self,
@@ -75,60 +75,87 @@ class VmPower:
         self.state_saver = StateSaver(inventory, pools, self.fence)
         self._nursery: trio.Nursery | None = None
         self.connect_port = Ports(context.hooks).connect
-        self.hold = ShutdownHold()
-        self.guests: dict[str, Guest] = {}
-        self.claims = DiskClaims(inventory, tasks, context.hooks, self.guests)
-        self.last_exit: dict[str, str] = {}
-        """By VM id: a description of the last exit."""
-        self.crashed_at: dict[str, float] = {}
-        """By VM id: when the VM last exited unexpectedly without a clean shutdown."""
-        self.restarts: dict[str, int] = {}
-        """By VM id: the number of automatic restarts since the operator started it."""
-        self.waiting: dict[str, str] = {}
-        """By VM id: what the automatic start is waiting for."""
-        self._runs: Counter[str] = Counter()
-        """By VM id: the number of QEMU launches. Only the latest one's exit causes a restart."""
-        self._launching: dict[str, trio.Event] = {}
-        """VMs being started that are not yet in :attr:`guests`; each event is set when done."""
-        self._automatic_starts: dict[str, trio.Event] = {}
-        """VMs that the node is starting outside of a task; each event is set when done."""
-        self._missing_locks = MissingLocks(inventory, pools, tasks)
-        self._only_disks: set[str] = set()
-        """VMs whose QEMU has only opened the disks and runs no guest."""
+        self._states = RunTable()
+        self.hold = ShutdownHold(self._states)
+        self.claims = DiskClaims(inventory, tasks, context.hooks, _Guests(self))
+        self._missing_locks = MissingLocks(inventory, pools, tasks, self._states)
         inventory.observers.append(self._forget_departed)
 
     def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
-        """Drop the exit and restart history of a VM that has left this node."""
         if before is not None and after is None:
-            for by_vm in (self.last_exit, self.crashed_at, self.restarts):
-                by_vm.pop(before.id, None)
+            self._states.apply(before.id, run_state.departed)
+
+    def state(self, id: str) -> RunState:
+        """Return the run state of a VM. One that this node does not know is stopped."""
+        return self._states.get(id)
+
+    # The views from here to all_guests go with their last readers.
+    @property
+    def guests(self) -> dict[str, Guest]:
+        return {guest.id: guest for guest in self.all_guests()}
+
+    @property
+    def last_exit(self) -> dict[str, str]:
+        return {id: one.last_exit for id, one in self._states.all().items() if one.last_exit}
+
+    @property
+    def waiting(self) -> dict[str, str]:
+        return {id: one.waiting for id, one in self._states.all().items() if one.waiting}
+
+    @property
+    def _runs(self) -> Counter[str]:
+        return Counter({id: one.launches for id, one in self._states.all().items()})
+
+    def running_guest(self, id: str) -> Guest | None:
+        return self.state(id).running_guest
+
+    def is_launching(self, id: str) -> bool:
+        return self.state(id).is_launching
+
+    def all_guests(self) -> list[Guest]:
+        """Return every supervised QEMU, also those that have only opened a VM's disks."""
+        return [guest for state in self._states.all().values() if (guest := state.guest)]
 
     def running(self) -> list[Vm]:
         """Return the VMs that use memory and ports on this host, each at its committed size."""
-        vms = self._inventory.vms
-        ids = (id for id in self.guests if id in vms and id not in self._only_disks)
+        vms, states = self._inventory.vms, self._states.all()
+        ids = (id for id, state in states.items() if id in vms and state.phase is Phase.RUNNING)
         return [self.at_committed_size(vms[id]) for id in ids]
+
+    def report_waiting(self, id: str, why: str) -> None:
+        """Show what the automatic start of a VM waits for; empty if it no longer waits."""
+        self._states.apply(id, run_state.waiting_for, why)
+
+    def report_failed_start(self, id: str, reason: str) -> None:
+        """Show why an automatic start failed, as the VM's last exit."""
+        self._states.apply(id, run_state.start_failed, reason)
+
+    def forget_restarts(self, id: str) -> None:
+        """Forget the restarts and the last exit of a VM that a task is about to start."""
+        self._states.apply(id, run_state.started_by_task)
+
+    def inherit_history(
+        self, id: str, restarts: int, last_exit: str | None, crashed_at: float | None
+    ) -> None:
+        """Take over the restarts and exits of a VM from the source of its migration."""
+        self._states.apply(id, run_state.arrived, restarts, last_exit, crashed_at)
 
     def at_committed_size(self, vm: Vm) -> Vm:
         """Return *vm* with the larger of the size that it runs with and that of its next start."""
-        now = self.running_guest(vm.id) or vm
+        now = self.state(vm.id).running_guest or vm
         cpus, memory = max(vm.cpus, now.cpus), max(vm.memory_bytes, now.memory_bytes)
         is_same = (cpus, memory) == (vm.cpus, vm.memory_bytes)
         return vm if is_same else vm.model_copy(update={"cpus": cpus, "memory_bytes": memory})
 
-    def running_guest(self, id: str) -> Guest | None:
-        """Return the VM's guest, or None if it is stopped or QEMU has only opened its disks."""
-        return None if id in self._only_disks else self.guests.get(id)
-
     def is_in_use(self, guest: Guest) -> bool:
         """Return whether *guest* is the VM's active QEMU: not migrating, disk-only or stale."""
         vm = self._inventory.vms.get(guest.id)
-        in_transit = vm is not None and vm.is_migrating
-        return not in_transit and self.running_guest(guest.id) is guest
+        is_migrating = vm is not None and vm.is_migrating
+        return not is_migrating and self.state(guest.id).running_guest is guest
 
     def guest_of(self, vm: Vm) -> Guest:
         """Return the running guest of *vm*. Raises VmConflictError if it is not running."""
-        guest = self.running_guest(vm.id)
+        guest = self.state(vm.id).running_guest
         if guest is None:
             raise VmConflictError(
                 f"{vm.name} is not running", remedy=f"novacron vm start {vm.name}"
@@ -148,14 +175,14 @@ class VmPower:
         async with trio.open_nursery() as adopting:
             for id, process in found.items():
                 adopting.start_soon(adopt, id, process)
-        if self.guests:
+        if self.all_guests():
             nursery.start_soon(self._separate_adopted_vms)
         for vm in self._inventory.vms.values():
-            for copy in () if vm.id in self.guests else state_files.working_copies(vm):
+            for copy in () if self.state(vm.id).has_qemu else state_files.working_copies(vm):
                 nursery.start_soon(self.state_saver.catch_up, copy)
 
     async def _separate_adopted_vms(self) -> None:
-        """After an upgrade, they could otherwise reach each other's monitors until a VM starts."""
+        """Keep VMs of an earlier release from each other's monitors, before the next start would."""
         with contained("close the VMs' run directories to each other"):
             await self._hypervisor.launcher.close_run_root()
 
@@ -163,11 +190,14 @@ class VmPower:
         vm = self._inventory.vms.get(id)
         ours = await self._hypervisor.is_ours(process)
         # A VM migrating between two nodes on one host has two QEMUs: leave the other node's alone.
-        moves = vm and vm.is_migrating
-        alien = vm and not ours and (moves or await self._hypervisor.has_other_files(vm, process))
+        alien = (
+            vm
+            and not ours
+            and (vm.is_migrating or await self._hypervisor.has_other_files(vm, process))
+        )
         if vm is not None and (ours or (vm.on_node_loss == "wait" and not alien)):
             guest = self._hypervisor.adopt(vm, process, await self._hypervisor.hardware(vm))
-            self._start_supervising_guest(guest)
+            self._start_supervising_guest(guest, run_state.adopted)
             assert self._nursery is not None
             self._nursery.start_soon(disk_setup.resume_start, self._hypervisor, guest, vm)
         elif vm is not None:
@@ -197,15 +227,17 @@ class VmPower:
             if not incoming:
                 vm = await self.make_bootable(vm)
             guest = await self._start_qemu(vm, saved, incoming=incoming, paused=paused)
-            self._runs[vm.id] += 1
-            self._start_supervising_guest(guest)
+            self._start_supervising_guest(guest, run_state.launched)
         await self._wait_for_qemu_start(vm, guest)
         if vm.restart_needed and self._inventory.vms.get(vm.id) is vm:
             await self._inventory.update(vm.id, restart_needed=False)
         return guest
 
     async def _confirm_owner(self, vm: Vm) -> tuple[Vm, Vm | None]:
-        """Confirm the owner, and re-enable image locks after a fail-over; also return the record."""
+        """Confirm that this node owns *vm*, and re-enable its image locks after a fail-over.
+
+        Returns the VM to launch, and its record as it was stored when the owner was confirmed.
+        """
         saved = current = self._inventory.vms.get(vm.id)
         await self.fence.confirm_owner(vm.id, starting=True)
         if saved is not None:
@@ -220,7 +252,7 @@ class VmPower:
         return (updated if is_saved else vm.model_copy(update={"taken": taken})), current
 
     async def make_bootable(self, vm: Vm) -> Vm:
-        """Give a VM that is about to boot the hardware changes that wait for that, and save them."""
+        """Apply and save the hardware changes that wait for the VM's next cold start."""
         qemu = (await self._hypervisor.capabilities()).qemu
         if (changed := cold_starts.for_cold_start(vm, qemu)) is vm:
             return vm
@@ -236,7 +268,8 @@ class VmPower:
     async def open_disks(self, vm: Vm, *, incoming: bool = False) -> Guest:
         """Start a QEMU that only opens the disks of *vm*, using no guest memory or ports.
 
-        *incoming*: disks are written from outside. Raises as :meth:`start`, bar capacity and ports.
+        With *incoming*, a migration writes the disks. Raises the errors of :meth:`start`, except
+        those for capacity and ports.
         """
         with self._exclusive_launch(vm):
             vm, saved = await self._confirm_owner(vm)
@@ -250,20 +283,20 @@ class VmPower:
             vm = vm.model_copy(update={**unplugged, "machine_type": machine_type, "cpu_model": ""})
             # The other node of the migration has the disks open too.
             guest = await self._start_qemu(vm, saved, incoming=incoming, disks_only=True)
-            self._only_disks.add(vm.id)
-            self._start_supervising_guest(guest)
+            self._start_supervising_guest(guest, run_state.opened_disks)
         await self._wait_for_qemu_start(vm, guest)
         return guest
 
     @contextlib.contextmanager
     def _exclusive_launch(self, vm: Vm) -> Iterator[None]:
-        if vm.id in self.guests:
+        state = self.state(vm.id)
+        if state.has_qemu:
             raise VmConflictError(f"{vm.name} is already running")
-        if vm.id in self._launching:
+        if state.is_launching:
             raise VmConflictError(f"{vm.name} is already being started")
         check_not_handed_over(vm)
         self.hold.check_start(vm.name)
-        with mark_in_progress(self._launching, vm.id):
+        with self._states.during(vm.id, run_state.begin_launch, run_state.end_launch):
             yield
 
     async def _start_qemu(
@@ -292,10 +325,12 @@ class VmPower:
                 remedy="check the VM's configuration with `novacron vm show`",
             )
 
-    def _start_supervising_guest(self, guest: Guest) -> None:
+    def _start_supervising_guest(
+        self, guest: Guest, step: Callable[[RunState, Guest], RunState]
+    ) -> None:
         assert self._nursery is not None
-        self.guests[guest.id] = guest
-        self._nursery.start_soon(self._supervise, guest, self._runs[guest.id])
+        state = self._states.apply(guest.id, step, guest)
+        self._nursery.start_soon(self._supervise, guest, state.launches)
         vm = self._inventory.vms.get(guest.id)
         if vm is not None and vm.taken is not None and not vm.taken.locks:
             self._nursery.start_soon(self._missing_locks.acquire_when_free, guest)
@@ -318,19 +353,14 @@ class VmPower:
         await self.state_saver.wait_saved(guest)
         crashed = guest.panicked or guest.internal_error
         clean = guest.exited_cleanly = (status == "exit 0" or guest.shut_down) and not crashed
-        only_disks = guest.id in self._only_disks
-        guest.exit_reason = describe_exit(guest, status)
-        if not only_disks:
-            self.last_exit[guest.id] = guest.exit_reason
-        del self.guests[guest.id]
-        self._only_disks.discard(guest.id)
-        guest.settled.set()
+        only_disks = self.state(guest.id).phase is Phase.DISKS_ONLY
+        guest.exit_reason = _describe_exit(guest, status)
         ran_seconds = trio.current_time() - began + guest.earlier_seconds
-        if ran_seconds > STABLE_UPTIME_SECONDS and not only_disks:
-            self.restarts.pop(guest.id, None)
+        self._states.apply(guest.id, run_state.exited, guest.exit_reason, ran_seconds)
+        guest.settled.set()
         with contained("apply the restart policy of a VM", guest.name):
             self.publish_state(guest)
-            if not only_disks and guest.id not in self.hold.vms:
+            if not only_disks and not self.state(guest.id).is_held:
                 await self._apply_restart_policy(guest, run, clean=clean)
 
     def publish_state(self, guest: Guest) -> None:
@@ -347,12 +377,12 @@ class VmPower:
             guest.id,
             guest.name,
             state="stopped" if ended else guest.state,
-            why=self.last_exit.get(guest.id, "") if ended else why,
+            why=(self.state(guest.id).last_exit or "") if ended else why,
         )
 
     def rename_guest(self, id: str, name: str) -> None:
-        if id in self.guests:
-            self.guests[id].name = name
+        if guest := self.state(id).guest:
+            guest.name = name
 
     async def _apply_restart_policy(self, guest: Guest, run: int, *, clean: bool) -> None:
         id = guest.id
@@ -366,9 +396,9 @@ class VmPower:
         if vm is None:
             return
         if not clean:
-            self.crashed_at[id] = time.time()
-        log.info("VM exited: %s", self.last_exit.get(id, ""), extra={"vm": vm.name})
-        if restarts_after(vm, clean=clean) or trio.current_time() < guest.restart_until:
+            self._states.apply(id, run_state.crashed, time.time())
+        log.info("VM exited: %s", self.state(id).last_exit or "", extra={"vm": vm.name})
+        if run_state.restarts_after(vm, clean=clean) or trio.current_time() < guest.restart_until:
             await self._restart(id, run)
         else:
             await self._inventory.update(id, wanted="stopped")
@@ -377,35 +407,34 @@ class VmPower:
     def retrying_start(self, id: str) -> Iterator[None]:
         """Retry an automatic start that fails before QEMU launches, as if the VM had crashed."""
         assert self._nursery is not None
-        run = self._runs[id]
+        run = self.state(id).launches
         try:
             yield
         except NovaCronError:
             vm = self._vm_needing_start(id, run)
-            if vm is not None and restarts_after(vm, clean=False):
+            if vm is not None and run_state.restarts_after(vm, clean=False):
                 self._nursery.start_soon(self._restart, id, run)
             raise
 
     async def _restart(self, id: str, run: int) -> None:
         """Restart the VM with exponential back-off until a QEMU launches."""
         while (vm := self._vm_needing_start(id, run)) is not None:
-            count = self.restarts[id] = self.restarts.get(id, 0) + 1
-            delay_seconds = self._settings.restart_delay * 2 ** min(count - 1, 20)
-            await trio.sleep(min(MAX_BACKOFF_SECONDS, delay_seconds))
+            state = self._states.apply(id, run_state.restarting)
+            await trio.sleep(run_state.restart_delay_seconds(state, self._settings.restart_delay))
             with contained("restart a VM", vm.name):
                 try:
                     if await self._start_vm_once_unblocked(id, run, trio.CapacityLimiter(1)):
-                        extra = {"vm": vm.name, "restarts": count}
+                        extra = {"vm": vm.name, "restarts": state.restarts}
                         log.info("VM restarted by its restart policy", extra=extra)
                 except NovaCronError as exc:
-                    self.last_exit[id] = f"automatic restart failed: {exc}"
+                    self.report_failed_start(id, f"automatic restart failed: {exc}")
                     raise
 
     async def start_when_possible(
         self, id: str, slots: trio.CapacityLimiter, again: bool = False
     ) -> None:
         """Autostart a VM, if still needed, once no task, rollback or unavailable pool blocks it."""
-        await self._start_vm_once_unblocked(id, self._runs[id] if again else 0, slots)
+        await self._start_vm_once_unblocked(id, self.state(id).launches if again else 0, slots)
 
     async def _start_vm_once_unblocked(
         self, id: str, run: int, slots: trio.CapacityLimiter
@@ -425,7 +454,9 @@ class VmPower:
                     if not (self._report_if_blocked(vm) or vm.has_late_writes):
                         # The pool may have become unavailable since it was polled.
                         with (
-                            mark_in_progress(self._automatic_starts, id),
+                            self._states.during(
+                                id, run_state.begin_automatic_start, run_state.end_automatic_start
+                            ),
                             contextlib.suppress(PoolUnavailableError),
                         ):
                             await self._pools.require_present(pools_of(vm, self._inventory.images))
@@ -433,16 +464,15 @@ class VmPower:
                             return True
                 await trio.sleep(POLL_INTERVAL_SECONDS)
         finally:
-            self.waiting.pop(id, None)
+            self.report_waiting(id, "")
 
     def _vm_needing_start(self, id: str, run: int) -> Vm | None:
         """Return the VM if it should be running and has not started since launch number *run*."""
         vm = self._inventory.vms.get(id)
-        started = self._runs[id] != run or (id in self.guests and id not in self._only_disks)
-        return None if vm is None or vm.wanted != "running" or started else vm
+        return vm if vm is not None and run_state.needs_start(self.state(id), vm, run) else None
 
     def _report_if_blocked(self, vm: Vm) -> bool:
-        """Return whether the start of *vm* is blocked, and publish why in :attr:`waiting`."""
+        """Return whether the start of *vm* is blocked, and publish why."""
         if self.hold.is_active:
             why = HOLD_REASON
         elif absent := self._pools.absence_error(pools_of(vm, self._inventory.images)):
@@ -453,29 +483,23 @@ class VmPower:
             why = f"waiting for task {kind}"
         elif task := self._tasks.pending_rollback(vm.id):
             why = f"waiting for the rollback of {task.kind}"
-        elif vm.id in self._launching or vm.id in self.guests:
+        elif not self.state(vm.id).is_stopped:
             why = "waiting for another QEMU that has the VM's disks open"
         else:
-            self.waiting.pop(vm.id, None)
+            self.report_waiting(vm.id, "")
             return False
-        if self.waiting.get(vm.id) != why:
-            self.waiting[vm.id] = why
+        if self.state(vm.id).waiting != why:
+            self.report_waiting(vm.id, why)
             self._events.publish("vm", vm.id, vm.name, state="stopped", why=why)
         return True
 
     async def wait_automatic_start(self, id: str) -> None:
         """Wait until the node is neither autostarting the VM nor restoring its image locks."""
-        while (
-            over := self._automatic_starts.get(id, self._missing_locks.acquiring.get(id))
-        ) is not None:
-            await over.wait()
-
-    def is_launching(self, id: str) -> bool:
-        return id in self._launching
+        await self._states.wait_while(id, lambda state: state.has_automatic_work)
 
     async def wait_launched(self, id: str) -> None:
-        while id in self._launching:
-            await self._launching[id].wait()
+        """Wait until no QEMU is being launched for the VM."""
+        await self._states.wait_while(id, lambda state: state.is_launching)
 
     async def stop(
         self,
@@ -493,7 +517,7 @@ class VmPower:
         guest = await self._guest_to_stop(vm)
         if guest is None:
             return
-        if not force and vm.id not in self._only_disks:
+        if not force and self.state(vm.id).phase is not Phase.DISKS_ONLY:
             # The request resumes a paused guest, which must not run on two nodes.
             check_not_handed_over(vm)
             await _shut_down(guest, timeout_seconds, should_force)
@@ -516,18 +540,32 @@ class VmPower:
         """Return the guest to stop, adopting any unsupervised QEMU left by a cancelled start."""
         while True:
             await self.wait_launched(vm.id)
-            if guest := self.guests.get(vm.id):
+            if guest := self.state(vm.id).guest:
                 return guest
             process = await self._hypervisor.find_own(vm.id)
-            if vm.id in self._launching or vm.id in self.guests:
+            if not self.state(vm.id).is_stopped:
                 continue
             if process is None:
                 return None
             guest = self._hypervisor.adopt(vm, process)
-            self._start_supervising_guest(guest)
+            self._start_supervising_guest(guest, run_state.adopted)
             with contextlib.suppress(VmUnresponsiveError):
                 await guest.wait_connected(HEARTBEAT_TIMEOUT_SECONDS)
             return guest
+
+
+class _Guests(Mapping[str, Guest]):
+    def __init__(self, power: VmPower) -> None:
+        self._power = power
+
+    def __getitem__(self, id: str) -> Guest:
+        return self._power.guests[id]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._power.guests)
+
+    def __len__(self) -> int:
+        return len(self._power.guests)
 
 
 async def _shut_down(
@@ -557,6 +595,23 @@ async def _shut_down(
         why=guest.why or f"timed out after {timeout_seconds:g} s",
         remedy=f"wait and check again, or force it off: novacron vm stop --force {guest.name}",
     )
+
+
+def _describe_exit(guest: Guest, status: str) -> str:
+    when = time.strftime("%Y-%m-%d %H:%M:%S")
+    if reason := guest.disk_errors.restart_reason:
+        return f"QEMU was killed at {when} to restart the VM after an {reason}"
+    if guest.panicked:
+        return f"the guest kernel panicked at {when}"
+    if guest.internal_error:
+        return f"KVM reported an internal error at {when}; see the VM's qemu.log"
+    if guest.shut_down:
+        return f"the guest shut down at {when}"
+    if status == "exit 0":
+        return f"the VM was powered off at {when}"
+    if status.startswith("signal"):
+        return f"QEMU was killed by {status} at {when}"
+    return f"QEMU terminated with {status or 'an unknown status'} at {when}"
 
 
 def check_not_handed_over(vm: Vm) -> None:

@@ -2,20 +2,39 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
+from novacron.orchestration.host import run_state
+from novacron.orchestration.host.run_table import RunTable
 from novacron.vm.errors import VmConflictError
 
 HOLD_REASON: Final = "the cluster is shutting down"
 
 
 class ShutdownHold:
-    """It is not stored: a node that starts again has left the shutdown."""
+    """Refuses starts during a cluster shutdown, and marks the VMs that are to start again.
 
-    def __init__(self) -> None:
+    The hold is not stored: a node that starts again has left the shutdown.
+    """
+
+    def __init__(self, states: RunTable) -> None:
         self.is_active = False
-        self.vms: set[str] = set()
-        """Ids of the VMs whose exit leaves their desired state alone, so that they start again."""
+        self._states = states
+
+    def add_vms(self, ids: Iterable[str]) -> set[str]:
+        """Keep the desired state of these VMs at their exit; return those not held before."""
+        added = {id for id in ids if not self._states.get(id).is_held}
+        for id in added:
+            self._states.apply(id, run_state.held, True)
+        return added
+
+    def release_vms(self) -> set[str]:
+        """End the hold on every VM, and return their ids."""
+        released = {id for id, state in self._states.all().items() if state.is_held}
+        for id in released:
+            self._states.apply(id, run_state.held, False)
+        return released
 
     def check_start(self, name: str) -> None:
         if self.is_active:

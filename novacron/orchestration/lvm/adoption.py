@@ -86,11 +86,11 @@ class Adoption:
 
     def running_vms(self, name: str) -> list[str]:
         """Return the names of this node's VMs in a pool that run, or may start by themselves."""
-        inventory, guests = self._host.inventory, self._host.power.guests
+        inventory, power = self._host.inventory, self._host.power
         return sorted(
             vm.name
             for vm in inventory.vms.values()
-            if (vm.id in guests or vm.wanted == "running")
+            if (power.state(vm.id).has_qemu or vm.wanted == "running")
             and name in pools_of(vm, inventory.images)
         )
 

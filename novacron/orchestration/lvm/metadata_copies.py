@@ -180,8 +180,7 @@ class MetadataCopies:
         running = [
             vm.name
             for vm in (() if request.read else inventory.vms.values())
-            if (vm.id in power.guests or power.is_launching(vm.id))
-            and name in pools_of(vm, inventory.images)
+            if not power.state(vm.id).is_stopped and name in pools_of(vm, inventory.images)
         ]
         versions = tuple((one.sequence, one.volumes, one.saved_at) for one in saved.versions)
         return Copies(

@@ -41,7 +41,7 @@ class MovedLuns:
 
     def _running_vms(self, pool: str) -> list[Vm]:
         inventory = self._host.inventory
-        vms = (inventory.vms.get(id) for id in self._host.power.guests)
+        vms = (inventory.vms.get(guest.id) for guest in self._host.power.all_guests())
         return [vm for vm in vms if vm and pool in pools_of(vm, inventory.images)]
 
     async def _follow(self, name: str) -> float | None:

@@ -52,9 +52,7 @@ class PoolSurroundings:
 
     def _is_active(self, id: str) -> bool:
         """Whether a QEMU or a task has the VM, and so may yet open one of its volumes."""
-        return (
-            id in self._power.guests or self._power.is_launching(id) or bool(self._tasks.busy(id))
-        )
+        return not self._power.state(id).is_stopped or bool(self._tasks.busy(id))
 
     async def _open_volumes(self) -> dict[str, Volume | None]:
         """A device stays open until the last of its queued writes has ended."""

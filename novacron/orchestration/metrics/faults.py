@@ -110,7 +110,8 @@ class FaultMetrics:
             gauge.values.clear()
         busy = self._tasks.all_busy()
         for id, vm in self._inventory.vms.items():
-            name, guest = vm.name, self._power.guests.get(id)
+            state = self._power.state(id)
+            name, guest = vm.name, state.guest
             # A VM that an operator paused has no reason set.
             halted = guest is None or (guest.state != "running" and guest.why)
             if vm.wanted == "running" and halted and id not in busy:
@@ -119,8 +120,8 @@ class FaultMetrics:
                 _disk_failing.set(1, name, disk.pool)
             for pool, failed_at in self._stalled.failed_at.get(id, {}).items():
                 _disk_failed.set(failed_at, name, pool)
-            if id in self._power.crashed_at:
-                _crashed.set(self._power.crashed_at[id], name)
+            if state.crashed_at is not None:
+                _crashed.set(state.crashed_at, name)
             # Not one from before a migration: this node would raise the alert anew.
             if vm.taken and vm.taken.at != (vm.earlier_takeover and vm.earlier_takeover.at):
                 _taken.set(vm.taken.at, name)

@@ -111,9 +111,9 @@ class UsageSampler:
         return SAMPLE_INTERVAL_SECONDS
 
     async def sample_vms(self) -> None:
-        _running.set(len(self._power.guests))
+        _running.set(len(self._power.all_guests()))
         # A migration's destination QEMU would show a second series that starts at zero.
-        guests = [guest for guest in self._power.guests.values() if self._power.is_in_use(guest)]
+        guests = [guest for guest in self._power.all_guests() if self._power.is_in_use(guest)]
         self._drop_stopped({guest.name for guest in guests})
         if guests:
             processes, traffic = await self._read_kernel_counters(guests)
@@ -130,7 +130,7 @@ class UsageSampler:
                 "name": guest.name,
                 **figures_as_json(figures.get(name, math.nan) for name in FIGURES),
             }
-            for guest in self._power.guests.values()
+            for guest in self._power.all_guests()
             if (figures := self._latest.get(_qemu_process_key(guest))) and not guest.migrated_to
         ]
 
@@ -198,7 +198,7 @@ class UsageSampler:
             self._add_rates(figures, run, {"cpu": process[0]})
             figures["memory_bytes"] = process[1]
             _memory.set(process[1], guest.name)
-        _restarts.set(self._power.restarts.get(guest.id, 0), guest.name)
+        _restarts.set(self._power.state(guest.id).restarts, guest.name)
         with contextlib.suppress(VmError):
             self._add_rates(figures, run, await probes.query_disk_io_bytes(guest))
             await self._sample_guest_memory(guest)
@@ -270,7 +270,7 @@ class UsageSampler:
             for gauge in (_memory, _guest_memory, _restarts):
                 gauge.values.pop((name,), None)
         self._shown = running
-        alive = {HOST_SUBJECT, *map(_qemu_process_key, self._power.guests.values())}
+        alive = {HOST_SUBJECT, *map(_qemu_process_key, self._power.all_guests())}
         for key in [key for key in self._last if key[0] not in alive]:
             del self._last[key]
             self._before_resets.pop(key, None)

@@ -98,7 +98,7 @@ class BitmapTransfer:
         return BitmapFile(content=base64.b64encode(packed).decode())
 
     async def _receive(self, node: str, request: DiskRef) -> Empty:
-        vm, guest = self._inventory.vms.get(request.id), self._power.guests.get(request.id)
+        vm, guest = self._inventory.vms.get(request.id), self._power.state(request.id).guest
         if vm is None or guest is None or vm.move is None:
             raise _unknown_migration_error()
         target = exports_of(vm, vm.move.shared).get(request.disk)

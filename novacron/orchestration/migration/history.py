@@ -113,11 +113,12 @@ class VmHistoryTransfer:
     def _collect_history(
         self, id: str, guest: Guest | None, counters: dict[str, float]
     ) -> VmHistory:
+        state = self._power.state(id)
         return VmHistory(
             started_at=guest.started_at if guest else None,
-            restarts=self._power.restarts.get(id, 0),
-            last_exit=self._power.last_exit.get(id),
-            crashed_at=self._power.crashed_at.get(id),
+            restarts=state.restarts,
+            last_exit=state.last_exit,
+            crashed_at=state.crashed_at,
             addresses=tuple(guest.addresses) if guest else (),
             counters=counters,
         )
@@ -137,7 +138,7 @@ class VmHistoryTransfer:
             )
 
     async def _send_history(self, vm: Vm, move: Move) -> None:
-        guest = self._power.running_guest(vm.id)
+        guest = self._power.state(vm.id).running_guest
         counters, readings = await self._usage.export_counters(guest) if guest else ({}, {})
         day, archive = await self._usage.store.export_history(vm.id)
         meter = await self._load_meter()
@@ -191,7 +192,7 @@ class VmHistoryTransfer:
 
     async def _receive_history(self, node: str, request: HistoryRequest) -> HistoryResponse:
         id, arriving = request.id, self._get_migration(node, request).is_arriving
-        guest = self._power.running_guest(id)
+        guest = self._power.state(id).running_guest
         with contained("store the history of a migrated VM", self._inventory.vms[id].name):
             if arriving:
                 self._apply_history(id, request.history, guest)
@@ -230,11 +231,7 @@ class VmHistoryTransfer:
 
     def _apply_history(self, id: str, history: VmHistory, guest: Guest | None) -> None:
         """Adopt a migrated VM's restart count, last exit, uptime, addresses and counters."""
-        self._power.restarts[id] = history.restarts
-        if history.last_exit is not None:
-            self._power.last_exit[id] = history.last_exit
-        if history.crashed_at is not None:
-            self._power.crashed_at[id] = history.crashed_at
+        self._power.inherit_history(id, history.restarts, history.last_exit, history.crashed_at)
         if guest is not None and history.started_at is not None:
             guest.earlier_seconds += guest.started_at - history.started_at
             guest.addresses = list(history.addresses)
@@ -262,7 +259,7 @@ class VmHistoryTransfer:
         for id, carried in (
             await trio.to_thread.run_sync(_read_stored_vm_histories, paths)
         ).items():
-            guest = self._power.guests.get(id)
+            guest = self._power.state(id).guest
             if carried.process is None:
                 self._apply_history(id, carried.history, None)
             elif carried.process == _qemu_pid_and_start_time(guest):

@@ -89,7 +89,8 @@ class LocalNics:
         QEMU listens on them until the VM restarts, but their clients reach the same VM.
         """
         found = set()
-        for vm in [one for id, one in self._inventory.vms.items() if id in self._power.guests]:
+        vms = self._inventory.vms.values()
+        for vm in [vm for vm in vms if self._power.state(vm.id).has_qemu]:
             if now := _host_ports(vm.nics, "private"):
                 found |= now & _host_ports((await self._hypervisor.hardware(vm)).nics, "user")
         return found
@@ -99,12 +100,13 @@ class LocalNics:
         if running := self._running.get(opening.vm.id):
             return in_time and opening.nic not in running.nics
         # A VM that is arriving has a QEMU, but no record until its migration ends.
-        return in_time or opening.vm.id in self._power.guests
+        return in_time or self._power.state(opening.vm.id).has_qemu
 
     async def _read_running_hardware(self) -> None:
         running = {}
         opening = {one.vm.id for one in self._opening.values()}
-        for id, guest in list(self._power.guests.items()):
+        for guest in self._power.all_guests():
+            id = guest.id
             vm, known = self._inventory.vms.get(id), self._running.get(id)
             if vm is None:
                 if known is not None and known.guest is guest:

@@ -48,7 +48,7 @@ class HostChecks:
         shared = pools_of(vm, self._inventory.images)
         shared &= {pool.name for pool in self._pools.all() if pool.shared}
         links = set[Resource]()
-        if self._power.running_guest(vm.id) is not None:
+        if self._power.state(vm.id).running_guest is not None:
             links = self.links_of(vm)
             unused = shared - {disk.pool for disk in vm.disks if disk.kind == "disk"}
             if unused:  # Seldom, and dear enough to matter for a thousand VMs.
@@ -127,7 +127,7 @@ class HostChecks:
             # Any other VM's requests complete in the host's page cache.
             if disks and vm.on_node_loss == "restart":
                 devices = [drive_of(disk).device_id for disk in disks]
-                found.append((self._power.guests[vm.id], devices))
+                found.append((self._power.guest_of(vm), devices))
         return found
 
     async def count_requests(self, resource: Resource, *, reads: bool) -> dict[object, int]:

@@ -114,7 +114,7 @@ class Ledger:
 
     async def guest_use(self, id: str) -> Use:
         """Return the vCPUs and memory that the guest of a VM has, if it runs here."""
-        if (vm := self._inventory.vms.get(id)) is None or id not in self._power.guests:
+        if (vm := self._inventory.vms.get(id)) is None or not self._power.state(id).has_qemu:
             return NOTHING
         running = await self._hypervisor.hardware(vm)
         return Use(cpus=running.cpus, memory_bytes=running.memory_bytes)

@@ -51,7 +51,7 @@ async def send_round(
 
     Raises one of :data:`novacron.orchestration.replication.blocks.ROUND_ERRORS`.
     """
-    guest = power.guests.get(vm.id)
+    guest = power.state(vm.id).guest
     if guest is not None:
         await guest.wait_connected(REPLY_TIMEOUT_SECONDS)
     moment = secrets.token_hex(16) if guest else await _fingerprint(pools, power, vm)
@@ -113,7 +113,7 @@ async def _fingerprint(pools: Pools, power: VmPower, vm: Vm) -> str:
     if all(pools.get(disk.pool).capabilities.qcow2_files for disk in data_disks(vm)):
         return await fingerprint(pools, vm)
     await power.wait_launched(vm.id)  # Only a later start would change the epoch.
-    if vm.id in power.guests:
+    if power.state(vm.id).has_qemu:
         raise VmConflictError(
             f"{vm.name} was started while its disks were being replicated",
             remedy="wait for the next round",

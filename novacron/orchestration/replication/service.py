@@ -190,7 +190,7 @@ class Replication:
                 check_replicable(vm, self._pools.all())
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
                 await self._release_disk_snapshot(id, rounds)
-                if id in self._power.guests:
+                if self._power.state(id).has_qemu:
                     # Before a holder is chosen, which would get the blame and lose the replica.
                     await point_in_time.require_scratch_space(self._pools, vm)
                 node = await self._choose_holder(vm, rounds)
@@ -282,7 +282,7 @@ class Replication:
     async def _release_disk_snapshot(self, id: str, rounds: _RoundState) -> None:
         """Release the point-in-time view of a VM's disks that a replication round left."""
         if not rounds.released and (vm := self._vms.get(id)):
-            if guest := self._power.guests.get(id):
+            if guest := self._power.state(id).guest:
                 await guest.wait_connected(REPLY_TIMEOUT_SECONDS)
             await point_in_time.release(self._pools, vm, guest)
             rounds.released = True

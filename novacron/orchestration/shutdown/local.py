@@ -89,10 +89,10 @@ class LocalShutdown:
         )
 
     def _is_running(self, id: str) -> bool:
-        power = self._host.power
-        guest = power.running_guest(id)
+        state = self._host.power.state(id)
+        guest = state.running_guest
         is_alive = guest is not None and not guest.ended.is_set()
-        return is_alive or id in self._attempts or power.is_launching(id)
+        return is_alive or id in self._attempts or state.is_launching
 
     def _active_task(self) -> str:
         tasks = self._host.tasks.list("active")
@@ -101,8 +101,7 @@ class LocalShutdown:
     async def shut_down_guests(self, caller: str, request: calls.GuestsRequest) -> Empty:
         self._hold.is_active = True
         wanted = {vm.id for vm in self._host.inventory.vms.values() if vm.wanted == "running"}
-        if added := (wanted | set(request.ids)) - self._hold.vms:
-            self._hold.vms |= added
+        if added := self._hold.add_vms(wanted | set(request.ids)):
             await self._autostart.defer(added)
         for id in request.ids if self._hold.is_active else ():
             self._requests[id] = request
@@ -132,7 +131,7 @@ class LocalShutdown:
             while host.tasks.busy(vm.id) and self._hold.is_active:  # noqa: ASYNC110 - no event
                 await trio.sleep(POLL_INTERVAL_SECONDS)
         await power.wait_launched(vm.id)
-        guest = power.running_guest(vm.id)
+        guest = power.state(vm.id).running_guest
         if guest is None or not self._hold.is_active:
             return None
         self._guests[vm.id] = guest
@@ -146,8 +145,8 @@ class LocalShutdown:
         # The launcher gives the exit status only once, and the supervisor of the guest takes it.
         with trio.move_on_after(SETTLE_SECONDS):
             await guest.settled.wait()
-        if self._hold.is_active and vm.id not in power.guests:
-            power.waiting[vm.id] = HOLD_REASON
+        if self._hold.is_active and not power.state(vm.id).has_qemu:
+            power.report_waiting(vm.id, HOLD_REASON)
         return outcome_of(guest, why, is_clean=guest.exited_cleanly)
 
     def _may_force(self, id: str) -> bool:
@@ -202,8 +201,8 @@ class LocalShutdown:
             await next(iter(self._attempts.values())).wait()
         if self._hold.is_active:
             return
-        ids, self._hold.vms = self._hold.vms, set()
+        ids = self._hold.release_vms()
         for id in ids:
-            self._host.power.waiting.pop(id, None)
+            self._host.power.report_waiting(id, "")
         vms = [vm for vm in self._host.inventory.vms.values() if vm.id in ids]
         await self._autostart.start_all(vms, again=True)

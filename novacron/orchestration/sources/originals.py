@@ -277,7 +277,7 @@ class Originals:
             if vm is None:
                 await self.forget(record)
         elif vm is not None and vm.importing is not None:
-            has_run = vm.importing.writes is not None or vm_id in self._power.guests
+            has_run = vm.importing.writes is not None or self._power.state(vm_id).has_qemu
             await self.change(record, state="copying", restarts=record.restarts and not has_run)
         elif vm is not None:
             await self._release(record)

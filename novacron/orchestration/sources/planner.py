@@ -190,7 +190,7 @@ class Planner:
             with plan.noting():
                 await self._admission.projects.check(vm, plan.what)
             if runs and earlier and "memory" not in refusals:
-                running = [self._inventory.vms.get(id) for id in self._power.guests]
+                running = [self._inventory.vms.get(guest.id) for guest in self._power.all_guests()]
                 with plan.noting():
                     self._admission.check_free_capacity(vm, [*filter(None, running), *earlier])
             if any(other.name.lower() == vm.name.lower() for other in earlier):

@@ -25,7 +25,7 @@ class Trials:
         self._found_stopped = {
             id
             for id in host.inventory.vms
-            if id not in host.power.guests and not host.tasks.busy(id)
+            if not host.power.state(id).has_qemu and not host.tasks.busy(id)
         }
         """The VMs that were not running when the node started."""
         self.controller = Controller(

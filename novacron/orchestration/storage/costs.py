@@ -38,7 +38,11 @@ def _cost_of(host: Host, kind: str, arguments: Mapping[str, Any]) -> str:
     if kind in ("vm.create", "vm.clone"):
         new = Vm.model_validate(arguments["machine"])
         text = _say(allocation.by_pool(pools, new.disks), f"{new.name} takes {{}}, {_FULL_SIZE}")
-        if text and arguments.get("original") in host.power.guests and not arguments["snapshot"]:
+        if (
+            text
+            and host.power.state(arguments.get("original", "")).has_qemu
+            and not arguments["snapshot"]
+        ):
             text += "; a temporary snapshot of the running VM takes as much during the copy"
         return text
     if kind == "vm.fetch" and allocation.is_thick(pools, pool := arguments["wanted"]["pool"]):

@@ -118,7 +118,7 @@ class LostPools:
             )
 
     def _check_no_vm_runs(self, name: str) -> None:
-        vms = (vm for vm in self._inventory.vms.values() if vm.id in self._power.guests)
+        vms = (vm for vm in self._inventory.vms.values() if self._power.state(vm.id).has_qemu)
         if running := sorted(vm.name for vm in vms if name in pools_of(vm, self._inventory.images)):
             raise VmConflictError(
                 f"cannot give up pool {name}",

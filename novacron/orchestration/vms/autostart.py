@@ -17,7 +17,7 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import VmPower
-from novacron.orchestration.host.vm_exits import restarts_after
+from novacron.orchestration.host.run_state import restarts_after
 from novacron.pacing import stalls
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
@@ -62,7 +62,7 @@ class Autostart:
         self._pools.is_first_run_since_boot = rebooted and bool(boots)
         left_over = set() if rebooted else set(boots[0].pending)
         for vm in list(self._inventory.vms.values()):
-            if vm.id in self._power.guests:
+            if self._power.state(vm.id).has_qemu:
                 continue
             with contained("decide whether to start a VM", vm.name):
                 # An interrupted task may stop, migrate or delete it: then the task's result counts.
@@ -110,7 +110,7 @@ class Autostart:
             with contained("autostart a VM", vm.name):
                 await self._start_after_dependencies(vm, ready, slots, again=again)
             self._always.discard(vm.id)
-            if vm.id not in self._power.hold.vms:
+            if not self._power.state(vm.id).is_held:
                 self._pending.discard(vm.id)
             await self._save_pending_vms()
             with contained("check whether a VM is ready", vm.name):
@@ -133,7 +133,7 @@ class Autostart:
             with self._power.retrying_start(vm.id):
                 await self._power.start_when_possible(vm.id, slots, again)
         except NovaCronError as exc:
-            self._power.last_exit[vm.id] = f"autostart failed: {exc}"
+            self._power.report_failed_start(vm.id, f"autostart failed: {exc}")
             raise
 
     async def _wait_for_dependencies(self, vm: Vm, ready: dict[str, trio.Event]) -> None:
@@ -151,7 +151,7 @@ class Autostart:
             )
 
     async def _wait_until_vm_ready(self, vm: Vm) -> None:
-        guest = self._power.guests.get(vm.id)
+        guest = self._power.state(vm.id).guest
         if guest is None or vm.ready == "started":
             return
         with stalls.move_on_after(self._settings.ready_timeout):

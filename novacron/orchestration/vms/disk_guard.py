@@ -187,10 +187,10 @@ class DiskGuard:
                         nursery.start_soon(handle, vm, guest)
 
     def _guests_to_handle(self) -> Collection[Guest]:
-        guests = self._power.guests.values()
+        guests = self._power.all_guests()
         self._marked.intersection_update(guests)
         if self._reserve.is_full:
-            return list(guests)
+            return guests
         return [one for one in guests if one in self._marked or one not in self._inspected]
 
     async def _pause_if_full(self, vm: Vm, guest: Guest) -> None:
@@ -227,9 +227,9 @@ class DiskGuard:
     def _publish(self) -> None:
         reserve, vms = self._reserve, self._inventory.vms
         reserve.paused_vms = sorted(
-            vms[id].name
-            for id, guest in self._power.guests.items()
-            if id in vms and guest.is_out_of_space and self.holds_back(vms[id])
+            vm.name
+            for guest in self._power.all_guests()
+            if (vm := vms.get(guest.id)) and guest.is_out_of_space and self.holds_back(vm)
         )
         if reserve.is_full and not self._was_full:
             log.error("the disk is full: %s", reserve.summary())

@@ -51,7 +51,7 @@ class DiskProbes:
         return guest.state == "running" and not is_busy and self._power.is_in_use(guest)
 
     def _keys(self) -> list[str]:
-        pools = self._pools.all() if self._power.guests else ()
+        pools = self._pools.all() if self._power.all_guests() else ()
         return [
             WHOLE,
             *(one.name for one in pools if one.shared and one.capabilities.on_file_system),
@@ -60,9 +60,9 @@ class DiskProbes:
     def _due_guests(self) -> list[tuple[Vm, Guest]]:
         vms = self._inventory.vms
         return [
-            (vms[id], guest)
-            for id, guest in self._power.guests.items()
-            if id in vms and self._is_due(guest)
+            (vms[guest.id], guest)
+            for guest in self._power.all_guests()
+            if guest.id in vms and self._is_due(guest)
         ]
 
     async def _check(self, key: str) -> None:

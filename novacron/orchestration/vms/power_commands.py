@@ -81,7 +81,7 @@ class VmPowerCommands:
     async def start(self, request: OfVm, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)
         ahead = self._tasks.active(vm.id)
-        if vm.id in self._power.guests and all(task.kind != StopTask.KIND for task in ahead):
+        if self._power.state(vm.id).has_qemu and all(task.kind != StopTask.KIND for task in ahead):
             raise VmConflictError(f"{vm.name} is already running")
         # The deadline includes the time in the queue, and a guest may get an hour to shut down.
         deadline = None if ahead else scaled_seconds(START_DEADLINE_SECONDS, vm.memory_bytes)
@@ -144,9 +144,8 @@ class VmPowerCommands:
             await context.commit(result={"id": vm.id, "name": vm.name})
             return
         async with self._undo_on_cancel(context, vm):
-            if vm.id not in self._power.guests:
-                self._power.restarts.pop(vm.id, None)
-                self._power.last_exit.pop(vm.id, None)
+            if not self._power.state(vm.id).has_qemu:
+                self._power.forget_restarts(vm.id)
                 await self._power.start(vm)
             await self._save_desired_power_state(context, vm, "running")
 
@@ -173,13 +172,13 @@ class VmPowerCommands:
 
         Not a stored undo step: a task resumed after a node stop must keep its guest running.
         """
-        was_running = vm.id in self._power.guests
+        was_running = self._power.state(vm.id).has_qemu
         try:
             yield
         except BaseException:
             if context.cancelled and context.task.state != "done":
                 with trio.CancelScope(shield=True):
-                    if not was_running or vm.id not in self._power.guests:
+                    if not was_running or not self._power.state(vm.id).has_qemu:
                         # Also stops an unsupervised QEMU whose launch was interrupted.
                         await self._power.stop(vm, force=True, timeout_seconds=0)
                     if vm.wanted == "running":

@@ -36,7 +36,7 @@ async def check_no_import_writes(power: VmPower, vm: Vm) -> None:
     if vm.importing is None or vm.importing.trial:
         return
     view = (await power.live_imports.use()).view(vm)
-    if view is not None and may_have_written(view, is_running=vm.id in power.guests):
+    if view is not None and may_have_written(view, is_running=power.state(vm.id).has_qemu):
         size = view["written_bytes"]
         written = f"has written at least {format_size(size)}" if size else "may have written data"
         raise VmConflictError(

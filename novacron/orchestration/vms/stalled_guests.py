@@ -76,14 +76,14 @@ class StalledGuests:
         self.controller = Controller(
             "resume VMs after I/O errors",
             self._reconcile,
-            keys=lambda: [id for id, one in host.power.guests.items() if one.disk_errors.failed],
+            keys=lambda: [one.id for one in host.power.all_guests() if one.disk_errors.failed],
             watches=[watch_events(host.events, "vm", lambda one: self._if_failed(one.subject))],
             workers=UNLIMITED,
         )
         host.inventory.observers.append(self._forget_departed)
 
     def _if_failed(self, id: str) -> list[str]:
-        return [id] if (guest := self._power.guests.get(id)) and guest.disk_errors.failed else []
+        return [id] if (guest := self._power.state(id).guest) and guest.disk_errors.failed else []
 
     def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
         if before is not None and after is None:
@@ -96,7 +96,7 @@ class StalledGuests:
 
     def find(self, pool: str) -> list[tuple[Vm, Guest]]:
         """Return the guests that wait because *pool* has failed their requests, or is full."""
-        guests = self._power.guests.values()
+        guests = self._power.all_guests()
         return [
             (vm, guest)
             for guest in guests
@@ -124,7 +124,7 @@ class StalledGuests:
         return pools
 
     async def _reconcile(self, id: str) -> float | None:
-        vm, guest = self._inventory.vms.get(id), self._power.guests.get(id)
+        vm, guest = self._inventory.vms.get(id), self._power.state(id).guest
         if vm is None or guest is None or not guest.disk_errors.failed:
             return None
         pools = self._note_failure(vm, guest)
@@ -168,9 +168,9 @@ class StalledGuests:
 
     async def check_task(self, task: Task, vm: Vm) -> None:
         """Raise VmError unless *task* may work on the disks of *vm*, which can lock them anew."""
-        if not self._if_failed(vm.id):
+        guest = self._power.state(vm.id).guest
+        if guest is None or not guest.disk_errors.failed:
             return
-        guest = self._power.guests[vm.id]
         await self._confirm_owner(vm, guest)
         if guest.disk_errors.why_unfit and task.kind not in _ENDING_TASKS:
             raise VmConflictError(

@@ -57,7 +57,8 @@ _SETTING_NAMES = {
 
 
 def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.VmSummary:
-    guest = power.guests.get(vm.id)
+    state = power.state(vm.id)
+    guest = state.guest
     started = guest.started_at if guest else None
     taken = vm.last_takeover()
     shown: responses.VmSummary = {
@@ -65,7 +66,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
         "name": vm.name,
         "project": project_of(vm.name),
         "state": guest.state if guest else _STATE_BY_TASK.get(busy, "stopped"),
-        "why": guest.why_with_pool(vm) if guest else power.waiting.get(vm.id, ""),
+        "why": guest.why_with_pool(vm) if guest else state.waiting,
         "image": vm.image,
         "addresses": _addresses(vm, guest),
         # Earlier releases stored ports for bridged NICs, on which nothing listens.
@@ -86,10 +87,10 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> responses.Vm
         "taken_replica_at": taken.replica_at if taken else None,
         "created_at": vm.created_at,
         "managed_by": vm.managed_by.get(vm.id),
-        "restarts": power.restarts.get(vm.id, 0),
-        "last_exit": power.last_exit.get(vm.id),
+        "restarts": state.restarts,
+        "last_exit": state.last_exit,
     }
-    running = (power.running_guest(vm.id) if guest else None) or vm
+    running = state.running_guest or vm
     if running.cpus != vm.cpus:
         shown["running_cpus"] = running.cpus
     if running.memory_bytes != vm.memory_bytes:

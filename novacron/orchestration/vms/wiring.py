@@ -93,7 +93,7 @@ class VmServices(FeatureServices):
         with trio.move_on_after(SETTLE_SECONDS):
             await self._pools_prepared.wait()
             # Until its monitor has answered, a VM that runs would be listed as starting.
-            for guest in list(self._host.power.guests.values()):
+            for guest in self._host.power.all_guests():
                 await guest.wait_connected(math.inf)
         self._settled.set()
         await self._wait_open()

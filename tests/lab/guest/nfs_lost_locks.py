@@ -63,7 +63,7 @@ async def test_guests_see_no_error_and_get_their_locks_back(share, new_data_dire
         idle, taken = [
             await create(a, name, pool="team", on_node_loss="restart") for name in ("idle", "taken")
         ]
-        guests = dict(a.power.guests)
+        guests = {guest.id: guest for guest in a.power.all_guests()}
         for vm in idle, taken:
             line = {"command-line": 'qemu-io -d device-root/virtio-backend "write -q 0 4k"'}
             await guests[vm.id].execute("human-monitor-command", line)
@@ -83,7 +83,7 @@ async def test_guests_see_no_error_and_get_their_locks_back(share, new_data_dire
             await until(lambda: db.id in a.stalled_guests.failed_at, "the error")
             await until(lambda: is_repaired("db"), "the repair")
             await writes(a, db)
-            assert a.power.guests[db.id] is guest
+            assert a.power.state(db.id).guest is guest
             for file in (file_of(db), db.disks[0].file):
                 assert "lock" in server.held_by("a", file)
             assert qcow2.is_in_use(other_mount / file_of(db))
@@ -91,7 +91,7 @@ async def test_guests_see_no_error_and_get_their_locks_back(share, new_data_dire
             a.disk_probes.controller.enqueue_all()
             await until(lambda: idle.id in a.stalled_guests.failed_at, "the probe")
             await until(lambda: is_repaired("idle"), "the idle guest's repair")
-            assert a.power.guests[idle.id] is guests[idle.id]
+            assert a.power.state(idle.id).guest is guests[idle.id]
             assert "lock" in server.held_by("a", file_of(idle))
 
             await until(guests[taken.id].settled.is_set, "the end of the QEMU that was displaced")

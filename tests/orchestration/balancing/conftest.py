@@ -49,7 +49,7 @@ async def cluster(tmp_path, new_data_directory):
 
 async def measure(parts, *, other=0.0, pressure=0.0, windows=4, **cpus):
     """Have the node read that the VMs with these names, and other programs, use so many CPUs."""
-    guests = parts.power.guests.values()
+    guests = parts.power.all_guests()
     used = {(guest.id, guest.process.pid): cpus.get(guest.name, 0.0) for guest in guests}
     parts.load_meter._last = None
     for at in range(0, 300 * windows + 1, 300):

@@ -180,7 +180,7 @@ async def test_a_forced_stop_thaws_a_frozen_qemu_only_with_a_lease(host, has_lea
         if not has_lease:
             parts.fence.deadline = refuse
         await ended(parts, await parts.commands.stop(StopVm(vm="db", force=True), "test"))
-        assert end in parts.power.last_exit[vm.id]
+        assert end in parts.power.state(vm.id).last_exit
 
 
 async def test_a_killed_machine_is_started_again_by_its_policy(host):

@@ -11,7 +11,7 @@ from tests.waiting import DEADLINE
 async def test_writes_are_counted_on_every_bus(host, bus):
     device = "device-root/virtio-backend" if bus == "virtio" else "device-root"
     async with host.running() as parts:
-        guest = parts.power.guests[(await create(parts, "db", disk_bus=bus)).id]
+        guest = parts.power.state((await create(parts, "db", disk_bus=bus)).id).guest
         # QEMU counts only qemu-io's asynchronous writes.
         for command in ("aio_write -q 0 4k", "aio_flush"):
             line = {"command-line": f'qemu-io -d {device} "{command}"'}

@@ -48,7 +48,7 @@ async def test_a_paused_guest_is_resumed_on_the_new_device(
             await add_pool(parts, hosts["a"])
             await add_second_device(hosts["a"])
             vm, device = await writing_guest(parts)
-            group, guest = parts.lvm.saved.groups["san"], parts.power.guests[vm.id]
+            group, guest = parts.lvm.saved.groups["san"], parts.power.state(vm.id).guest
             stack.callback(os.close, descriptor := os.open(device, os.O_RDONLY))
             stack.callback(refuse_writes, descriptor, False)
             mapping, reload, mended = device.name, remapping.reload, trio.Event()

@@ -16,6 +16,6 @@ def test_a_guest_is_left_alone_only_for_a_disk_in_another_pool(disk, is_found, i
     full_disk = disk if is_full else None
     guest = Fields(id="db", has_disk_error=True, full_disk=full_disk, disk_errors=errors)
     host = Mock()
-    host.inventory.vms, host.power.guests = {"db": vm}, {"db": guest}
+    host.inventory.vms, host.power.all_guests.return_value = {"db": vm}, [guest]
     host.pools.all.return_value = [Fields(name="san", capabilities=Fields(block_devices=True))]
     assert bool(StalledGuests(host, Mock()).of_pool("san").find()) == is_found

@@ -22,7 +22,7 @@ HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 
 
 def guest_of(parts):
-    [guest] = parts.power.guests.values()
+    [guest] = parts.power.all_guests()
     return guest
 
 

@@ -16,6 +16,7 @@ from novacron.cluster.state.errors import StateUnavailableError, StateUnknownErr
 from novacron.cluster.state.store import Change, Listing, Put, StateStore
 from novacron.errors import NetworkError
 from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.host.run_state import RunState
 from novacron.orchestration.networks.gateways import GatewayOwnership
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.local_nics import LocalNics
@@ -275,7 +276,11 @@ class SimulatedNode:
         self.topology, self.events = NetworkTopology(ClusterRecords(component)), Events()
         self.inventory = SimpleNamespace(vms=self.vms, observers=[])
         hypervisor = SimpleNamespace(hardware=lambda vm: given(self.running_hardware[vm.id]))
-        nics = LocalNics(self.inventory, hypervisor, SimpleNamespace(guests=self.guests))
+        power = SimpleNamespace(
+            state=lambda id: RunState(guest=self.guests.get(id)),
+            all_guests=lambda: list(self.guests.values()),
+        )
+        nics = LocalNics(self.inventory, hypervisor, power)
         own = Node(self.id, self.id)
         self.host = Host(own, self.service, self.topology, self.inventory, nics, self)
         self.gateways = GatewayOwnership(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 import trio
 
@@ -79,7 +81,7 @@ def test_an_arriving_vm_has_its_firewall_until_its_qemu_is_gone():
         await node.host.open_port(
             WEB.model_copy(update={"firewall": Firewall(inbound="deny")}), NIC
         )
-        node.guests[WEB.id] = object()
+        node.guests[WEB.id] = Mock(id=WEB.id)
         for other in world.nodes[1:]:
             other.kill()
         await trio.sleep(130)
@@ -94,7 +96,7 @@ def test_a_running_nic_keeps_its_port_when_the_spec_loses_it():
     async def story(world):
         await world.create()
         node = world.nodes[0]
-        node.guests[WEB.id], node.running_hardware[WEB.id] = object(), WEB
+        node.guests[WEB.id], node.running_hardware[WEB.id] = Mock(id=WEB.id), WEB
         node.save_vm(without := WEB.model_copy(update={"nics": ()}))
         await node.host.sync()
         assert len(node.service.description.ports) == 1

@@ -134,7 +134,7 @@ async def test_the_port_on_which_a_vms_own_qemu_still_listens_is_no_conflict(
     nics = LocalNics(
         SimpleNamespace(vms={vm.id: vm}),
         SimpleNamespace(hardware=as_launched),
-        SimpleNamespace(guests={vm.id} if runs else ()),
+        SimpleNamespace(state=lambda id: SimpleNamespace(has_qemu=runs)),
     )
     record = NicRecord(vm_id=vm.id, vm_name="web", network=network.name, publish=[PUBLISHED])
     topology = SimpleNamespace(nics={private.mac: record})

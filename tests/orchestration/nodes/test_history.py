@@ -71,7 +71,9 @@ async def test_graphs_begin_anew_after_damage_and_outlive_the_node(
     # The second run samples nothing: what it shows it has read.
     for interval in (0.01, DAY):
         monkeypatch.setattr(usage, "SAMPLE_INTERVAL_SECONDS", interval)
-        host = SimpleNamespace(power=SimpleNamespace(guests={}), inventory=SimpleNamespace(vms={}))
+        host = SimpleNamespace(
+            power=SimpleNamespace(all_guests=list), inventory=SimpleNamespace(vms={})
+        )
         run = usage.UsageSampler(host, file)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run.controller.run)

@@ -25,7 +25,7 @@ async def test_a_pool_is_not_lost_while_an_idle_guest_can_read_from_it(host, mon
         monkeypatch.setattr(driver, "why_unreachable", time_out)
         assert await state() == "lost"
         vm = await create(parts, "db")
-        guest = parts.power.guests[vm.id]
+        guest = parts.power.state(vm.id).guest
         await guest.pause()
         await parts.inventory.update(vm.id, on_node_loss="restart")
         assert await state() == "unusable"

@@ -114,7 +114,7 @@ async def test_an_interrupted_shutdown_has_a_way_back(hosts, guests, monkeypatch
         else:
             assert await b.coordinator.cancel() == {"nodes": ["a", "b"], "unreachable": []}
         # The guest follows the power button only now.
-        [before] = a.power.guests.values()
+        [before] = a.power.all_guests()
         await before.terminate()
         await before.settled.wait()
         await until(lambda: running(a, b) == ["db", "web"], "their start")

@@ -32,7 +32,7 @@ async def test_a_wave_keeps_the_start_order_and_reports_each_vm(root, old, tmp_p
     mark, seen = Libvirt.mark, []
 
     async def note_and_mark(driver, id, disks):
-        seen.append((ids[id], len(admin.host.power.guests)))
+        seen.append((ids[id], len(admin.host.power.all_guests())))
         if len(seen) == 2:
             raise SourceError("injected fault")
         return await mark(driver, id, disks)

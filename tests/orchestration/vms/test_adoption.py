@@ -38,7 +38,7 @@ async def test_failover_and_migrating_vms_are_adopted(host, lost):
         changes = {"db": {"on_node_loss": "restart"}, "web": {"move": LEAVING}}
         for name, change in changes.items():
             await parts.inventory.save((await create(parts, name)).model_copy(update=change))
-        before = {id: guest.process for id, guest in parts.power.guests.items()}
+        before = {guest.id: guest.process for guest in parts.power.all_guests()}
         launcher = int((await parts.hypervisor._launcher._request("hello"))[0][1])
     if lost == "launcher":
         os.kill(launcher, signal.SIGKILL)
@@ -48,7 +48,7 @@ async def test_failover_and_migrating_vms_are_adopted(host, lost):
             if path.is_socket():
                 path.unlink()
     async with host.running() as parts:
-        assert {id: guest.process for id, guest in parts.power.guests.items()} == before
+        assert {guest.id: guest.process for guest in parts.power.all_guests()} == before
         for name in changes:
             await ended(parts, await parts.commands.stop(StopVm(vm=name, force=True), "test"))
     assert not any(processes.is_running(one.pid, one.started) for one in before.values())
@@ -64,9 +64,9 @@ async def test_the_qemu_of_another_node_of_this_host_is_left_alone(hosts):
             )
             b.hypervisor.directory(machine.id).mkdir(parents=True)
         async with hosts[1].running() as b:
-            assert not b.power.guests
+            assert not b.power.all_guests()
             await b.power.stop(machine, force=True, timeout_seconds=0)
-        await a.power.guests[machine.id].execute("query-status")
+        await a.power.state(machine.id).guest.execute("query-status")
 
 
 async def test_a_qemu_that_nobody_attends_keeps_its_sockets_and_ends_with_its_vm(host):

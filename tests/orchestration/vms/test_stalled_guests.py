@@ -39,7 +39,7 @@ async def writing_vm(parts, tmp_path, pool="team", **more):
     await bring(parts, "journal", build_image(tmp_path, "journal"), "disk", pool)
     vm = await create(parts, "db", image="journal", pool=pool, disk_bytes=256 * MIB, **more)
     await writes(parts, vm)
-    return vm, parts.power.guests[vm.id]
+    return vm, parts.power.state(vm.id).guest
 
 
 async def writes(parts, vm):
@@ -98,7 +98,7 @@ async def test_a_guest_pauses_is_reported_and_continues(new_data_directory, tmp_
             task = await a.migration.migrate(MigrateVm(vm="db", to="b"), "test")
             assert "it is paused by an I/O error on disk root" in (await failure(a, task))["why"]
         await writes(a, vm)
-        assert (a.power.guests[vm.id], state(a, "db")["why"]) == (guest, "")
+        assert (a.power.state(vm.id).guest, state(a, "db")["why"]) == (guest, "")
         assert qcow2.is_in_use(path)
         assert await cache_modes(guest) == modes
         assert (await check_disk_errors(a)).status == "ok"
@@ -108,7 +108,7 @@ async def test_a_guest_pauses_is_reported_and_continues(new_data_directory, tmp_
         with refusing_writes(a, vm):
             await waits(a, FAILURE + "the VM waits because its disk file cannot be used")
         await writes(a, vm)
-        assert (a.power.guests[vm.id], await cache_modes(guest)) == (guest, modes)
+        assert (a.power.state(vm.id).guest, await cache_modes(guest)) == (guest, modes)
         # It commits into a file that was reopened while it was read-only.
         await do(a, a.snapshots.delete, OfSnapshot(vm="db", snapshot="s"))
         await writes(a, vm)
@@ -128,7 +128,7 @@ async def test_a_pause_by_an_operator_outlasts_the_repair(new_data_directory, tm
         a = member.parts
         await until(lambda: vm.id in a.stalled_guests.failed_at, "the error that QEMU still names")
         await until(lambda: not state(a, "db")["why"], "the second repair")
-        assert not (await a.power.guests[vm.id].execute("query-status"))["running"]
+        assert not (await a.power.state(vm.id).guest.execute("query-status"))["running"]
         await a.vms.resume(OfVm(vm="db"))
         await writes(a, vm)
 
@@ -158,7 +158,7 @@ async def test_a_qemu_never_writes_again_after_another_writer_has_come_and_gone(
         await waits(a, "it needs a restart (another process may have written")
         task = await a.snapshots.create(TakeSnapshot(vm="db", name="s", memory=False), "test")
         assert (await failure(a, task))["remedy"] == "novacron vm restart --force db"
-        guest = a.power.guests[vm.id]
+        guest = a.power.state(vm.id).guest
         await do(a, a.commands.stop, StopVm(vm="db", force=True))
         assert not guest.exited_cleanly
         assert path.stat().st_mtime_ns == written_at
@@ -175,7 +175,7 @@ async def test_the_pool_is_checked_if_a_disk_keeps_failing_while_it_is_being_cop
         with refusing_writes(a, vm):
             await waits(a, "its disk file cannot be used")
         await writes(a, vm)
-        assert a.power.guests[vm.id] is guest
+        assert a.power.state(vm.id).guest is guest
 
 
 async def test_a_qemu_is_not_resumed_if_another_process_has_locked_its_disk(
@@ -200,7 +200,7 @@ async def test_a_vm_with_lost_uefi_variables_restarts(new_data_directory, tmp_pa
         a = member.parts
         vm = await create(a, "db", pool="team", firmware="uefi", on_node_loss="restart")
         await until(lambda: not a.fence.exposed(vm), "its fail-over")
-        guest = a.power.guests[vm.id]
+        guest = a.power.state(vm.id).guest
 
         def fail():
             guest.disk_errors.failed["root"] = False
@@ -244,7 +244,7 @@ async def test_a_vm_without_direct_io_restarts_but_only_with_a_quorum_and_only_o
         assert not guest.ended.is_set()
 
         member.has_quorum = True
-        await until(lambda: a.power.guests.get(vm.id, guest) is not guest, "the restart")
+        await until(lambda: a.power.state(vm.id).guest not in (None, guest), "the restart")
         await writes(a, vm)
         told = [one.data.get("why", "") for one in a.events.since(0, "vm", None)]
         reason = "after an I/O error on disk root in pool team: the VM has no direct I/O"
@@ -272,7 +272,7 @@ async def test_a_vm_that_was_recovered_elsewhere_is_neither_resumed_nor_restarte
             await waits(a, "another node has taken the VM over")
         with pytest.raises(VmConflictError, match="no longer on this node"):
             await a.vms.resume(OfVm(vm="db"))
-        assert (a.power.guests[vm.id], guest.state) == (guest, "paused")
+        assert (a.power.state(vm.id).guest, guest.state) == (guest, "paused")
 
 
 async def test_an_error_while_the_node_is_down_is_found_without_any_cluster(host, tmp_path):
@@ -296,7 +296,7 @@ async def test_errors_that_an_earlier_release_passes_on_are_named_and_repaired(
         with refusing_writes(a.parts, vm):
             await waits(a.parts, FAILURE + "the VM waits because")
         await until(lambda: state(a.parts, "db")["why"].startswith(named), "the repair")
-        assert (a.parts.power.guests[vm.id], guest.state) == (guest, "running")
+        assert (a.parts.power.state(vm.id).guest, guest.state) == (guest, "running")
         await a.stop(power_off=False)
         await a.boot()
         await until(lambda: state(a.parts, "db")["why"].startswith(named), "the counters")

@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from bench.lab.netns import Lab
+from novacron.orchestration.host import run_state
 from novacron.vm.devices.device import LaunchContext
 from novacron.vm.devices.nic import QUEUES, VirtioNic, check_queues_apply, nic_of
 from novacron.vm.devices.registry import device_options, validate_devices
@@ -151,7 +152,7 @@ async def start(tmp_path, switch):
         parts.hypervisor.ports = parts.hypervisor._bridges = switch
         (parts.pools.get("local").vms / vm.id).mkdir()
         guest = await parts.hypervisor.start(vm, {}, paused=True)
-        parts.power._start_supervising_guest(guest)
+        parts.power._start_supervising_guest(guest, run_state.adopted)
         await guest.wait_started(60)
         assert not guest.ended.is_set(), parts.hypervisor.last_error(vm.id)
         return guest

@@ -169,7 +169,7 @@ async def test_a_writing_guest_migrates_to_the_other_site_and_back(tmp_path):
         await relayed.start()
         await until(lambda: not vm_of(relayed, "db") and is_settled(main))
         assert not runs(relayed, "db")
-        assert not host(relayed).power._runs.total()
+        assert not any(state.launches for state in host(relayed).power._states.all().values())
 
         await check_writes_go_on(main)
         stop = "touch /tmp/stop; until [ -e /tmp/stopped ]; do sleep 0.05; done; cat /tmp/n"

@@ -47,7 +47,7 @@ async def fill(nodes, value):
     """Write through each guest's device: a MiB of *value*."""
     for name in NAMES:
         node = node_of(nodes, name)
-        guest = host(node).power.guests[vm_of(node, name).id]
+        guest = host(node).power.state(vm_of(node, name).id).guest
         for command in (f"write -P {value} 0 1M", "flush"):
             line = f'qemu-io -d device-root/virtio-backend "{command}"'
             assert not await guest.execute("human-monitor-command", {"command-line": line})

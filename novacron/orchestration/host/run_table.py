@@ -1,0 +1,65 @@
+"""Holds the run state of each VM on this node, and wakes the tasks that wait for a change."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Concatenate, Final, ParamSpec
+
+import trio
+
+from novacron.orchestration.host.run_state import RunState
+
+Arguments = ParamSpec("Arguments")
+Step = Callable[[RunState], RunState]
+
+_NEVER_RAN: Final = RunState()
+
+
+class RunTable:
+    """The run states by VM id. No change has a checkpoint, so none can part a check from its effect."""
+
+    def __init__(self) -> None:
+        self._states: dict[str, RunState] = {}
+        self._changed: dict[str, trio.Event] = {}
+
+    def get(self, id: str) -> RunState:
+        return self._states.get(id, _NEVER_RAN)
+
+    def all(self) -> dict[str, RunState]:
+        """Return a copy of the states. Those with a QEMU are in the order in which they got it."""
+        return dict(self._states)
+
+    def apply(
+        self,
+        id: str,
+        step: Callable[Concatenate[RunState, Arguments], RunState],
+        *arguments: Arguments.args,
+        **named: Arguments.kwargs,
+    ) -> RunState:
+        """Change a VM's state by a *step* of :mod:`run_state`, and return the new state."""
+        before = self.get(id)
+        after = step(before, *arguments, **named)
+        if after == before:
+            return before
+        if after == _NEVER_RAN or after.guest is not before.guest:
+            self._states.pop(id, None)
+        if after != _NEVER_RAN:
+            self._states[id] = after
+        if (changed := self._changed.pop(id, None)) is not None:
+            changed.set()
+        return after
+
+    @contextlib.contextmanager
+    def during(self, id: str, begin: Step, end: Step) -> Iterator[None]:
+        """Apply *begin* now, and *end* however the block ends."""
+        self.apply(id, begin)
+        try:
+            yield
+        finally:
+            self.apply(id, end)
+
+    async def wait_while(self, id: str, condition: Callable[[RunState], bool]) -> None:
+        """Wait until *condition* is false. If it is already, this is no checkpoint."""
+        while condition(self.get(id)):
+            await self._changed.setdefault(id, trio.Event()).wait()
