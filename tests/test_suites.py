@@ -20,7 +20,7 @@ FEATURES = {
 }
 ON_QEMU10 = {
     *("snapshot", "merge", "clone", "resize", "move", "migration", "replica", "site_round"),
-    *("backup", "restore"),
+    *("backup", "restore", "one_instant"),
 }
 
 SLOW = "import pytest\n@pytest.mark.slow\n"
