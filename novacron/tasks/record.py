@@ -35,6 +35,12 @@ class TaskArguments(Stored):
         if "TRAITS" in vars(cls):
             declare(cls.KIND, cls.TRAITS)
 
+    @classmethod
+    def kinds(cls) -> set[str]:
+        """Return the kinds of this class and of its subclasses."""
+        own = {cls.KIND} if "KIND" in vars(cls) else set()
+        return own.union(*(subclass.kinds() for subclass in cls.__subclasses__()))
+
 
 class UndoStep(Stored):
     """How to roll back one effect; stored under the same rules as :class:`TaskArguments`."""

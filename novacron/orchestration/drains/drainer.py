@@ -14,7 +14,7 @@ from novacron.cluster.maintenance import why_stop_costs_quorum
 from novacron.errors import NovaCronError
 from novacron.orchestration.drains.destinations import DrainDestinations
 from novacron.orchestration.drains.evacuation import DrainPass, Evacuation
-from novacron.orchestration.drains.records import Drain, Undrain
+from novacron.orchestration.drains.records import Drain, DrainOrUndrain, Undrain
 from novacron.orchestration.drains.requests import DrainNode
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -102,11 +102,11 @@ class NodeDrainer:
         if request.for_shutdown:
             await self._departures.announce()
         for task in self._tasks.list("active"):
-            if request.for_shutdown and task["kind"] in (Drain.KIND, Undrain.KIND):
+            if request.for_shutdown and task["kind"] in DrainOrUndrain.kinds():
                 # A host that shuts down cannot be asked to try again later.
                 with contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task["id"])
-            elif task["kind"] in (Drain.KIND, Undrain.KIND):
+            elif task["kind"] in DrainOrUndrain.kinds():
                 raise VmConflictError(
                     "this node is already being drained or undrained",
                     why=f"task {task['id'][:8]} is running",
@@ -347,7 +347,7 @@ class NodeDrainer:
             if move is None or not (move.drained and move.node == node and move.has_arrived):
                 continue
             # It may be queued behind another task.
-            under_way = any(task.kind == "vm.migrate" for task in self._tasks.active(vm.id))
+            under_way = any(task.holding.effect == "send" for task in self._tasks.active(vm.id))
             if not under_way and not request.look:
                 try:
                     await self._migration.migrate(MigrateVm(vm=vm.id, to=node), f"node:{node}")

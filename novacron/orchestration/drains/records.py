@@ -4,7 +4,11 @@ from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Traits
 
 
-class Drain(TaskArguments):
+class DrainOrUndrain(TaskArguments):
+    """A node runs one such task at a time."""
+
+
+class Drain(DrainOrUndrain):
     KIND = "node.drain"
     TRAITS = Traits(
         resource=None,
@@ -20,7 +24,7 @@ class Drain(TaskArguments):
     for_shutdown: bool = False
 
 
-class Undrain(TaskArguments):
+class Undrain(DrainOrUndrain):
     KIND = "node.undrain"
     TRAITS = Traits(
         resource=None,

@@ -29,7 +29,7 @@ from novacron.orchestration.vms.trash.entries import (
 )
 from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry, pools_of_vm
 from novacron.tasks.queue import TaskContext
-from novacron.tasks.record import LastingEffect, TaskArguments, UndoStep
+from novacron.tasks.record import LastingEffect, UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices import registry, state_files
@@ -54,7 +54,7 @@ MAX_TRASH_ENTRIES_PER_VM: Final = 500
 """Entries are part of the VM's record, which must fit in one message to a peer."""
 
 
-class CleanUpTask(TaskArguments):
+class CleanUpTask(MergeOverlays):
     """Deletes the listed files that no record needs any more, and merges overlays."""
 
     KIND = "vm.clean_up"
@@ -75,8 +75,6 @@ class CleanUpTask(TaskArguments):
             despite_rollback=True,
         ),
     )
-    id: str
-    gone: tuple[tuple[str, str], ...] = ()
     files: tuple[str, ...] = ()
     """Saved memory and copies of state files, in the VM's pool."""
 
@@ -406,7 +404,7 @@ class VmRestores:
     async def clean_up_now(self, context: TaskContext, vm_id: str) -> None:
         """Run the VM's queued clean-ups now, before the calling task moves the VM off this node."""
         for task in self._tasks.active(vm_id):
-            if task.kind in (CleanUpTask.KIND, MergeOverlays.KIND):
+            if task.kind in MergeOverlays.kinds():
                 # Leftovers must not block the move; `pool check` reports them.
                 with contextlib.suppress(VmError):
                     await self._delete_unused_files(
