@@ -18,6 +18,7 @@ from tests.api.grpc.client import connected
 from tests.api.nodes import Node, Pair
 from tests.api.projects.teams import add_project, call, other_id, token, upload
 from tests.api.vm_layer import SMALL_VM, Vm, create_vm
+from tests.vm_names import vm_named
 from tests.waiting import until
 
 
@@ -82,7 +83,7 @@ async def test_only_an_id_prefix_costs_a_search(pair: Pair) -> None:
 
 
 async def test_a_prefix_of_ids_on_two_nodes_is_ambiguous(pair: Pair, web_on_b: Vm) -> None:
-    web = pair.b.real[Orchestration].host.inventory.find_vm("web")
+    web = vm_named(pair.b.real[Orchestration].host.inventory, "web")
     twin = web.model_copy(update={"id": web.id[:24] + 12 * "0", "name": "twin", "disks": ()})
     pair.a.real[Orchestration].host.inventory.cache(twin)
     for node in (pair.a, pair.b):

@@ -28,6 +28,7 @@ from novacron.tasks.record import TaskArguments
 from novacron.vm.networks import messages
 from novacron.vm.networks.host_service import NetworkService
 from tests.tasks.plain_traits import PLAIN
+from tests.vm_names import vm_named
 
 if TYPE_CHECKING:
     from tests.api.nodes import Node
@@ -197,7 +198,7 @@ class Guest:
         monkeypatch.setattr(
             GuestAccess,
             "_require_running_guest",
-            lambda access, reference: (access._inventory.find_vm(reference), running),
+            lambda access, reference: (vm_named(access._inventory, reference), running),
         )
         monkeypatch.setattr(guest_access, "connect", self._connect)
 

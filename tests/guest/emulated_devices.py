@@ -37,6 +37,7 @@ from tests.orchestration.qemu_host import (
 from tests.orchestration.sharing import cluster_of
 from tests.orchestration.vms.test_hardware import LABEL_OFFSET, bring_isos, change_iso
 from tests.orchestration.vms.test_stalled_guests import refusing_writes, waits
+from tests.vm_names import id_of
 
 pytestmark = pytest.mark.timeout(600)
 KERNEL = build.CHECKOUT / ".lab" / "kernel"
@@ -145,7 +146,7 @@ async def test_a_guest_keeps_its_devices_through_every_operation(
         await ended(
             a,
             await take_in(
-                a, b"".join([one async for one in b.exports.send("copy", "test")]), "new"
+                a, b"".join([one async for one in b.exports.send(id_of(b, "copy"), "test")]), "new"
             ),
         )
         await do(a, a.commands.start, OfVm(vm="new"))

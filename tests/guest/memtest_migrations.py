@@ -11,6 +11,7 @@ from guest.memtest import APPEND, fetch_memtest
 from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.conftest import hosts as hosts
 from tests.orchestration.qemu_host import MIB, bring, create, ended
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -28,7 +29,7 @@ def _fetched_and_isolated():
 
 def shown(parts, pattern):
     """Return every value that the screen has had. A migration prepends the source's log."""
-    directory = parts.hypervisor.directory(parts.inventory.find_vm("web").id)
+    directory = parts.hypervisor.directory(vm_named(parts.inventory, "web").id)
     log = directory / "console.log"
     text = log.read_text(errors="replace") if log.exists() else ""
     return [int(number.replace(":", "")) for number in re.findall(pattern, text)]

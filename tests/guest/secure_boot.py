@@ -12,6 +12,7 @@ from guest.signed_boot import fetch_boot_loaders
 from tests.orchestration.backups.nodes import migrate
 from tests.orchestration.conftest import hosts  # noqa: F401
 from tests.orchestration.qemu_host import MIB, bring, create
+from tests.vm_names import vm_named
 
 SHIM, GRUB, KERNEL = "EFI/BOOT/BOOTX64.EFI", "EFI/BOOT/grubx64.efi", "kernel"
 LOUD = APPEND.replace(" quiet", "")
@@ -51,7 +52,7 @@ async def boot_chain(parts, tmp_path, unsigned=(), secure_boot=True):
 
 
 async def console_until(parts, pattern):
-    log = parts.hypervisor.directory(parts.inventory.find_vm("db").id) / "console.log"
+    log = parts.hypervisor.directory(vm_named(parts.inventory, "db").id) / "console.log"
     with trio.move_on_after(240):
         while not re.search(pattern, text := log.read_text(errors="replace"), re.S):
             await trio.sleep(0.2)
@@ -66,7 +67,7 @@ async def test_the_signed_chain_boots_also_after_a_migration(hosts, tmp_path):  
         assert "secureboot: Secure boot enabled" in console
         assert "2.0 TPM" in console
         await migrate(a, "b")
-        await b.power.guest_of(b.inventory.find_vm("db")).execute("system_reset")
+        await b.power.guest_of(vm_named(b.inventory, "db")).execute("system_reset")
         await console_until(b, f"{READY}.*Secure boot enabled.*{READY}")
 
 

@@ -6,6 +6,7 @@ from novacron.placement.processors import expand_model
 from tests.guest.hardware_report import SCRIPT, assert_guest_matches, parse
 from tests.orchestration.conftest import host as host
 from tests.orchestration.qemu_host import boot, shell
+from tests.vm_names import id_of
 
 pytestmark = pytest.mark.slow
 
@@ -13,7 +14,7 @@ pytestmark = pytest.mark.slow
 async def boot_and_compare(parts, model, **hardware):
     """Return the view of a new VM and what its guest has found, once the two agree."""
     await boot(parts, cpu_model=expand_model(model, [set()]), **hardware)
-    shown, output = await parts.vms.view("web"), await shell(parts, SCRIPT)
+    shown, output = await parts.vms.view(id_of(parts, "web")), await shell(parts, SCRIPT)
     assert_guest_matches(shown, output)
     return shown, parse(output)
 

@@ -11,6 +11,7 @@ from tests.orchestration.disk_contents import move
 from tests.orchestration.failover.test_failover import etcd, sharing
 from tests.orchestration.qemu_host import answering, boot, bring, do, shell, until
 from tests.orchestration.tpm_guest import READ, store, store_and_wait
+from tests.vm_names import vm_named
 
 
 async def stored(parts):
@@ -47,7 +48,7 @@ async def test_a_tpm_in_a_shared_pool_migrates_and_fails_over(new_data_directory
         await shell(a, store("1st!"), "db")
         await migrate(a, "b")
         assert await stored(b) == "1st!"
-        await until(lambda: not b.fence.exposed(b.inventory.find_vm("db")), "sharing it")
+        await until(lambda: not b.fence.exposed(vm_named(b.inventory, "db")), "sharing it")
         await store_and_wait(b, "2nd!")
         nodes[1].lose()
         await until(lambda: vm.id in a.power.guests | c.power.guests, "the fail-over")

@@ -9,11 +9,12 @@ import trio
 from novacron.orchestration.storage.requests import MoveDisk
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.qemu_host import MIB, ended, until
+from tests.vm_names import vm_named
 
 
 async def mebibytes(parts, name="db", disk="root"):
     """The byte that fills each MiB of a disk."""
-    [one] = [one for one in parts.inventory.find_vm(name).disks if one.name == disk]
+    [one] = [one for one in vm_named(parts.inventory, name).disks if one.name == disk]
     driver = driver_for(parts.pools, one.pool)
     await driver.prepare(one.file)
     with tempfile.TemporaryDirectory() as folder:
@@ -36,6 +37,6 @@ async def assert_clean(parts):
 
 async def limits(parts, name="db"):
     """What QEMU enforces on the first disk."""
-    blocks = await parts.power.guest_of(parts.inventory.find_vm(name)).execute("query-block")
+    blocks = await parts.power.guest_of(vm_named(parts.inventory, name)).execute("query-block")
     [root] = [one["inserted"] for one in blocks if "device-root" in one["qdev"]]
     return root["iops"], root["bps"]

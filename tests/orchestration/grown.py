@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from novacron.orchestration.requests import EditVm
 from tests.orchestration.qemu_host import MIB, until
+from tests.vm_names import vm_named
 
 MAXIMA = {"max_cpus": 4, "max_memory_bytes": 1024 * MIB}
 
@@ -16,13 +17,13 @@ class Size(NamedTuple):
 
 
 def guest_of(parts, name="web"):
-    return parts.power.guests[parts.inventory.find_vm(name).id]
+    return parts.power.guests[vm_named(parts.inventory, name).id]
 
 
 async def grow(parts, cpus, memory_mib, name="web"):
-    await until(lambda: not parts.tasks.active(parts.inventory.find_vm(name).id), "its tasks")
+    await until(lambda: not parts.tasks.active(vm_named(parts.inventory, name).id), "its tasks")
     await parts.vms.edit(EditVm(vm=name, cpus=cpus, memory_bytes=memory_mib * MIB))
-    assert not parts.inventory.find_vm(name).restart_needed
+    assert not vm_named(parts.inventory, name).restart_needed
 
 
 async def real_size(parts, name="web"):

@@ -8,12 +8,13 @@ import time
 from pathlib import Path
 
 from tests.orchestration.qemu_host import state, until
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 
 async def write(parts, command, disk="root"):
     """A *command* of qemu-io, through the guest's device."""
-    guest = parts.power.guests[parts.inventory.find_vm("db").id]
+    guest = parts.power.guests[vm_named(parts.inventory, "db").id]
     for one in (command, "flush"):
         line = f'qemu-io -d device-{disk}/virtio-backend "{one}"'
         assert not await guest.execute(
@@ -30,7 +31,7 @@ def content(path):
 
 async def hurry(parts):
     """Have the next round begin now, as after a task."""
-    await parts.replication.pause_for_task(parts.inventory.find_vm("db").id)
+    await parts.replication.pause_for_task(vm_named(parts.inventory, "db").id)
 
 
 async def next_round(parts):

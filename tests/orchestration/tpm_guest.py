@@ -5,6 +5,7 @@ import trio
 from novacron.vm.devices.tpm import Tpm
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.qemu_host import shell
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 _OWNER, _INDEX = "40000001", "01500016"
@@ -35,7 +36,7 @@ def store(word: str) -> str:
 
 async def in_pool(parts, name="db") -> bytes:
     """The VM's TPM state in its pool, where swtpm keeps stored values unencrypted."""
-    vm = parts.inventory.find_vm(name)
+    vm = vm_named(parts.inventory, name)
     async with parts.pools.working_copies.lock(vm.id):
         return await driver_for(parts.pools, vm.pool).read_file(Tpm().state_file(vm).file)
 

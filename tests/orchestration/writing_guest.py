@@ -10,6 +10,7 @@ from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.disk_contents import assert_clean
 from tests.orchestration.qemu_host import state
 from tests.vm.storage.sparse_disks import Reference
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 DEVICE = "-d device-root/virtio-backend"
@@ -30,7 +31,7 @@ class WritingGuest:
         # Its commands would cause writes beside the node's steps, and so in a pause too.
         parts.stop_work("sample usage")
         self._parts = parts
-        self._guest = parts.power.guest_of(parts.inventory.find_vm("db"))
+        self._guest = parts.power.guest_of(vm_named(parts.inventory, "db"))
         self._execute = self._guest.execute
 
     async def qemu_io(self, command, where=DEVICE):
@@ -88,7 +89,7 @@ class WritingGuest:
         """The disk has every write, and QEMU has nothing left of the copy."""
         await assert_clean(self._parts)
         await self.qemu_io("flush")
-        [disk] = [one for one in self._parts.inventory.find_vm("db").disks if one.name == "root"]
+        [disk] = [one for one in vm_named(self._parts.inventory, "db").disks if one.name == "root"]
         driver = driver_for(self._parts.pools, disk.pool)
         await driver.prepare(disk.file)
         await self._reference.assert_equals(driver.blockdev(disk.file))

@@ -14,6 +14,7 @@ from tests.api.test_forwarded import lose_b
 from tests.orchestration.catalog.test_names import put
 from tests.orchestration.qemu_host import create, do
 from tests.orchestration.sharing import cluster_of
+from tests.vm_names import id_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -79,7 +80,7 @@ async def test_a_migration_does_not_repeat_the_fail_over_metric(new_data_directo
         assert exported_by(a) == {("db",): 1.0}
         await do(a.parts, a.parts.migration.migrate, MigrateVm(vm="db", to="b"))
         assert exported_by(b) == {}
-        assert (await b.parts.vms.view("db"))["taken_from"] == "c"
+        assert (await b.parts.vms.view(id_of(b.parts, "db")))["taken_from"] == "c"
 
 
 async def test_both_lists_on_both_nodes_agree_about_a_vm_that_two_nodes_report(pair, monkeypatch):

@@ -22,6 +22,7 @@ from tests.api.projects.teams import add_project, assert_like_nonexistent, call,
 from tests.api.vm_layer import SMALL_VM, create_vm, done, parts
 from tests.api.websocket.test_streams import opened
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
+from tests.vm_names import vm_named
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -171,7 +172,7 @@ async def assert_short_names_follow_their_subject(pair: Pair, of_both: str) -> N
 async def assert_orphans_are_hidden(node: Node, of_tenant: str, of_default: str) -> None:
     """Disks without a record become a VM in the trash, whose invented name has no project."""
     host = node.real[Orchestration].host
-    [disk] = host.inventory.find_vm("blog_near").disks
+    [disk] = vm_named(host.inventory, "blog_near").disks
     directory = Path(host.pools.get("local").path_of(disk.file)).parent
     orphan = shutil.copytree(directory, directory.with_name(new_id()))
     store = (await node.real[Vms].use()).trash_store

@@ -19,6 +19,7 @@ from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.qemu.launcher import Launcher
 from tests.orchestration.conftest import hosts as hosts
 from tests.orchestration.qemu_host import bring, create, ended, take
+from tests.vm_names import vm_named
 
 SINGLE, CARD, BESIDE_RNG = "0000:00:10.0", "0000:00:11", "0000:00:12.0"
 
@@ -84,7 +85,7 @@ async def test_a_guest_drives_a_device_that_no_other_gets_and_migrates_offline(h
         await a.power.stop(web, force=True, timeout_seconds=0)
         await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
         (b.hypervisor.directory(web.id) / "console.log").unlink(missing_ok=True)
-        await b.power.start(b.inventory.find_vm("web"))
+        await b.power.start(vm_named(b.inventory, "web"))
         assert await copies_by_dma(b, web) == 2
         on_i440fx = await create(a, "db", image="edu", pci_devices=("edu",))
         assert await copies_by_dma(a, on_i440fx) == 1

@@ -6,6 +6,7 @@ from novacron.orchestration.requests import DeleteVm
 from novacron.vm.devices.registry import writable_disks
 from tests.orchestration.qemu_host import disk_path, do, until
 from tests.orchestration.replicas import content
+from tests.vm_names import vm_named
 
 
 async def migrate(parts, to):
@@ -25,7 +26,7 @@ async def listed(parts, source=None):
 
 
 def disks(parts, name="db"):
-    vm = parts.inventory.find_vm(name)
+    vm = vm_named(parts.inventory, name)
     return {disk.name: content(disk_path(parts, disk)) for disk in writable_disks(vm)}
 
 

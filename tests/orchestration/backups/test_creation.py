@@ -35,6 +35,7 @@ from tests.orchestration.qemu_host import MIB, create, do, ended, until
 from tests.orchestration.replicas import next_round, write
 from tests.orchestration.replication.test_replication import replica
 from tests.vm.backups.repositories import shell
+from tests.vm_names import vm_named
 
 BLOCK = 65536
 _writes = itertools.count()
@@ -103,7 +104,7 @@ async def test_backups_stay_incremental_across_stops_and_snapshots(a):
     result = await back_up(a)
     assert (list(result["full_reads"]), result["read_bytes"]) == (["data"], BLOCK)
     assert await restored(a) == disks(a)
-    vm = a.inventory.find_vm("db")
+    vm = vm_named(a.inventory, "db")
     assert (
         len(await driver_for(a.pools, "local").bitmaps(vm.disks[0].file, a.power.guests[vm.id]))
         == 2
@@ -150,7 +151,7 @@ async def test_a_bitmap_in_doubt_means_a_full_read(members, a, b, doubt):
     await change(a)
     if doubt.startswith("crash"):
         await a.power.guests[vm.id].kill()
-        await until(lambda: a.inventory.find_vm("db").wanted == "stopped")
+        await until(lambda: vm_named(a.inventory, "db").wanted == "stopped")
         if doubt.endswith("start"):
             await start(a)
         await do(a, a.disks.resize, ResizeDisk(vm="db", disk="root", size_bytes=9 * MIB))
@@ -272,7 +273,7 @@ async def test_a_vm_with_bitmaps_migrates_out_of_a_full_pool(hosts, tmp_path):
             with pytest.raises(OSError, match="No space"):
                 (small / "filler").write_bytes(bytes(12 * MIB))
             await migrate(a, "b")
-            vm = b.inventory.find_vm("db")
+            vm = vm_named(b.inventory, "db")
             assert await driver_for(b.pools, "data").bitmaps(
                 vm.disks[0].file, b.power.guest_of(vm)
             ) == {"backup-1"}

@@ -60,6 +60,7 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.replicas import write
 from tests.vm.backups.repositories import PASSWORD
+from tests.vm_names import id_of, vm_named
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
@@ -109,13 +110,13 @@ def with_write(content, offset):
 
 async def copied(parts):
     await until(
-        lambda: not any(one.restoring for one in parts.inventory.find_vm("db").disks), "the copy"
+        lambda: not any(one.restoring for one in vm_named(parts.inventory, "db").disks), "the copy"
     )
     await until(lambda: not parts.context.cluster.view(HOLDS), "the release of the backup")
 
 
 async def waiting_for(parts, cause):
-    vm = parts.inventory.find_vm("db")
+    vm = vm_named(parts.inventory, "db")
     await until(lambda: cause in parts.backups.live_copies.progress(vm)[1], cause)
 
 
@@ -133,7 +134,7 @@ async def test_a_shutdown_of_the_host_serves_the_backup_without_the_master_key(
 
     # It gets neither a keyring nor the data directory.
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(serve_backup, None, None, a.inventory.find_vm("db"), tmp_path / "run")
+        nursery.start_soon(serve_backup, None, None, vm_named(a.inventory, "db"), tmp_path / "run")
         await until((tmp_path / "run" / RESTORE_SOCKET).is_socket, "the backup's server")
         nursery.cancel_scope.cancel()
     copying.set()
@@ -146,7 +147,7 @@ async def test_a_vm_runs_before_its_disks_are_copied_and_needs_them_for_all_else
     result = await do(a, a.backups.restores.restore, LIVE)
     assert result["vm"]["state"] == "running", result["warning"]
     await write(a, f"write -P 7 {2 * MIB + 512} 1k")
-    view = response_models.Vm.model_validate(await a.vms.view("db"))
+    view = response_models.Vm.model_validate(await a.vms.view(id_of(a, "db")))
     assert (view.live_restore.disks, view.live_restore.percent) == (["root", "data"], 0)
     assert sum(disk.used_bytes for disk in view.disks) < 2 * MIB
     for name in ("cmdline", "environ"):
@@ -181,7 +182,7 @@ async def test_a_vm_runs_before_its_disks_are_copied_and_needs_them_for_all_else
     await copied(a)
     content = with_write(content, 2 * MIB + 512)
     assert (disks(a), layers(a, "db")) == (content, ["data", "root"])
-    assert (await a.vms.view("db"))["live_restore"] is None
+    assert (await a.vms.view(id_of(a, "db")))["live_restore"] is None
     await do(
         b, b.backups.targets.delete_backup, OfBackup(target="vault", backup=result["backup"]["id"])
     )
@@ -195,8 +196,8 @@ async def test_the_copy_goes_on_after_a_kill_with_or_without_a_guest(a, copying)
     await do(a, a.backups.restores.restore, LIVE)
     await write(a, f"write -P 7 {3 * MIB} 1k")
     os.kill(state(a, "db")["pid"], signal.SIGKILL)
-    await until(lambda: a.inventory.find_vm("db").wanted == "stopped", "the exit")
-    copier = disk_stream.Copier(a.hypervisor, a.pools, a.inventory.find_vm("db").id)
+    await until(lambda: vm_named(a.inventory, "db").wanted == "stopped", "the exit")
+    copier = disk_stream.Copier(a.hypervisor, a.pools, vm_named(a.inventory, "db").id)
     await wait_for_copier(copier)
     assert await loads_before_ready(a)
     await do(a, a.commands.start, OfVm(vm="db"))
@@ -289,7 +290,7 @@ async def test_a_schedule_waits_for_the_copy_and_nothing_counts_as_failed(
     assert (await failure(a, by_hand))["what"] == "cannot back up db"
     site_round = by_hand.model_copy(update={"kind": "site.prepare"})
     with pytest.raises(VmConflictError, match="cannot copy db to another site"):
-        unfinished_disks.check_task(site_round, a.inventory.find_vm("db"))
+        unfinished_disks.check_task(site_round, vm_named(a.inventory, "db"))
 
     await set_schedule(a, vms=["db"])
     calendar.days, controller = 2, a.backups.runner.controller
@@ -313,7 +314,7 @@ async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):
     await do(b, b.backups.disks.attach, AttachBackup(vm="rescue", source="db", target="vault"))
     await do(a, a.commands.stop, StopVm(vm="db", force=True))
     assert await loads_before_ready(b)
-    vm = a.inventory.find_vm("db")
+    vm = vm_named(a.inventory, "db")
     await wait_for_copier(copier := disk_stream.Copier(a.hypervisor, a.pools, vm.id))
     await do(a, a.vms.delete, DeleteVm(vm="db"))
     holds = a.context.cluster.view
@@ -335,7 +336,7 @@ async def test_a_copier_is_not_awaited_once_a_deletion_has_removed_its_socket(a,
     await do(a, a.vms.delete, DeleteVm(vm="db", force=True))
     await do(a, a.backups.restores.restore, LIVE)
     await do(a, a.commands.stop, StopVm(vm="db", force=True))
-    vm = a.inventory.find_vm("db")
+    vm = vm_named(a.inventory, "db")
     await wait_for_copier(copier := disk_stream.Copier(a.hypervisor, a.pools, vm.id))
     async with a.backups.live_copies._locked(vm.id):  # as a step that has yet to connect
         await do(a, a.vms.delete, DeleteVm(vm="db"))
@@ -386,7 +387,7 @@ async def test_a_disk_of_terabytes_is_copied_without_a_walk_over_its_holes(
         if offset >= 5 * TIB and not interrupted.is_set():
             # What this QEMU has copied is not flushed, so the next must not rely on it.
             os.kill(state(a, "db")["pid"], signal.SIGKILL)
-            await until(lambda: a.inventory.find_vm("db").wanted == "stopped", "the exit")
+            await until(lambda: vm_named(a.inventory, "db").wanted == "stopped", "the exit")
             cached.clear()
             interrupted.set()
         cached.append(length)
@@ -409,7 +410,7 @@ async def test_a_disk_of_terabytes_is_copied_without_a_walk_over_its_holes(
     await copied(a)
     assert walked == [0]
     assert 9 * MIB < sum(cached) < 12 * MIB
-    vm = a.inventory.find_vm("db")
+    vm = vm_named(a.inventory, "db")
     if has_guest:
         guest = a.power.guests[vm.id]
         assert await guest.execute("query-block-exports") == []

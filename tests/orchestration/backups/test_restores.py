@@ -37,6 +37,7 @@ from tests.orchestration.networks.reserving import add_network, add_vm, delete_v
 from tests.orchestration.qemu_host import MIB, boot_with_disk, create, do, failure, layers, shell
 from tests.orchestration.replicas import write
 from tests.vm.backups import repositories
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -68,9 +69,9 @@ async def test_a_vm_is_overwritten_only_on_request_and_that_can_be_undone(a, b, 
     await assert_no_leftovers(a)
     assert (disks(a), layers(a, "db")) == (now, ["data", "root"])
 
-    earlier = "", vm.generation_id, a.inventory.find_vm("db").generation_id
+    earlier = "", vm.generation_id, vm_named(a.inventory, "db").generation_id
     result = await do(a, a.backups.disks.replace, request)
-    assert a.inventory.find_vm("db").generation_id not in earlier
+    assert vm_named(a.inventory, "db").generation_id not in earlier
     await assert_no_leftovers(a)
     assert (disks(a), result["removed_disks"], result["id"]) == (then, ["data"], vm.id)
     assert await state_files.read_all(a.pools, vm, {}) == variables
@@ -113,8 +114,8 @@ async def test_each_restore_has_a_new_generation_id_and_the_former_uuid(a):
     for name, live in (("copy", False), ("live", True)):
         request = RestoreBackup(source="db", name=name, live=live, **VAULT)
         await do(a, a.backups.restores.restore, request)
-        assert a.inventory.find_vm(name).uuid == db.id
-        ids.add(a.inventory.find_vm(name).generation_id)
+        assert vm_named(a.inventory, name).uuid == db.id
+        ids.add(vm_named(a.inventory, name).generation_id)
     assert len(ids) == 4
 
 
@@ -132,7 +133,7 @@ async def test_damage_is_reported_and_leaves_nothing_behind(a, tmp_path):
     await create(a, "db")
     first = (await back_up(a))["backup"]
     empty = disks(a)
-    (noise := a.pools.get("local").vms / a.inventory.find_vm("db").id / "noise").write_bytes(
+    (noise := a.pools.get("local").vms / vm_named(a.inventory, "db").id / "noise").write_bytes(
         os.urandom(MIB)
     )
     noise.chmod(0o644)
@@ -214,7 +215,7 @@ async def test_a_frozen_guest_is_booted_from_its_backup_and_reads_a_file_from_it
     assert "backup detach" in (await failure(a, snapshot))["remedy"]
     assert (await back_up(a))["backup"]["incremental"]
     await do(a, a.backups.disks.detach, "db")
-    assert await a.power.guest_of(a.inventory.find_vm("db")).execute("query-fdsets") == []
+    assert await a.power.guest_of(vm_named(a.inventory, "db")).execute("query-fdsets") == []
     await migrate(a, "b")
 
 

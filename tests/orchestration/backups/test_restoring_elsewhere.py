@@ -26,6 +26,7 @@ from tests.orchestration.backups.nodes import assert_no_leftovers, back_up, disk
 from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm, until_reserved
 from tests.orchestration.qemu_host import MIB, bring, create, do, ended, failure, until
+from tests.vm_names import id_of, vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +60,7 @@ async def through_backup(a, b):
 
 
 async def through_export(a, b):
-    data = b"".join([chunk async for chunk in a.exports.send("db", "test")])
+    data = b"".join([chunk async for chunk in a.exports.send(id_of(a, "db"), "test")])
 
     async def import_vm(name="", pool=None):
         return await ended(
@@ -90,7 +91,7 @@ async def test_a_vm_finds_the_backups_of_its_original_but_not_of_another_vm_with
 
     assert [one["id"] for one in await listed(a, "former")] == [theirs]
     b = members[1].parts
-    await members[1].is_indexed(a.inventory.find_vm("former"))
+    await members[1].is_indexed(vm_named(a.inventory, "former"))
     assert [one["id"] for one in await listed(b, "former")] == [theirs]
 
 
@@ -130,18 +131,18 @@ async def test_a_vm_is_restored_on_a_host_that_cannot_run_it_and_starts_after_ed
     assert disks(b) == then
 
     with pytest.raises(VmInvalidError, match="nic remove db"):
-        await b.power.start(b.inventory.find_vm("db"))
+        await b.power.start(vm_named(b.inventory, "db"))
     await b.vms.edit(EditVm(vm="db", memory_bytes=128 * MIB))
     await b.vms.edit(EditVm(vm="db", publish=(), cpu_model=CPU_MODEL))
     await do(b, b.nics.remove, OfNic(vm="db", nic="br9"))
     await add_network(members[1])
     await until_reserved(members[1], {"db": ["10.20.0.5"]})
-    assert len(await b.admission.before_start(b.inventory.find_vm("db"))) == 1
+    assert len(await b.admission.before_start(vm_named(b.inventory, "db"))) == 1
     with pytest.raises(VmCapacityError, match="db --cpus"):
-        await b.power.start(b.inventory.find_vm("db"))
+        await b.power.start(vm_named(b.inventory, "db"))
     await b.vms.edit(EditVm(vm="db", cpus=1))
     # These nodes have no network service that could connect the private NIC.
-    vm = b.inventory.find_vm("db")
+    vm = vm_named(b.inventory, "db")
     await b.inventory.update(vm.id, nics=vm.nics[1:])
     await do(b, b.commands.start, OfVm(vm="db"))
 
@@ -159,11 +160,11 @@ async def test_disks_return_to_their_pools_and_images_keep_their_names(
     await bring(b, "other-name", iso, "iso")
 
     def pools(name):
-        return [disk.pool for disk in b.inventory.find_vm(name).disks if disk.kind == "disk"]
+        return [disk.pool for disk in vm_named(b.inventory, name).disks if disk.kind == "disk"]
 
     await bring_back(name="copy")
     assert pools("copy") == ["local", "team"]
-    [drive] = [disk for disk in b.inventory.find_vm("copy").disks if disk.kind == "cdrom"]
+    [drive] = [disk for disk in vm_named(b.inventory, "copy").disks if disk.kind == "cdrom"]
     assert b.inventory.images[drive.image].name == "tools"
 
     require_space = b.pools.require_space
@@ -219,7 +220,7 @@ async def test_a_cluster_is_restored_from_its_last_backups_on_another_lan(
     result = await restore_all(a, skip_deleted=True)
     assert (result["restored"], result["left_out"]) == (["db", "web"], ["trial"])
     assert [vm["before_start"] for vm in result["vms"]] == [[], []]
-    new_db, new_web = b.inventory.find_vm("db"), a.inventory.find_vm("web")
+    new_db, new_web = vm_named(b.inventory, "db"), vm_named(a.inventory, "web")
     assert (new_db.firewall.rules[0].peer_vm, new_web.nics[0].ipv4) == (new_web.id, "10.20.0.5")
     network = await members[0].networks.view("backend")
     assert (network["default"], network["outside_addresses"], network["mtu"] < 1400) == (
@@ -284,7 +285,7 @@ async def test_the_disks_of_a_stopped_vm_that_is_too_large_for_the_host_are_repl
     result = await do(a, a.backups.disks.replace, ReplaceFromBackup(vm="db", **VAULT))
     assert len(result["trash"]) == 1
     with pytest.raises(VmCapacityError):
-        await a.power.start(a.inventory.find_vm("db"))
+        await a.power.start(vm_named(a.inventory, "db"))
 
 
 async def test_the_disks_of_a_stopped_vm_whose_network_is_gone_are_replaced(members, a):

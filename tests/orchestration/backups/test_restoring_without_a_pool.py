@@ -19,6 +19,7 @@ from tests.orchestration.backups.nodes import back_up
 from tests.orchestration.disk_contents import move
 from tests.orchestration.qemu_host import MIB, create, disk_path, do
 from tests.orchestration.vms.test_hardware import bring_isos, change_iso
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +34,7 @@ async def test_a_restore_uses_neither_a_lost_pool_nor_the_images_that_were_in_it
     async def assert_restored_whole():
         wanted = request()
         await do(a, a.backups.restores.restore, wanted)
-        copy = a.inventory.find_vm(wanted.name)
+        copy = vm_named(a.inventory, wanted.name)
         [drive] = cdrom_drives(copy)
         assert disk_path(a, drive).read_bytes() == (tmp_path / "a").read_bytes()
         await a.inventory.drop(copy.id)
@@ -65,7 +66,7 @@ async def test_a_vm_that_fails_over_moves_back_into_a_shared_pool_after_its_rest
     assert "cannot fail over" in (await do(a, a.backups.restores.restore, request))["warning"]
     for disk in ("root", "data"):
         await move(a, "team", disk)
-    vm = a.inventory.find_vm("db")
+    vm = vm_named(a.inventory, "db")
     assert {vm.pool, *(disk.pool for disk in vm.disks)} == {"team"}
     with pytest.raises(VmConflictError):
         await move(a, "local")

@@ -19,6 +19,7 @@ from tests.orchestration.backups.nodes import back_up, disks, listed, migrate, r
 from tests.orchestration.qemu_host import create, do, until
 from tests.orchestration.replicas import write
 from tests.vm.backups.repositories import PASSWORD
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -213,9 +214,9 @@ async def test_a_slow_vm_holds_up_no_other_and_a_drain_cancels_its_backup(
     nursery.start_soon(a.backups.runner.controller.run)
     for calendar.days in (1, 2):
         await until(lambda: count(a, "backup.create") == calendar.days)
-    await until(lambda: a.inventory.find_vm("db").snapshots)
+    await until(lambda: vm_named(a.inventory, "db").snapshots)
     assert sorted((await do(a, a.drains.drain, DrainNode()))["moved"]) == ["db", "web"]
-    assert b.inventory.find_vm("db").snapshots == ()
+    assert vm_named(b.inventory, "db").snapshots == ()
 
 
 async def test_a_retention_that_waits_for_a_lock_is_not_started_again(

@@ -42,6 +42,7 @@ from tests.orchestration.replicas import next_round, write
 from tests.orchestration.replication.test_replication import replica
 from tests.orchestration.sites.rounds import test_vms as rounds
 from tests.orchestration.sites.rounds.streams import link_to
+from tests.vm_names import vm_named
 
 power_button = test_claim_rows.power_button
 
@@ -78,7 +79,7 @@ async def stalled_backup(parts, **more):
 
 async def assert_no_views(parts):
     await assert_no_leftovers(parts)
-    guest = parts.power.guest_of(parts.inventory.find_vm("db"))
+    guest = parts.power.guest_of(vm_named(parts.inventory, "db"))
     assert not [one for one in await block_nodes.children(guest) if "-scratch-" in one]
     assert not [one for one in await guest.execute("query-fdsets") if "incoming" in str(one)]
     assert not (guest.directory / VIEW_MARKER).exists()
@@ -99,10 +100,10 @@ async def test_a_backup_has_all_disks_as_they_were_while_the_guest_overwrites_th
     await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="below", memory=False))
     await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=2 * MIB, bus="scsi"))
     await write(a, "write -z 1M 1M")
-    before, files = disks(a), a.inventory.find_vm("db").disks
+    before, files = disks(a), vm_named(a.inventory, "db").disks
     async with stalled_backup(a) as outcome:
         await write(a, "write -P 7 5M 2M")
-        assert a.inventory.find_vm("db").disks == files
+        assert vm_named(a.inventory, "db").disks == files
         with pytest.raises(VmConflictError, match="being backed up"):
             await migrate(a, "b")
     assert outcome[0].result["read_bytes"] == 5 * MIB, outcome[0].error
@@ -199,7 +200,7 @@ async def test_a_backup_begins_again_after_a_stop_a_start_or_a_change_of_its_dis
 async def test_a_shutdown_of_the_host_does_not_wait_for_a_view(thick, power_button):
     await filled(thick)
     async with stalled_backup(thick) as outcome:
-        await test_claim_rows.shut_down(thick, thick.inventory.find_vm("db").id)
+        await test_claim_rows.shut_down(thick, vm_named(thick.inventory, "db").id)
         power_button.assert_called_once()
     assert outcome[0].state == "cancelled"
     await assert_no_views(thick)
@@ -266,7 +267,7 @@ async def test_restores_and_the_rounds_of_a_replicated_vm_say_what_they_take(thi
 
     await create(a, "db", disk_bytes=2 * MIB, start=False)
     await back_up(a)
-    vm, restore = a.inventory.find_vm("db"), a.backups.restores.restore
+    vm, restore = vm_named(a.inventory, "db"), a.backups.restores.restore
     copy = RestoreBackup(target="vault", source="db", name="copy", pool="local")
     assert "its full size in pool local" in await cost(restore, copy)
     replace = ReplaceFromBackup(vm="db", target="vault")
@@ -285,7 +286,7 @@ async def test_a_replica_reads_the_same_views_and_waits_for_a_backup(thick, b):
     await next_round(a)
     async with stalled_backup(a) as outcome:
         await change(a)
-        await a.replication.pause_for_task(a.inventory.find_vm("db").id)
+        await a.replication.pause_for_task(vm_named(a.inventory, "db").id)
     assert outcome[0].error is None
     await next_round(a)
     assert await replica(b) == disks(a)
@@ -305,7 +306,7 @@ async def test_a_round_to_a_site_reads_a_view_and_gives_way_to_a_backup(thick, b
         async with link_to(copy, stall_at=0) as link, trio.open_nursery() as nursery:
             nursery.start_soon(rounds.be_displaced, a, link, vm)
             await link.stalled.wait()
-            assert a.inventory.find_vm("db").disks == vm.disks
+            assert vm_named(a.inventory, "db").disks == vm.disks
             await back_up(a)
             link.resumed.set()
         before = await rounds.digests(a, vm)

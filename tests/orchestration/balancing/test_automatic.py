@@ -19,6 +19,7 @@ from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import BackupChain, Publish, Snapshot
 from tests.orchestration.balancing.conftest import check, configure, measure, names
 from tests.orchestration.qemu_host import create, ended, until
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -74,7 +75,7 @@ async def test_another_node_takes_over_and_an_operators_move_keeps_its_pause(clu
         await until(lambda: a.balancer.own_overload() == event.data["overloaded"])
 
         await a.inventory.update(
-            (web := a.inventory.find_vm("web")).id, generation=web.generation - 2 * 3600_000
+            (web := vm_named(a.inventory, "web")).id, generation=web.generation - 2 * 3600_000
         )
         assert (await check(c))["outcome"] == "migrated web from a to c"
 
@@ -85,7 +86,7 @@ async def test_a_vm_does_not_return_after_its_pause(cluster):
         await check(b)
         await measure(a, windows=100)
         await measure(b, web=0.5, other=0.5, windows=100)
-        web = b.inventory.find_vm("web")
+        web = vm_named(b.inventory, "web")
         await b.inventory.update(web.id, generation=web.generation - 2 * 3600_000)
         assert "room for the load of web" in (await check(b))["overloaded"][0]
         await b.inventory.update(web.id, generation=web.generation - 7 * 3600_000)

@@ -24,6 +24,7 @@ from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.qemu_host import MIB, create, disk_path, ended, failure, state, until
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.sharing import cluster_of
+from tests.vm_names import has_vm, vm_named
 
 
 @pytest.fixture
@@ -37,7 +38,7 @@ async def snapshot(parts, name, vm="db"):
 
 
 def first_byte(parts):
-    return content(disk_path(parts, parts.inventory.find_vm("db").disks[0]))[0]
+    return content(disk_path(parts, vm_named(parts.inventory, "db").disks[0]))[0]
 
 
 @pytest.mark.slow
@@ -108,7 +109,7 @@ async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
             await b.recover("db", node_is_off=True)
         a.host.end()
         assert (await b.recover("db", node_is_off=True))["running"]
-        now = b.parts.inventory.find_vm("db")
+        now = vm_named(b.parts.inventory, "db")
         assert [one.name for one in (*now.disks, *now.snapshots)] == ["root", "data", "monday"]
         assert first_byte(b.parts) == 7
         assert await locked_volume(b.parts.pools, now)
@@ -139,7 +140,7 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         later = await create(a.parts, "later", pool="team", start=False)
         await ended(a.parts, await a.parts.migration.migrate(MigrateVm(vm="moved", to="b"), "t"))
         await snapshot(b.parts, "tuesday", "moved")
-        await b.catalog.save_in_pool(b.parts.inventory.find_vm("moved").id)
+        await b.catalog.save_in_pool(vm_named(b.parts.inventory, "moved").id)
         await b.is_indexed(later)
         await a.stop()
         await b.stop()
@@ -147,7 +148,7 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
 
         await a.boot()
         assert (await a.parts.pool_service.check("team", repair=True))["findings"] == []
-        moved = a.parts.inventory.find_vm("moved")
+        moved = vm_named(a.parts.inventory, "moved")
         a.parts.fence.marked.add(moved.id)
         await until(lambda: a.catalog.cluster.is_synchronized)
         assert await a.parts.ownership.has_left(moved.id)
@@ -162,8 +163,8 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         await b.is_indexed(later, lambda record: record.missing)
         assert (await b.recover("later"))["node"] == "b"
         a.parts.ownership.controller.enqueue(moved.id)
-        await until(lambda: not a.parts.vms.has("moved"), "giving it up")
-        assert disk_path(b.parts, b.parts.inventory.find_vm("moved").disks[0]).exists()
+        await until(lambda: not has_vm(a.parts, "moved"), "giving it up")
+        assert disk_path(b.parts, vm_named(b.parts.inventory, "moved").disks[0]).exists()
 
 
 @pytest.mark.slow
@@ -191,8 +192,8 @@ async def test_a_vm_whose_host_died_during_a_task_fails_over_once_its_node_is_re
 
         a.cluster.removed["a"] = None
         assert [vm["fate"] for vm in b.failover.recovery.node_removed("a")] == ["restarts"]
-        await until(lambda: b.parts.vms.has("db") and not state(b.parts, "db")["exposed"])
-        assert b.parts.inventory.find_vm("db").disks[0].size_bytes == 2 * MIB
+        await until(lambda: has_vm(b.parts, "db") and not state(b.parts, "db")["exposed"])
+        assert vm_named(b.parts.inventory, "db").disks[0].size_bytes == 2 * MIB
         assert first_byte(b.parts) == 9
 
 
@@ -294,7 +295,7 @@ async def test_a_cancelled_settlement_overrules_only_the_destinations_own_arriva
         body = record.model_dump_json().encode()
         await driver_for(parts.pools, "team").write_record(db.id, node, body)
         await parts.migration._reclaim_vm(Settle(id=db.id, stopped=False), overrule=True)
-        assert (parts.inventory.find_vm("db").generation > 9) == overruled
+        assert (vm_named(parts.inventory, "db").generation > 9) == overruled
 
 
 async def test_image_locks_return_once_the_old_qemu_has_released_them(host):

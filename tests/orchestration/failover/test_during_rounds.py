@@ -23,6 +23,7 @@ from tests.orchestration.networks.reserving import nodes
 from tests.orchestration.qemu_host import MIB, create, do, until
 from tests.orchestration.replicas import write
 from tests.sampling import soak_only
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +43,7 @@ async def send_round(parts, vm, value):
 
 async def lose_after(step, old, new, value):
     """The spec is that from the beginning of the round, and the guest writes until the end."""
-    vm, untouched, reached, specs = old.inventory.find_vm("db"), getattr(*step), trio.Event(), []
+    vm, untouched, reached, specs = vm_named(old.inventory, "db"), getattr(*step), trio.Event(), []
     prepare = old.overlays.reconciled_guest
 
     async def note_spec(id):

@@ -37,6 +37,7 @@ from tests.orchestration.migration.test_migrations import runs
 from tests.orchestration.qemu_host import create, disk_path, do, ended, state, until
 from tests.orchestration.replicas import write
 from tests.orchestration.sharing import cluster_of
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 NFS_4 = LockMount("server:/team", "", 20.0)
@@ -77,7 +78,7 @@ async def test_the_pool_tells_a_host_without_a_quorum_and_the_next_qemu_waits_fo
     new_data_directory, tmp_path, etcd, monkeypatch
 ):
     async with sharing(new_data_directory, tmp_path, etcd) as ((lost, *others), _):
-        vm = lost.parts.inventory.find_vm("web")
+        vm = vm_named(lost.parts.inventory, "web")
         await until_promised(lost, vm, WriteFence(locks=("team",)))
         shown = state(lost.parts, "web")
         assert (shown["fence"], shown["fence_seconds"], shown["fence_risk"]) == ("locks", 20, "")
@@ -150,7 +151,7 @@ async def test_a_vm_that_lacks_its_locks_migrates_and_gets_them_on_its_next_host
                 held.close()
             await ended(a, await a.migration.migrate(MigrateVm(vm="db", to="b"), "test"))
             assert await runs(b)
-        await until(lambda: b.inventory.find_vm("db").taken.locks, "the locks")
+        await until(lambda: vm_named(b.inventory, "db").taken.locks, "the locks")
         assert is_in_use(disk)
 
 
@@ -166,7 +167,7 @@ async def test_the_wait_for_a_watchdog_ends_with_a_stop_and_follows_the_vm_throu
             await until(lambda: "the watchdog of a" in state(parts, "db")["why"], "the wait")
             await do(parts, parts.commands.stop, StopVm(vm="db"))
         assert not parts.power.guests
-        assert parts.inventory.find_vm("db").taken == taken
+        assert vm_named(parts.inventory, "db").taken == taken
         await do(parts, parts.vms.delete, DeleteVm(vm="db", trash=True))
         [entry] = (await parts.trash.list())["entries"]
         await do(parts, parts.trash.restore, RestoreTrashEntry(entry=entry["id"]))
@@ -181,7 +182,7 @@ async def test_a_vm_starts_once_the_watchdog_has_had_its_time(new_data_directory
         await node.parts.inventory.update(vm.id, taken=taken_awaiting(reset_seconds=0.1))
         with dead_hosts_locks(disk_path(node.parts, vm.disks[0])):  # NFS 3 keeps them for ever.
             await do(node.parts, node.parts.commands.start, OfVm(vm="db"))
-        assert not node.parts.inventory.find_vm("db").has_late_writes
+        assert not vm_named(node.parts.inventory, "db").has_late_writes
 
 
 async def test_the_copy_ends_once_the_former_host_has_its_pool_and_no_qemu(

@@ -25,6 +25,7 @@ from tests.orchestration.replicas import hurry, next_round, write
 from tests.orchestration.sites.rounds.streams import link_to
 from tests.orchestration.sites.rounds.test_vms import equip, idle
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
+from tests.vm_names import id_of, vm_named
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
@@ -107,7 +108,7 @@ class Uses:
         await next_round(self.here)
 
     async def round(self):
-        id, site = self.here.inventory.find_vm("db").id, next(self._sites)
+        id, site = vm_named(self.here.inventory, "db").id, next(self._sites)
         async with link_to(self._copies.copy(site, "", id)) as link:
             await self.here.sender.send(link, id, site)
 
@@ -117,7 +118,7 @@ class Uses:
         return (await self.here.tasks.wait_ended(task.id)).state
 
     async def export(self):
-        assert [chunk async for chunk in self.here.exports.send("db", "test")]
+        assert [chunk async for chunk in self.here.exports.send(id_of(self.here, "db"), "test")]
 
     async def edit(self):
         await self.here.vms.edit(EditVm(vm="db", description=str(next(self._numbers))))
@@ -233,5 +234,5 @@ async def test_a_newcomer_shares_waits_displaces_or_is_refused(uses, holder, mon
             await meet(uses, holder, newcomers.split(), verdict, patch)
         await idle(uses.here)
         assert disks(uses.here) == written
-    async with uses.here.replication.interrupted(uses.here.inventory.find_vm("db").id):
+    async with uses.here.replication.interrupted(vm_named(uses.here.inventory, "db").id):
         await assert_no_leftovers(uses.here)

@@ -31,6 +31,7 @@ from tests.orchestration.qemu_host import create, do, until
 from tests.orchestration.replicas import hurry, next_round
 from tests.orchestration.sites.rounds.test_vms import idle
 from tests.tasks.test_queue import tasks_on
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 uses = test_claim_pairs.uses
@@ -120,7 +121,7 @@ async def test_the_uses_without_a_task_meet_each_task(host, power_button):
                 nursery.start_soon(shut_down, parts, vm.id)
                 await until(lambda: parts.local_shutdown._attempts or power_button.called)
                 await trio.testing.wait_all_tasks_blocked()
-                assert parts.inventory.find_vm("db").description != kind
+                assert vm_named(parts.inventory, "db").description != kind
                 assert parts.power.claims.must_wait(Use.REPLICA, vm)
                 found = {Use.SHUTDOWN: "shares" if power_button.called else "waits"}
                 if parts.hosted.is_busy(vm.id):  # The fence then offers it to no other node.
@@ -165,7 +166,7 @@ async def reading(uses, reader, results):
 )
 async def test_a_merge_a_shutdown_and_a_failover_meet_each_reader(uses, reader, power_button):
     parts, found, results = uses.here, {}, []
-    id, driver = parts.inventory.find_vm("db").id, driver_for(parts.pools, "local")
+    id, driver = vm_named(parts.inventory, "db").id, driver_for(parts.pools, "local")
 
     async with reading(uses, reader, results) as stall:
         await shut_down(parts, id)

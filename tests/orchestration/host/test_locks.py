@@ -17,6 +17,7 @@ from novacron.vm.spec import Taken
 from novacron.vm.storage.qcow2 import is_in_use
 from tests.orchestration.qemu_host import MIB, create, disk_path, ended, state, until
 from tests.orchestration.replicas import content, write
+from tests.vm_names import vm_named
 
 
 @contextlib.asynccontextmanager
@@ -53,10 +54,10 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
         await create(parts, "db", start=False, firmware="uefi")
         data = AddDisk(vm="db", name="data", size_bytes=MIB)
         await ended(parts, await parts.disks.add(data, "test"))
-        [root, _] = writable_disks(parts.inventory.find_vm("db"))
+        [root, _] = writable_disks(vm_named(parts.inventory, "db"))
         assert not await qemu_io(disk_path(parts, root), "write -P 1 0 64k")
         await snapshot(parts, "before")
-        vm = parts.inventory.find_vm("db")
+        vm = vm_named(parts.inventory, "db")
         await parts.inventory.update(vm.id, taken=Taken(node="a", node_name="a", at=1.0))
         files = [disk_path(parts, disk) for disk in writable_disks(vm)]
         files += [parts.pools.get(one.pool).path_of(one.file) for one in state_files(vm)]
@@ -70,7 +71,7 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
                 await snapshot(parts, "meanwhile")
             assert not await acquire_locks(parts.pools, vm, guest)
             assert not any(is_in_use(file) for file in files[1:])
-        await until(lambda: parts.inventory.find_vm("db").taken.locks, "the locks")
+        await until(lambda: vm_named(parts.inventory, "db").taken.locks, "the locks")
         assert all(is_in_use(file) for file in files)
         assert b"lock" in await qemu_io(files[0], "quit")
 
@@ -80,7 +81,7 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
             result = await ended(parts, await parts.snapshots.delete(request, "test"))
             assert "warning" not in result
         await write(parts, "write -P 4 192k 64k")
-        path = disk_path(parts, writable_disks(parts.inventory.find_vm("db"))[0])
+        path = disk_path(parts, writable_disks(vm_named(parts.inventory, "db"))[0])
         assert is_in_use(path)
         assert list(content(path)[: 256 * 1024 : 64 * 1024]) == [1, 2, 3, 4]
         assert (state(parts, "db")["state"], parts.power.guests[vm.id]) == ("running", guest)

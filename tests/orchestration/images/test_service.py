@@ -22,6 +22,7 @@ from tests.orchestration.images.conftest import (
     start_import,
 )
 from tests.orchestration.qemu_host import ended, until
+from tests.vm_names import vm_named
 
 
 async def delete_vm(parts, name):
@@ -216,7 +217,7 @@ async def test_image_names_and_uses_on_a_node_of_an_older_release_are_respected(
         # As after a fail-over: the VM is there, the record of its ISO is not.
         await imported(a, "setup", kind="iso", pool="team")
         await old.inventory.save(await created(a, "box", iso="setup", pool="team"))
-        await a.inventory.drop(a.inventory.find_vm("box").id)
+        await a.inventory.drop(vm_named(a.inventory, "box").id)
         with pytest.raises(VmConflictError, match=r"box \(old\)"):
             await deleted(a, "setup")
         await site.stop("old")

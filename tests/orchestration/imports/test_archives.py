@@ -18,6 +18,7 @@ from tests.orchestration.qemu_host import (
     state,
     until,
 )
+from tests.vm_names import id_of, vm_named
 
 
 async def parts_of(data, size=100_000):
@@ -39,10 +40,10 @@ async def test_a_running_vm_is_exported_and_imported_as_a_new_vm(host):
     async with host.running() as parts:
         machine = await boot_with_disk(parts)
         await shell(parts, "echo kept >/mnt/disk; sync")
-        data = b"".join([chunk async for chunk in parts.exports.send("web", "test")])
+        data = b"".join([chunk async for chunk in parts.exports.send(id_of(parts, "web"), "test")])
         await idle(parts)
         assert len(layers(parts)) == 1
-        assert parts.inventory.find_vm("web").snapshots == ()
+        assert vm_named(parts.inventory, "web").snapshots == ()
         assert await shell(parts, "cat /mnt/disk") == "kept"
 
         with pytest.raises(VmConflictError):
@@ -56,7 +57,7 @@ async def test_a_running_vm_is_exported_and_imported_as_a_new_vm(host):
 
         result = await ended(parts, await take_in(parts, data, "copy"))
         assert (result["vm"]["name"], result["vm"]["state"]) == ("copy", "stopped")
-        copy = parts.inventory.find_vm("copy")
+        copy = vm_named(parts.inventory, "copy")
         assert (copy.id != machine.id, copy.nics[0].mac != machine.nics[0].mac) == (True, True)
         # Its kernel was here already.
         assert (copy.kernel, copy.initrd) == (machine.kernel, machine.initrd)
@@ -73,12 +74,12 @@ async def test_a_running_vm_is_exported_and_imported_as_a_new_vm(host):
 async def test_an_abandoned_export_fails_and_leaves_no_snapshot(host):
     async with host.running() as parts:
         await create(parts, "web", start=False)
-        async with contextlib.aclosing(parts.exports.send("web", "test")) as chunks:
+        async with contextlib.aclosing(parts.exports.send(id_of(parts, "web"), "test")) as chunks:
             async for _ in chunks:
                 break
         await idle(parts)
         assert len(layers(parts)) == 1
         task = next(task for task in parts.tasks.list() if task["kind"] == "vm.export")
         assert task["state"] == "failed"
-        assert parts.inventory.find_vm("web").snapshots == ()
+        assert vm_named(parts.inventory, "web").snapshots == ()
         assert state(parts, "web")["state"] == "stopped"

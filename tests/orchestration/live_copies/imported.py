@@ -20,6 +20,7 @@ from novacron.vm.spec import Disk, Vm, VmImport
 from novacron.vm.storage.volumes import new_name
 from tests.orchestration import replicas
 from tests.orchestration.qemu_host import MIB, disk_path, do, until
+from tests.vm_names import vm_named
 
 HOLDER = "the-import"
 WORK = "copy the disks of imports"
@@ -96,13 +97,13 @@ async def write(parts, command, disk="root"):
 
 
 def progress(parts):
-    return parts.copies.view(parts.inventory.find_vm("db"))
+    return parts.copies.view(vm_named(parts.inventory, "db"))
 
 
 async def copied(parts):
-    await until(lambda: parts.inventory.find_vm("db").importing is None, "the end of the copy")
+    await until(lambda: vm_named(parts.inventory, "db").importing is None, "the end of the copy")
 
 
 def assert_same(parts, *expected):
-    for disk, path in zip(parts.inventory.find_vm("db").disks, expected, strict=True):
+    for disk, path in zip(vm_named(parts.inventory, "db").disks, expected, strict=True):
         subprocess.run(["qemu-img", "compare", "-qU", disk_path(parts, disk), path], check=True)

@@ -35,6 +35,7 @@ from tests.orchestration.lvm.nodes import POOL, san_cluster
 from tests.orchestration.qemu_host import MIB, disk_path, do, ended, failure, state, until
 from tests.vm.sources.lab import make_disk
 from tests.vm.sources.libvirt_lab import LibvirtHost
+from tests.vm_names import id_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.root("a source has namespaces of its own")]
 
@@ -108,7 +109,7 @@ async def test_a_guest_writes_while_only_the_data_of_its_disks_is_copied(
         await write(a, f"write -qP 8 {20 * MIB} 1k", "data")
         await trio.run_process(["qemu-io", "-fraw", f"-cwrite -qP 8 {20 * MIB} 1k", expected])
         await until(lambda: (progress(a)["written_bytes"] or 0) >= 2 * KIB, "the count of writes")
-        view = response_models.Vm.model_validate(await a.vms.view("db"))
+        view = response_models.Vm.model_validate(await a.vms.view(id_of(a, "db")))
         assert (view.live_import.disks, view.live_restore) == (["root", "data"], None)
         assert view.live_import.copied_bytes <= 64 * KIB
         secret = source.private_key.splitlines()[3].encode()
@@ -130,7 +131,7 @@ async def test_a_guest_writes_while_only_the_data_of_its_disks_is_copied(
         assert 27 * MIB < sum(length for _, length in requested) < 29 * MIB
         used = [disk_path(a, one).stat().st_blocks * 512 for one in a.inventory.vms[id].disks]
         assert (used[0] < 6 * MIB, used[1] < 2 * MIB) == (True, True), used
-        assert (await a.vms.view("db"))["live_import"] is None
+        assert (await a.vms.view(id_of(a, "db")))["live_import"] is None
         await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="late"))
         await until(lambda: not source.processes("qemu-nbd"), "the end of the source's servers")
     assert (root.read_bytes(), second.read_bytes()) == before
@@ -169,7 +170,7 @@ async def test_a_cut_link_pauses_a_guest_that_lacks_a_block_and_a_trial_copies_n
     root = make_disk(tmp_path / "root", data={MIB // 2: os.urandom(MIB)}, boot=BOOT_SECTOR[:510])
     async with importing_node(host, source.address()) as a:
         id = await import_vm(a, source.define("shop", [root]), trial=True)
-        guest, console = a.power.guests[id], Path((await a.vms.view("db"))["console_log"])
+        guest, console = a.power.guests[id], Path((await a.vms.view(id_of(a, "db")))["console_log"])
         await until(lambda: HAS_READ in console.read_bytes(), "the boot")
         break_link(source)
         await until(lambda: imports._waiting.values == {("db",): 1}, "the metric of the alert")

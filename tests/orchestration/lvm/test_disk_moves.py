@@ -9,6 +9,7 @@ from tests.orchestration.disk_contents import assert_clean, mebibytes, move
 from tests.orchestration.lvm.nodes import local_pool_node, san_cluster
 from tests.orchestration.qemu_host import MIB, create, do
 from tests.orchestration.replicas import write
+from tests.vm_names import vm_named
 
 
 @pytest.mark.slow
@@ -42,7 +43,7 @@ async def test_a_disk_moves_to_ceph_and_back_running_and_stopped(
             await do(parts, parts.commands.stop, StopVm(vm="db", force=True))
             for pool in ("fast", "san"):
                 await move(parts, pool)
-                assert parts.inventory.find_vm("db").disks[0].pool == pool
+                assert vm_named(parts.inventory, "db").disks[0].pool == pool
                 assert await mebibytes(parts) == [1, 2, 3]
             assert ceph.images() == set()
             await assert_clean(parts)

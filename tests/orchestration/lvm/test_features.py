@@ -34,6 +34,7 @@ from tests.orchestration.projects.shop import add_project, edit_project, settled
 from tests.orchestration.qemu_host import MIB, create, do, ended, state, until
 from tests.orchestration.replicas import write
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -58,14 +59,14 @@ async def with_cost(parts, action, request):
 
 
 async def volumes(parts):
-    return await driver_for(parts.pools, POOL).list_vm_volumes(parts.inventory.find_vm("db").id)
+    return await driver_for(parts.pools, POOL).list_vm_volumes(vm_named(parts.inventory, "db").id)
 
 
 async def restored(parts, **more):
     request = RestoreBackup(target="vault", source="db", name="copy", **more)
     await do(parts, parts.backups.restores.restore, request)
-    await until(lambda: not parts.inventory.find_vm("copy").disks[0].restoring, "the copy")
-    assert parts.inventory.find_vm("copy").disks[0].pool == POOL
+    await until(lambda: not vm_named(parts.inventory, "copy").disks[0].restoring, "the copy")
+    assert vm_named(parts.inventory, "copy").disks[0].pool == POOL
     found = await mebibytes(parts, "copy")
     await do(parts, parts.vms.delete, DeleteVm(vm="copy", force=True))
     return found
@@ -144,7 +145,7 @@ async def test_uefi_and_tpm_state_go_into_snapshots_clones_and_backups(node):
     a = node
 
     async def state_of(name):
-        return await state_files.read_all(a.pools, a.inventory.find_vm(name), {})
+        return await state_files.read_all(a.pools, vm_named(a.inventory, name), {})
 
     await create(a, "db", pool=POOL, firmware="uefi", tpm=True, restart="no")
     await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="first"))

@@ -14,6 +14,7 @@ from tests.orchestration.disk_contents import mebibytes
 from tests.orchestration.lvm.nodes import POOL, san_cluster
 from tests.orchestration.qemu_host import MIB, create, failure, state, until
 from tests.orchestration.replicas import write
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +29,7 @@ async def test_the_destination_takes_the_disks_only_with_the_vm(new_data_directo
     async with san_cluster("ab", new_data_directory, tmp_path) as cluster:
         a, b = (one.parts for one in cluster.members)
         await create(a, "db", pool=POOL, disk_bytes=2 * MIB, restart="no")
-        vm = a.inventory.find_vm("db")
+        vm = vm_named(a.inventory, "db")
         await driver_for(a.pools, POOL).add_bitmap(vm.disks[0].file, "kept", a.power.guests[vm.id])
         await write(a, "write -P 1 0 1M")
         before_release = []

@@ -10,6 +10,7 @@ from novacron.vm.storage.trash import trashed_vm_directory
 from novacron.vm.storage.volumes import directory_of
 from tests.orchestration.lvm.nodes import POOL, san_cluster
 from tests.orchestration.qemu_host import create, do
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +30,7 @@ async def test_volumes_that_reached_the_trash_late_get_an_entry(new_data_directo
 
         # As if the repair of an orphan had ended late.
         await trash.move(
-            directory_of(a.inventory.find_vm("db").id), trashed_vm_directory(new_id(), "2")
+            directory_of(vm_named(a.inventory, "db").id), trashed_vm_directory(new_id(), "2")
         )
         await a.trash_store.adopt_unrecorded(a.pool_service.may_be_shared)
         assert [one.reason for one in a.trash_store.entries()] == ["orphan"]

@@ -35,6 +35,7 @@ from tests.orchestration.replicas import next_round, write
 from tests.orchestration.replication.test_replication import replica
 from tests.vm.foreign.samples import pack
 from tests.vm.qemu.test_passed_devices import modes
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +43,7 @@ DB = {"disk_bytes": 3 * MIB, "restart": "no"}
 
 
 def guest(parts):
-    return parts.power.guests[parts.inventory.find_vm("db").id]
+    return parts.power.guests[vm_named(parts.inventory, "db").id]
 
 
 async def stop(parts):
@@ -62,7 +63,7 @@ async def restore(parts, name):
 
 
 async def device_states(parts):
-    return await state_files.read_all(parts.pools, parts.inventory.find_vm("db"), {})
+    return await state_files.read_all(parts.pools, vm_named(parts.inventory, "db"), {})
 
 
 async def mark_variables(parts, byte):
@@ -126,7 +127,7 @@ async def test_disks_move_between_directories_and_two_groups(host, tmp_path):
                 await move(a, pool)
                 assert await mebibytes(a) == [3, 2, 0]
             await restore(a, "second")
-            assert a.inventory.find_vm("db").disks[0].pool == POOL
+            assert vm_named(a.inventory, "db").disks[0].pool == POOL
             assert await mebibytes(a) == [1, 2, 0]
             await assert_clean(a)
 
@@ -149,7 +150,7 @@ async def test_a_guest_migrates_in_a_shared_group_without_a_copy(new_data_direct
         await write(a, "write -P 7 0 1M", "data")
         await write(a, "write -P 1 0 2M")
         await take(a, "first")
-        files = [disk.file for disk in a.inventory.find_vm("db").disks]
+        files = [disk.file for disk in vm_named(a.inventory, "db").disks]
 
         await migrate(a, "b")
         await assert_nothing_open(a)
@@ -157,7 +158,7 @@ async def test_a_guest_migrates_in_a_shared_group_without_a_copy(new_data_direct
         await do(b, b.disks.resize, ResizeDisk(vm="db", disk="root", size_bytes=64 * MIB))
         await write(b, "write -P 2 1M 62M")
         await migrate(b, "a")
-        assert [disk.file for disk in a.inventory.find_vm("db").disks] == files
+        assert [disk.file for disk in vm_named(a.inventory, "db").disks] == files
         await write(a, "write -P 3 63M 1M")
         await do(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="first"))
         assert len(modes(guest(a))) == 3
@@ -206,17 +207,17 @@ async def test_a_guest_is_copied_into_and_out_of_a_local_group(new_data_director
         await take(a, "first", memory=True)
         await write(a, "write -P 3 0 1M")
         await add_pool(b, cluster.members[1].lvm_host)
-        id = a.inventory.find_vm("db").id
+        id = vm_named(a.inventory, "db").id
         with patch.object(migration, "enable_events", side_effect=VmError("injected fault")):
             await failure(a, await a.migration.migrate(MigrateVm(vm="db", to="b"), "test"))
         await until(lambda: id not in b.inventory.vms and not b.tasks.list("active"))
         assert not await driver_for(b.pools, POOL).has_vm_directory(id)
         await migrate(a, "b")
-        assert (b.inventory.find_vm("db").pool, await mebibytes(b)) == (POOL, [3, 2, 0])
+        assert (vm_named(b.inventory, "db").pool, await mebibytes(b)) == (POOL, [3, 2, 0])
         assert not await driver_for(a.pools, POOL).vm_volume_names(id)
         await stop(b)
         saved = (await variables(b))[:-4] + b"mark"
-        await state_files.write_all(b.pools, b.inventory.find_vm("db"), {VARIABLES_NAME: saved})
+        await state_files.write_all(b.pools, vm_named(b.inventory, "db"), {VARIABLES_NAME: saved})
         await migrate(b, "a")
         assert await variables(a) == saved
         assert await mebibytes(a) == [3, 2, 0]

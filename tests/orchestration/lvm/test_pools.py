@@ -24,6 +24,7 @@ from novacron.vm.storage.lvm.service.queueing import queues_for_ever
 from tests.orchestration.lvm.nodes import add_pool, has_pool, lun_with_hosts, san_cluster
 from tests.orchestration.qemu_host import Host, create, do, empty_trash, until
 from tests.vm.storage.lvm.service.scsi_array import target_of
+from tests.vm_names import has_vm
 
 pytestmark = pytest.mark.slow
 
@@ -134,7 +135,7 @@ async def test_a_local_pool_has_one_user_until_it_is_shared(
         assert (await a.parts.pool_service.check("san"))["clean"]
         await do(a.parts, a.parts.commands.start, OfVm(vm="db"))
         await do(a.parts, a.parts.migration.migrate, MigrateVm(vm="db", to="b"))
-        await until(lambda: b.parts.vms.has("db"))
+        await until(lambda: has_vm(b.parts, "db"))
         assert (await b.parts.pool_service.check("san"))["clean"]
 
 

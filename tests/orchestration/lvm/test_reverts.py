@@ -21,6 +21,7 @@ from tests.orchestration.disk_contents import assert_clean, mebibytes
 from tests.orchestration.lvm.nodes import POOL, reserve_all_free_space, san_cluster
 from tests.orchestration.qemu_host import MIB, create, do, ended, failure, state, until
 from tests.orchestration.replicas import write
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -46,7 +47,7 @@ def revert(parts, request=FIRST):
 
 
 async def active_lv(parts):
-    return await group_of(parts.pools.get(POOL)).get(parts.inventory.find_vm("db").disks[0].file)
+    return await group_of(parts.pools.get(POOL)).get(vm_named(parts.inventory, "db").disks[0].file)
 
 
 async def assert_runs_with(parts, expected):

@@ -17,6 +17,7 @@ from novacron.vm.qemu.launcher import Launcher
 from tests.orchestration.grown import MAXIMA, Size, grow, guest_of, read_dimm, real_size, write_dimm
 from tests.orchestration.migration.test_migrations import move, runs
 from tests.orchestration.qemu_host import MIB, boot, create, shell
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -65,7 +66,7 @@ async def test_dimms_are_estimated_stay_sparse_and_are_built_in_after_a_restart(
         assert (await b.hypervisor.estimate_memory(guest_of(b), compressed_size))[0] < 48 * MIB
 
         await b.power.stop(vm, force=True, timeout_seconds=0)
-        await b.power.start(b.inventory.find_vm("web"))
+        await b.power.start(vm_named(b.inventory, "web"))
         assert await real_size(b) == Size(3, 448)
 
 

@@ -22,17 +22,18 @@ from tests.orchestration.replicas import write as write_as_guest
 from tests.orchestration.replication.test_replication import disks, replica
 from tests.sampling import soak_only
 from tests.vm.disk_files import content, write
+from tests.vm_names import id_of, vm_named
 
 BLOCK = 65536
 
 
 def first_bytes(parts, name, count):
-    disk = content(disk_path(parts, parts.inventory.find_vm(name).disks[0]), 0, count * BLOCK)
+    disk = content(disk_path(parts, vm_named(parts.inventory, name).disks[0]), 0, count * BLOCK)
     return list(disk[::BLOCK])
 
 
 async def write_block(parts, number):
-    vm = parts.inventory.find_vm("web")
+    vm = vm_named(parts.inventory, "web")
     if (guest := parts.power.guests.get(vm.id)) is None:
         write(disk_path(parts, vm.disks[0]), number * BLOCK, BLOCK, number + 1)
         return
@@ -63,7 +64,7 @@ async def test_a_vm_with_the_most_snapshots_can_do_everything(hosts, running):
         await ended(a, await a.clones.clone(CloneVm(vm="web", name="copy"), "test"))
         assert first_bytes(a, "copy", count) == written
         done("clone")
-        assert sum([len(chunk) async for chunk in a.exports.send("web", "test")])
+        assert sum([len(chunk) async for chunk in a.exports.send(id_of(a, "web"), "test")])
         await until(lambda: not a.tasks.list("active"), "the end of all tasks")
         done("export")
         for name in ("day-0", f"day-{count // 2}", f"day-{count - 1}"):

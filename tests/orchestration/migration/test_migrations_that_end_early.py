@@ -18,6 +18,7 @@ from tests.orchestration.migration.test_migrations import move, nothing_is_left,
 from tests.orchestration.qemu_host import bring, create, ended, state, until
 from tests.vm.disk_files import raw_disk
 from tests.vm.hung_files import hanging
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 
@@ -71,7 +72,7 @@ async def test_one_that_reads_from_a_hung_mount_can_be_cancelled(hosts, tmp_path
             await until(lambda: a.tasks.view(task.id)["progress"]["text"] == "preparing b")
             await until(reached.is_set, "the read of the page index")
             assert (await a.tasks.cancel(task.id))["state"] == "cancelled"
-            assert not a.tasks.busy(a.inventory.find_vm("web").id)
+            assert not a.tasks.busy(vm_named(a.inventory, "web").id)
             await until(lambda: not b.tasks.list("active"), "the end of the arrival")
         assert await runs(a)
         await move(a, "b")

@@ -25,6 +25,7 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.vms.test_wanted_state import hold
 from tests.vm.disk_files import CONTENT, content, qcow2_disk, qemu_img
+from tests.vm_names import vm_named
 
 
 async def move(parts, to, **more):
@@ -101,7 +102,7 @@ async def test_what_stands_on_an_image_brings_it_or_finds_it(hosts, tmp_path, kn
         assert len(layers(b)) == 3
         for name, size in (("second", 12), ("first", 8)):
             await restore(b, name)
-            disk = b.inventory.find_vm("web").disks[0]
+            disk = vm_named(b.inventory, "web").disks[0]
             path = disk_path(b, disk)
             assert content(path) == CONTENT
             links = json.loads(
@@ -148,7 +149,7 @@ async def test_an_image_in_such_a_pool_is_kept_for_what_went_to_the_other_node(h
         await bring(a, "debian", qcow2_disk(tmp_path / "debian.qcow2"), "disk", "team")
         await create(a, "web", image="debian", disk_bytes=8 * MIB, pool="team", start=False)
         await move(a, "b")
-        with pytest.raises(VmConflictError, match=b.inventory.find_vm("web").id):
+        with pytest.raises(VmConflictError, match=vm_named(b.inventory, "web").id):
             await a.images.delete("debian")
         await ended(b, await b.vms.delete(DeleteVm(vm="web"), "test"))
         await a.images.delete("debian")
@@ -187,4 +188,4 @@ async def test_a_paused_vm_stays_paused_and_usable_after_a_memory_snapshot(hosts
         await move(a, "b")
         [arrived] = b.power.guests.values()
         assert not (await arrived.execute("query-status"))["running"]
-        assert content(disk_path(b, b.inventory.find_vm("web").disks[0]), 0, 1) == b"\7"
+        assert content(disk_path(b, vm_named(b.inventory, "web").disks[0]), 0, 1) == b"\7"

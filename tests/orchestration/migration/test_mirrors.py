@@ -29,6 +29,7 @@ from tests.orchestration.qemu_host import (
     shell,
     until,
 )
+from tests.vm_names import vm_named
 
 PIECES = [f"write -P {number + 1} {number * TIB + number * GIB} 64k" for number in range(8)]
 
@@ -39,7 +40,7 @@ def test_which_releases_of_qemu_miss_early_writes():
 
 
 def path_of(parts):
-    return disk_path(parts, parts.inventory.find_vm("web").disks[0])
+    return disk_path(parts, vm_named(parts.inventory, "web").disks[0])
 
 
 def used_bytes(parts):

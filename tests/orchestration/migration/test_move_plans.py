@@ -29,6 +29,7 @@ from tests.orchestration.qemu_host import (
     shell,
     state,
 )
+from tests.vm_names import vm_named
 
 
 def wrong(plan):
@@ -159,10 +160,10 @@ async def test_a_dry_run_knows_the_earlier_copies_to_its_destination(hosts, monk
     async with hosts[0].running() as a, hosts[1].running() as b:
         for name in ("first", "second"):
             await create(a, name, disk_bytes=64 * MIB, start=False)
-            path = disk_path(a, a.inventory.find_vm(name).disks[0])
+            path = disk_path(a, vm_named(a.inventory, name).disks[0])
             await trio.run_process(["qemu-io", "-c", "write -q -P 1 0 4M", path])
         await ended(a, await a.migration.migrate(MigrateVm(vm="first", to="b"), "test"))
-        assert b.inventory.find_vm("first")
+        assert vm_named(b.inventory, "first")
         [copies] = a.migration._copies._past.values()
         assert [disk.data_bytes // MIB for copy in copies for disk in copy.disks] == [4]
         copies[0] = copies[0]._replace(seconds=1000.0)

@@ -18,6 +18,7 @@ from novacron.vm.spec import Taken
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
 from tests.orchestration.qemu_host import create, ended, failure, state, until
 from tests.orchestration.replicas import write
+from tests.vm_names import id_of, vm_named
 
 MAY_DIFFER = (
     # Where it is.
@@ -77,10 +78,10 @@ async def record(parts):
     await parts.hypervisor.capabilities()  # A node does this when it starts.
     sections = {
         "metrics": await metrics(parts),
-        "show": await parts.vms.view("db"),
+        "show": await parts.vms.view(id_of(parts, "db")),
         "list": state(parts, "db"),
         "log": await parts.access.log(ReadLog(vm="db")),
-        "stored": parts.inventory.find_vm("db").model_dump(),
+        "stored": vm_named(parts.inventory, "db").model_dump(),
     }
     return {
         key: leaf for name, one in sections.items() for key, leaf in flattened(one, name).items()

@@ -15,6 +15,7 @@ from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
 from tests.orchestration.qemu_host import MIB, create, ended, failure, until
+from tests.vm_names import vm_named
 
 
 def mount(host, name, directory, *, declared):
@@ -46,7 +47,7 @@ async def test_files_stay_in_a_pool_that_is_not_declared_on_both(hosts, tmp_path
         before = inodes(tmp_path)
         await move(a, "b")
         assert inodes(tmp_path) == before
-        assert b.inventory.find_vm("web").disks[0].pool == name
+        assert vm_named(b.inventory, "web").disks[0].pool == name
         assert await runs(b)
 
 
@@ -93,7 +94,7 @@ async def test_a_disk_that_is_removed_during_the_check_does_not_refuse_the_migra
 
         hosts[1].peers.register_handler("vm.offer", remove_first)
         await move(a, "b")
-        assert [disk.name for disk in b.inventory.find_vm("web").disks] == ["root"]
+        assert [disk.name for disk in vm_named(b.inventory, "web").disks] == ["root"]
 
 
 async def test_an_earlier_release_gets_no_vm_in_a_pool_that_it_mounts_undeclared(
@@ -154,7 +155,7 @@ async def test_a_forced_stop_during_a_migration_leaves_one_stopped_vm(hosts):
         await ended(a, await a.commands.stop(StopVm(vm="web", force=True), "test"))
         await a.tasks.wait_ended(task.id)
         await until(lambda: nothing_is_left(b), "the rollback")
-        vm = a.inventory.find_vm("web")
+        vm = vm_named(a.inventory, "web")
         assert (vm.wanted, vm.move, a.power.guests) == ("stopped", None, {})
 
 

@@ -13,6 +13,7 @@ from novacron.vm.live import migration, mirroring, overlays
 from novacron.vm.storage import block_nodes, nbd
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
 from tests.orchestration.qemu_host import create, failure, until
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
@@ -25,7 +26,7 @@ async def migrate(parts):
 async def is_back_on(source, other):
     await until(lambda: not source.tasks.list("active"), "the end of all tasks")
     await until(lambda: nothing_is_left(other), "the end of what was prepared")
-    return await runs(source) and source.inventory.find_vm("web").move is None
+    return await runs(source) and vm_named(source.inventory, "web").move is None
 
 
 async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(hosts, monkeypatch):
@@ -35,7 +36,7 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
     async def cut_the_link(guest, *poll_seconds):
         await wait_completed(guest, *poll_seconds)
         if guest in a.power.guests.values():
-            assert a.inventory.find_vm("web").move.state == "leaving"
+            assert vm_named(a.inventory, "web").move.state == "leaving"
             board.broken = True
             raise NetworkError("the link is cut")
 
@@ -138,7 +139,7 @@ async def test_a_node_that_dies_while_the_last_pages_travel(hosts, monkeypatch, 
         go_on.set()
         async with dying.running() as second:
             a, b = (second, survivor) if dies == "source" else (survivor, second)
-            await until(lambda: a.inventory.find_vm("web").move is None, "the decision")
+            await until(lambda: vm_named(a.inventory, "web").move is None, "the decision")
             assert await is_back_on(a, b)
 
 
@@ -151,7 +152,7 @@ async def test_a_destination_of_an_earlier_release_is_asked_only_after_the_relea
 
         async def take(node, body):
             [guest] = a.power.guests.values()
-            move = a.inventory.find_vm("web").move
+            move = vm_named(a.inventory, "web").move
             seen.append((body.pop("awaits_release"), move.state, guest.migration_status))
             return await serve["vm.take"](node, body)
 

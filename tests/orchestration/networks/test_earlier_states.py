@@ -23,6 +23,7 @@ from tests.orchestration.networks.reserving import (
     until_reserved,
 )
 from tests.orchestration.qemu_host import ended, restore, take, until
+from tests.vm_names import id_of, vm_named
 
 HTTPS = {"host_address": "0.0.0.0", "host_port": 443, "guest_port": 80}
 
@@ -50,7 +51,9 @@ async def test_clones_and_imports_warn_of_the_addresses_and_ports_that_they_lose
             {"network": "office", "ips": ["10.9.0.5"]},
         ]
         web = await add_vm(a, "web", nics=nics, publish=[HTTPS])
-        archive = b"".join([chunk async for chunk in a.parts.exports.send("web", "test")])
+        archive = b"".join(
+            [chunk async for chunk in a.parts.exports.send(id_of(a.parts, "web"), "test")]
+        )
         clone = await ended(a.parts, await a.parts.clones.clone(CloneVm(vm="web", name="twin"), ""))
         assert "office uses the LAN's DHCP" in clone["warning"]
         assert "backend" not in clone["warning"]
@@ -64,7 +67,7 @@ async def test_clones_and_imports_warn_of_the_addresses_and_ports_that_they_lose
         for lost in ("10.20.0.9", "10.9.0.5", "DHCP", "0.0.0.0:443/tcp"):
             assert lost in result["warning"]
         # It has other MACs, which cloud-init configures only in a new instance.
-        assert instance_id(b.parts.inventory.find_vm("web")) != instance_id(web)
+        assert instance_id(vm_named(b.parts.inventory, "web")) != instance_id(web)
 
 
 @pytest.mark.slow
@@ -101,7 +104,9 @@ async def test_an_imported_user_nic_does_not_get_a_port_of_a_gateway(new_data_di
     async with nodes("a", new_data_directory, tmp_path) as (a,):
         await add_network(a)
         await add_vm(a, "old", network="user", publish=[HTTPS, HTTPS | {"host_port": 8443}])
-        archive = b"".join([chunk async for chunk in a.parts.exports.send("old", "test")])
+        archive = b"".join(
+            [chunk async for chunk in a.parts.exports.send(id_of(a.parts, "old"), "test")]
+        )
         await delete_vm(a, "old")
         await until(lambda: not a.records.vms, "the deletion")
         await add_vm(a, "web", publish=[HTTPS])
@@ -111,7 +116,7 @@ async def test_an_imported_user_nic_does_not_get_a_port_of_a_gateway(new_data_di
 
         result = await ended(a.parts, await a.parts.imports.receive("", len(archive), "", chunks()))
         assert "0.0.0.0:443/tcp" in result["warning"]
-        ports = a.parts.inventory.find_vm("old").published_ports()
+        ports = vm_named(a.parts.inventory, "old").published_ports()
         assert [one.host_port for one in ports] == [8443]
 
 

@@ -20,6 +20,7 @@ from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish, Vm
 from novacron.vm.versions import check_receiver, required_version
 from tests.orchestration.networks.reserving import add_network, add_vm, nodes
 from tests.orchestration.qemu_host import until
+from tests.vm_names import vm_named
 
 HTTP = {"host_address": "0.0.0.0", "host_port": 18080, "guest_port": 80}
 FOR_ONE_CLIENT = {"traffic": "tcp:80", "peer": "192.0.2.1"}
@@ -107,7 +108,7 @@ async def test_another_nodes_gateway_learns_the_firewall_and_an_older_one_is_nam
 
         await a.parts.firewalls.add_rule(AddFirewallRule(vm="db", **FOR_ONE_CLIENT))
         await until(lambda: on_b.has_changed(vm.id), "the VM's new record")
-        assert on_b.all()[vm.id].firewall == a.parts.inventory.find_vm("db").firewall
+        assert on_b.all()[vm.id].firewall == vm_named(a.parts.inventory, "db").firewall
 
         for version, is_named in (5, True), (6, False):
             peers = [PeerRelease("b", "b", version, protects_vms=True)]

@@ -9,6 +9,7 @@ from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.requests import OfVm
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm, nodes, reserved
 from tests.orchestration.qemu_host import until
+from tests.vm_names import vm_named
 
 RULES = [
     {"action": action, "direction": direction, "traffic": "tcp:80", "peer": peer}
@@ -34,7 +35,7 @@ async def test_the_index_follows_the_nics_that_come_and_go(
             nics, vms = NicLedger(topology).in_force(), VmFilters(topology, inventory).all()
             directory = Directory(topology.networks, nics, topology.nodes.values(), vms)
             by_id = {id: vm.name for id, vm in inventory.vms.items()}
-            assert shown == firewall_view(inventory.find_vm("web"), directory, by_id)["effective"]
+            assert shown == firewall_view(vm_named(inventory, "web"), directory, by_id)["effective"]
             return shown
 
         await add_network(a)

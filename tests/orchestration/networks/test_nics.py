@@ -36,6 +36,7 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.vm.networks.taps import Switch
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 
@@ -95,9 +96,9 @@ async def test_nics_of_a_stopped_vm(new_data_directory, tmp_path):
         await parts.vms.edit(EditVm(vm="web", publish=()))
 
         await add(parts, "office", ips=["10.9.0.5"])
-        assert parts.inventory.find_vm("web").nics[1].static.gateways == ()
+        assert vm_named(parts.inventory, "web").nics[1].static.gateways == ()
         await remove(parts, "USER")
-        assert parts.inventory.find_vm("web").nics[0].static.gateways == ("10.9.0.1",)
+        assert vm_named(parts.inventory, "web").nics[0].static.gateways == ("10.9.0.1",)
 
         nic = (await add(parts, "Backend", ips=["10.20.0.5"]))["nic"]
         listed = state(parts, "web")
@@ -137,7 +138,7 @@ async def test_a_trunk_needs_an_untagged_lan_and_no_anti_spoofing(new_data_direc
         added = await add(parts, "office", trunk="21, 10, 20", anti_spoofing=False)
         assert added["nic"]["trunk"] == "10,20-21"
         with pytest.raises(VmUnavailableError, match="VLAN trunk"):
-            check_receiver(parts.inventory.find_vm("web"), 5, "cannot migrate web", "b")
+            check_receiver(vm_named(parts.inventory, "web"), 5, "cannot migrate web", "b")
 
         await take(parts, "before")
         with pytest.raises(VmInvalidError):
@@ -146,7 +147,7 @@ async def test_a_trunk_needs_an_untagged_lan_and_no_anti_spoofing(new_data_direc
         assert (await edit(trunk="none", anti_spoofing=True))["trunk"] is None
         assert (await edit(trunk="30", anti_spoofing=False))["trunk"] == "30"
         await restore(parts, "before")
-        assert parts.inventory.find_vm("web").nics[0].trunk == ((30, 30),)
+        assert vm_named(parts.inventory, "web").nics[0].trunk == ((30, 30),)
 
 
 async def test_a_trunk_gets_only_the_vlans_that_its_lan_allows(new_data_directory, tmp_path):
@@ -181,7 +182,7 @@ async def test_a_trunk_gets_only_the_vlans_that_its_lan_allows(new_data_director
         # Imports, clones and restores all reserve their NICs in this way.
         await remove(parts, "office")
         assert "VLAN 20" in (await restore(parts, "wide"))["warning"]
-        assert parts.inventory.find_vm("web").nics[-1].trunk == ((10, 10),)
+        assert vm_named(parts.inventory, "web").nics[-1].trunk == ((10, 10),)
         assert (await allow("none"))["trunk"] is None
 
 
@@ -191,7 +192,7 @@ async def test_a_failed_hot_plug_leaves_nothing(new_data_directory, tmp_path):
         before = await create(a.parts, "web")
         task = await a.parts.nics.add(AddNic(vm="web", network="backend"), "t")
         assert "no tap" in str(await failure(a.parts, task))
-        assert a.parts.inventory.find_vm("web").nics == before.nics
+        assert vm_named(a.parts.inventory, "web").nics == before.nics
         assert (await a.parts.hypervisor.hardware(before)).nics == before.nics
         await until_reserved(a, {})
 
@@ -235,7 +236,7 @@ async def test_a_firewall_is_saved_and_applied(new_data_directory, tmp_path, ker
         kernel.error = VmUnavailableError("the service is down")
         with pytest.raises(VmUnavailableError, match="not yet in effect"):
             await firewalls.edit(EditFirewall(vm="db", reset=True))
-        assert a.parts.inventory.find_vm("db").firewall is None
+        assert vm_named(a.parts.inventory, "db").firewall is None
 
 
 @needs_lab
@@ -308,7 +309,7 @@ async def test_a_guest_keeps_changed_nics_through_migration_and_restore(
         await guest_runs(b.parts, "ping -c1 -W1 10.9.0.1")
         await restore(b.parts, "limited")
         await guest_runs(b.parts, "ping -c1 -W1 10.9.0.1")
-        vm = b.parts.inventory.find_vm("web")
+        vm = vm_named(b.parts.inventory, "web")
         assert [(nic.slot, nic.limit_bits_per_second) for nic in vm.nics] == [(4, 0), (5, 0)]
         async with await b.parts.power.guests[vm.id].connect_port(80):
             pass

@@ -5,6 +5,7 @@ from novacron.orchestration.networks.peer_census import PeerCensus
 from novacron.orchestration.peers import Node
 from tests.orchestration.networks.reserving import delete_vm, nodes
 from tests.orchestration.qemu_host import create, until
+from tests.vm_names import vm_named
 
 
 async def test_it_follows_the_restored_vms_that_come_and_go(new_data_directory, tmp_path):
@@ -19,7 +20,7 @@ async def test_it_follows_the_restored_vms_that_come_and_go(new_data_directory, 
         await create(a.parts, "db", start=False)
         assert fates() == ["deleted", "deleted"]
         vm = await a.parts.inventory.update(
-            a.parts.inventory.find_vm("db").id, ancestors={"lost": 1.0}
+            vm_named(a.parts.inventory, "db").id, ancestors={"lost": 1.0}
         )
         assert fates()[0] == "restored"
         await until(lambda: fates() == ["restored", "restored"], "the catalog's record")

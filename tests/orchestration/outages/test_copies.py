@@ -16,6 +16,7 @@ from novacron.vm.spec import Taken, Vm
 from novacron.vm.storage.directory import late_writes
 from tests.orchestration.qemu_host import MIB, create, disk_path, do, failure, state, until
 from tests.orchestration.sharing import cluster_of
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 EXPOSED = Taken(node="a", node_name="a", at=0, late_writes=True)
@@ -42,7 +43,7 @@ async def test_a_stop_ends_the_copy_and_the_next_start_makes_it(host, monkeypatc
         with disk_path(parts, vm.disks[0]).open("rb") as before:
             await do(parts, parts.commands.start, OfVm(vm="db"))
             assert os.fstat(before.fileno()).st_nlink == 0
-        assert not parts.inventory.find_vm("db").taken.late_writes
+        assert not vm_named(parts.inventory, "db").taken.late_writes
 
 
 async def test_the_copy_before_an_autostart_holds_up_no_other_and_ends_with_a_stop(
@@ -117,7 +118,7 @@ async def test_a_recovery_whose_copy_fails_says_where_the_vm_is_and_what_to_do(
         )
         assert error["why"].endswith("No space left on device")
         assert "novacron vm start db" in error["remedy"]
-        assert b.parts.inventory.find_vm("db").has_late_writes
+        assert vm_named(b.parts.inventory, "db").has_late_writes
 
 
 def test_earlier_releases_refuse_a_vm_until_its_late_writes_are_shut_out():

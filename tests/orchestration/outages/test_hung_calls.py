@@ -16,6 +16,7 @@ from tests.orchestration.qemu_host import MIB, Host, create, do, ended, until, v
 from tests.orchestration.replicas import write
 from tests.orchestration.sharing import cluster_of
 from tests.vm.hung_files import waited_calls
+from tests.vm_names import id_of
 
 pytestmark = pytest.mark.slow
 
@@ -111,4 +112,4 @@ async def test_a_vm_is_shown_although_its_mount_hangs_unnoticed(host, monkeypatc
     async with host.running() as parts:
         await create(parts, "db", start=False)
         monkeypatch.setattr("novacron.vm.storage.files.used_bytes", hang)
-        assert (await parts.vms.view("db"))["disks"][0]["used_bytes"] == 0
+        assert (await parts.vms.view(id_of(parts, "db")))["disks"][0]["used_bytes"] == 0

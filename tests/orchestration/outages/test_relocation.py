@@ -24,6 +24,7 @@ from tests.orchestration.sharing import cluster_of
 from tests.orchestration.vms.test_stalled_guests import refusing_writes, waits, writes, writing_vm
 from tests.vm.networks.conftest import own_network as own_network
 from tests.vm.networks.links import add_bridge, ip
+from tests.vm_names import id_of
 
 pytestmark = pytest.mark.slow
 FAILS_OVER = {"on_node_loss": "restart", "disk_bytes": 2 * MIB}
@@ -127,7 +128,7 @@ async def test_a_vm_restarts_elsewhere_when_its_mount_hangs_and_late_writes_miss
                 assert former.ended.is_set()
                 assert a.outages.lost() == ["a has lost pool team (it does not respond)"]
                 assert service.CUT_OFF.values == {("pool", "pool team"): 1}
-                shown = await a.vms.view("plain")
+                shown = await a.vms.view(id_of(a, "plain"))
                 assert shown["state"] == "running"
                 assert shown["why"].endswith("the VM stays because it has no fail-over")
                 assert state(a, "local")["why"] == ""
@@ -137,7 +138,7 @@ async def test_a_vm_restarts_elsewhere_when_its_mount_hangs_and_late_writes_miss
             await write(c, "write -P 2 1M 1M")
             queued.write(b"\xff" * 4 * MIB)
         assert await mebibytes(c) == [1, 2]
-        shown = await c.vms.view("db")
+        shown = await c.vms.view(id_of(c, "db"))
         assert (shown["taken_from"], shown["taken_why"]) == (
             "a",
             "a has lost pool team (it does not respond)",
@@ -227,7 +228,10 @@ async def test_a_vm_without_its_link_that_cannot_migrate_restarts_on_the_same_fi
             ip("link set own-far down")
             successor = await next_host(vm, others)
             assert os.fstat(before.fileno()).st_nlink == 1
-        assert "own-up has no carrier" in (await successor.vms.view("db"))["taken_why"]
+        assert (
+            "own-up has no carrier"
+            in (await successor.vms.view(id_of(successor, "db")))["taken_why"]
+        )
         assert await mebibytes(successor) == [1, 0]
 
 

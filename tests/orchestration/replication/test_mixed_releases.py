@@ -13,6 +13,7 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.versions import FIRST_SPEC_VERSION, SPEC_VERSION
 from tests.orchestration.qemu_host import MIB, create, state
 from tests.orchestration.replicas import next_round
+from tests.vm_names import vm_named
 
 HOURLY = {"replicate_seconds": 3600, "disk_bytes": 4 * MIB}
 OLD_B = PeerRelease("b", "b", FIRST_SPEC_VERSION, protects_vms=True)
@@ -28,7 +29,7 @@ async def test_a_change_that_would_end_replication_is_refused(hosts, monkeypatch
     async with hosts[0].running() as a, hosts[1].running():
         await create(a, "db", start=False, **HOURLY)
         assert (await next_round(a))["node"] == "b"
-        before = a.inventory.find_vm("db")
+        before = vm_named(a.inventory, "db")
         with pytest.raises(VmConflictError, match="Upgrade b"):
             await a.vms.edit(EditVm(vm="db", protect=True))
         with pytest.raises(VmConflictError, match="Upgrade b"):
@@ -37,7 +38,7 @@ async def test_a_change_that_would_end_replication_is_refused(hosts, monkeypatch
         assume_peers(monkeypatch, a, OLD_B, NEW_C)
         with pytest.raises(VmConflictError, match="Upgrade b"):
             await a.vms.edit(EditVm(vm="db", protect=True))
-        assert a.inventory.find_vm("db") == before
+        assert vm_named(a.inventory, "db") == before
 
         await a.vms.edit(EditVm(vm="db", cpus=2))
         await a.vms.edit(EditVm(vm="db", protect=True, replicate_seconds=0))
@@ -51,11 +52,11 @@ async def test_fail_over_needs_one_node_that_knows_the_new_setting(host, monkeyp
             await a.vms.edit(EditVm(vm="db", protect=True))
         assume_peers(monkeypatch, a, OLD_B, NEW_C)
         await a.vms.edit(EditVm(vm="db", protect=True))
-        assert not a.admission.releases.why_exposed(a.inventory.find_vm("db"))
+        assert not a.admission.releases.why_exposed(vm_named(a.inventory, "db"))
 
         # Once it is exposed anyway, a change loses nothing.
         assume_peers(monkeypatch, a, OLD_B)
-        assert a.admission.releases.why_exposed(a.inventory.find_vm("db"))
+        assert a.admission.releases.why_exposed(vm_named(a.inventory, "db"))
         await a.vms.edit(EditVm(vm="db", cpus=2))
         assert state(a, "db")["cpus"] == 2
 

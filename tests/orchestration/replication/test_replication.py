@@ -42,6 +42,7 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.orchestration.replicas import content, hurry, next_round, write
+from tests.vm_names import has_vm, vm_named
 
 BLOCK = frames.BLOCK_BYTES
 HOURLY = {"replicate_seconds": 3600, "disk_bytes": 4 * MIB}
@@ -55,7 +56,7 @@ def without_pauses(monkeypatch):
 
 
 def disks(parts, name="db"):
-    machine = parts.inventory.find_vm(name)
+    machine = vm_named(parts.inventory, name)
     return {disk.name: content(disk_path(parts, disk)) for disk in data_disks(machine)}
 
 
@@ -328,7 +329,7 @@ async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
         during_rounds = []
 
         def note_replica(*place):
-            if place == ("vm.replica", "stream") and c.vms.has("db"):
+            if place == ("vm.replica", "stream") and has_vm(c, "db"):
                 during_rounds.append(state(c, "db")["replica"])
 
         hosts[0].peers.board.passing = note_replica
@@ -382,10 +383,10 @@ async def test_a_node_removes_a_replica_that_its_vms_node_has_forgotten(
             await create(a, "db", **HOURLY)
             assert (await next_round(a))["node"] == "b"
         # As after a fail-over, or once it has removed the replica that a backup of b still has.
-        await a.replication._status.save(Replicated(id=a.inventory.find_vm("db").id))
+        await a.replication._status.save(Replicated(id=vm_named(a.inventory, "db").id))
         async with hosts[2].running() as c:
             assert (await next_round(a))["node"] == "c"
-            await damage(c, a.inventory.find_vm("db").id)
+            await damage(c, vm_named(a.inventory, "db").id)
             async with hosts[1].running() as b:
                 await b.neighbours.query_all()
                 store = b.replication.replica_store
@@ -427,7 +428,7 @@ async def test_a_replica_moves_to_a_node_that_has_a_newly_attached_network(
         await create(a, "db", start=False, **HOURLY)
         assert (await next_round(a))["node"] == "b"
         nic = Nic(kind="lan", network="office", mac="52:54:00:00:00:01", slot=1)
-        vm = a.inventory.find_vm("db")
+        vm = vm_named(a.inventory, "db")
         await a.inventory.save(vm.model_copy(update={"nics": (*vm.nics, nic)}))
         assert (await next_round(a))["node"] == "b", "no node is better"
         monkeypatch.setattr(c.admission.networks, "ready_networks", lambda: ["office"])
@@ -453,7 +454,7 @@ async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path):
             await b.images.delete("kernel")
 
         await do(b, b.replicas.clone, CloneReplica(replica="db", name="db-2"))
-        clone, pool = b.inventory.find_vm("db-2"), b.pools.get("local")
+        clone, pool = vm_named(b.inventory, "db-2"), b.pools.get("local")
         assert disks(b, "db-2") == disks(a)
         assert clone.generation_id not in ("", machine.generation_id)
         assert clone.kernel == b.inventory.image("kernel").id
@@ -492,7 +493,7 @@ async def test_a_holder_of_an_older_release_cannot_take_over_a_vm_with_a_newer_s
         await create(a, "db", start=False, **HOURLY)
         assert (await next_round(a))["node"] == "b"
         await a.vms.edit(EditVm(vm="db", protect=True))
-        described = Description(machine=a.inventory.find_vm("db"), holder="b").encode()
+        described = Description(machine=vm_named(a.inventory, "db"), holder="b").encode()
         assert json.loads(described)["holder"] == ""
         assert Description.decode(described).holder == "b"
         await hurry(a)

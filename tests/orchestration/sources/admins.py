@@ -13,6 +13,7 @@ from tests.api import vm_layer
 from tests.api.nodes import running
 from tests.api.routes import OPERATIONS
 from tests.vm.sources.lab import GUEST, make_disk
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 MIB = 2**20
@@ -95,7 +96,7 @@ class Admin:
         )
 
     def assert_disk(self, vm, expected):
-        [disk] = self.host.inventory.find_vm(vm).disks
+        [disk] = vm_named(self.host.inventory, vm).disks
         path = self.host.pools.get(disk.pool).path / disk.file
         subprocess.run(["qemu-img", "compare", "-qU", path, expected], check=True)
 

@@ -24,6 +24,7 @@ from tests.orchestration.sources.admins import (
     is_guarded,
 )
 from tests.vm.sources.lab import DEAF_GUEST
+from tests.vm_names import vm_named
 from tests.waiting import until
 
 pytestmark = pytest.mark.root("runs libvirtd and sshd in namespaces")
@@ -275,7 +276,7 @@ async def test_uefi_variables_and_the_tpm_are_kept_and_no_loss(root, old, tmp_pa
         outcome = await admin.imported("shop")
         assert outcome["not_carried_over"] == listed["not_carried_over"]
         assert not [loss for loss in listed["not_carried_over"] if "TPM" in loss or "UEFI" in loss]
-        vm = admin.host.inventory.find_vm("shop")
+        vm = vm_named(admin.host.inventory, "shop")
         files = await state_files.read_all(admin.host.pools, vm, {})
         tpm = old.path(f"/var/lib/libvirt/swtpm/{id}/tpm2/tpm2-00.permall").read_bytes()
         assert files["tpm-state.bin"].startswith(tpm)

@@ -6,12 +6,13 @@ from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.disk_contents import mebibytes
 from tests.orchestration.qemu_host import ended, until
 from tests.orchestration.replicas import write
+from tests.vm_names import vm_named
 
 
 async def assert_reverts(parts, snapshot, expected):
     """Write to the running VM db, and discard that for *snapshot*, which holds *expected*."""
     await write(parts, "write -P 66 0 1M")
-    vm, entries = parts.inventory.find_vm("db"), len(parts.trash_store.entries())
+    vm, entries = vm_named(parts.inventory, "db"), len(parts.trash_store.entries())
     request = RestoreSnapshot(vm="db", snapshot=snapshot)
     await ended(parts, await parts.snapshots.restore(request, "test", discard=True))
     await until(lambda: not parts.tasks.active(vm.id), "the clean-up")

@@ -18,6 +18,7 @@ from tests.orchestration.qemu_host import (
     state,
     vm_directory,
 )
+from tests.vm_names import vm_named
 
 
 async def clone(parts, name, **more):
@@ -40,7 +41,7 @@ async def test_a_running_machine_is_copied_as_it_is_and_as_it_was(host):
         await clone(parts, "older", snapshot="first")
         assert layers(parts) == ["root", "root"]
         assert state(parts, "older")["state"] == "stopped"
-        copy = parts.inventory.find_vm("copy")
+        copy = vm_named(parts.inventory, "copy")
         assert copy.id != machine.id
         assert copy.nics[0].mac != machine.nics[0].mac
         assert copy.nics[0].publish == copy.snapshots == ()
@@ -65,7 +66,7 @@ async def test_copies_of_a_machine_from_an_image_share_the_image(host, tmp_path)
         await bring(parts, "base", disk, "disk")
         await create(parts, "web", image="base", disk_bytes=None, start=False)
         await clone(parts, "copy")
-        directory = vm_directory(parts, parts.inventory.find_vm("copy"))
+        directory = vm_directory(parts, vm_named(parts.inventory, "copy"))
         assert next(directory.glob("root*.qcow2")).stat().st_blocks * 512 < MIB
         assert parts.images.view("base")["used_by"] == ["copy", "web"]
         with pytest.raises(VmConflictError, match="copy already exists"):
@@ -77,7 +78,7 @@ async def test_an_isolated_clone_has_no_nic_and_never_starts_by_itself(host):
         policies = {"autostart": "always", "restart": "always", "tags": ("prod",)}
         await create(parts, "web", start=False, cpus=2, **policies)
         await clone(parts, "copy", isolated=True, start=True)
-        copy = parts.inventory.find_vm("copy")
+        copy = vm_named(parts.inventory, "copy")
         assert (copy.nics, copy.autostart, copy.restart, copy.tags) == ((), "never", "no", ())
         assert (copy.cpus, state(parts, "copy")["state"]) == (2, "running")
-        assert parts.inventory.find_vm("web").nics
+        assert vm_named(parts.inventory, "web").nics

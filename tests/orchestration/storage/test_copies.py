@@ -25,6 +25,7 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.orchestration.storage.test_snapshots import die
+from tests.vm_names import id_of, vm_named
 
 ISO = (bytes(32768) + b"\1CD001\1").ljust(MIB, b"\0")
 
@@ -39,7 +40,7 @@ async def test_an_import_is_the_same_instance_only_in_place_of_its_original(host
     (tmp_path / "tank").mkdir()
     async with host.running(pools={"tank": str(tmp_path / "tank")}) as parts:
         original = await with_iso(parts, tmp_path, start=False, user_data="#!/bin/sh")
-        data = b"".join([chunk async for chunk in parts.exports.send("web", "test")])
+        data = b"".join([chunk async for chunk in parts.exports.send(id_of(parts, "web"), "test")])
 
         async def imported(name, pool="local"):
             task = await parts.imports.receive(name, 0, "test", parts_of(data), pool)
@@ -62,7 +63,7 @@ async def test_an_import_is_the_same_instance_only_in_place_of_its_original(host
         assert original.id.encode() in seed_image(restored)
         assert (tank.vms / restored.id / "seed.iso").read_bytes() == seed_image(restored)
         await ended(parts, await parts.clones.clone(CloneVm(vm="web", name="copy"), "test"))
-        assert parts.inventory.find_vm("copy").instance_id is None
+        assert vm_named(parts.inventory, "copy").instance_id is None
 
 
 async def test_a_queued_clone_copies_the_vm_as_it_is_when_it_runs(host):
@@ -72,7 +73,7 @@ async def test_a_queued_clone_copies_the_vm_as_it_is_when_it_runs(host):
         await state_files.write_all(parts.pools, vm, state)
         await parts.disks.add(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
         await ended(parts, await parts.clones.clone(CloneVm(vm="web", name="copy"), "test"))
-        copy = parts.inventory.find_vm("copy")
+        copy = vm_named(parts.inventory, "copy")
         assert [disk.name for disk in writable_disks(copy)] == ["root", "data"]
         assert await state_files.read_all(parts.pools, copy, {}) == state
 
@@ -85,7 +86,9 @@ async def test_a_clone_of_a_snapshot_has_its_uefi_variables(host):
         await state_files.write_all(parts.pools, vm, {"uefi-variables.fd": b"later"})
         request = CloneVm(vm="web", name="copy", snapshot="clean")
         await ended(parts, await parts.clones.clone(request, "test"))
-        assert await state_files.read_all(parts.pools, parts.inventory.find_vm("copy"), {}) == then
+        assert (
+            await state_files.read_all(parts.pools, vm_named(parts.inventory, "copy"), {}) == then
+        )
 
 
 async def test_nothing_is_deleted_or_merged_under_an_export(host):
@@ -97,12 +100,12 @@ async def test_nothing_is_deleted_or_merged_under_an_export(host):
             request = DeleteSnapshot(vm="web", snapshot=name)
             await ended(parts, await parts.snapshots.delete(request, "test"))
 
-        async with contextlib.aclosing(parts.exports.send("web", "test")) as chunks:
+        async with contextlib.aclosing(parts.exports.send(id_of(parts, "web"), "test")) as chunks:
             await anext(chunks)
             before = layers(parts)
             await delete("older")
             with pytest.raises(VmConflictError):
-                await delete(parts.inventory.find_vm("web").snapshots[0].id)
+                await delete(vm_named(parts.inventory, "web").snapshots[0].id)
             assert layers(parts) == before
             assert b"QFI\xfb" in b"".join([chunk async for chunk in chunks])
         await idle(parts)
@@ -112,14 +115,14 @@ async def test_nothing_is_deleted_or_merged_under_an_export(host):
 async def test_the_snapshot_of_an_export_does_not_outlive_a_crash(host):
     async with host.running() as parts:
         await create(parts, "web", start=False)
-        async with contextlib.aclosing(parts.exports.send("web", "test")) as chunks:
+        async with contextlib.aclosing(parts.exports.send(id_of(parts, "web"), "test")) as chunks:
             await anext(chunks)
             parts.tasks.close()  # The clean-up is queued, and never runs.
         await until(lambda: len(parts.tasks.list("active")) == 1)
         await parts.tasks.cancel(parts.tasks.list("active")[0]["id"])
-        assert parts.inventory.find_vm("web").snapshots[0].temporary
+        assert vm_named(parts.inventory, "web").snapshots[0].temporary
     async with host.running() as parts:
-        await until(lambda: not parts.inventory.find_vm("web").snapshots)
+        await until(lambda: not vm_named(parts.inventory, "web").snapshots)
         await idle(parts)
         assert len(layers(parts)) == 1
 

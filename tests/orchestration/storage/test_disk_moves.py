@@ -40,6 +40,7 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.orchestration.replicas import write
+from tests.vm_names import vm_named
 
 
 @pytest.fixture
@@ -96,7 +97,7 @@ async def test_a_move_that_is_queued_behind_a_restore_leaves_no_file_behind(
         task = await parts.disk_moves.move(MoveDisk(vm="db", disk="root", pool="other"), "test")
         queued.set()
         await ended(parts, task)
-        assert parts.inventory.find_vm("db").pool == "other"
+        assert vm_named(parts.inventory, "db").pool == "other"
         await assert_clean(parts)
 
 
@@ -160,7 +161,7 @@ async def test_a_clone_starts_although_none_of_its_disks_is_in_its_own_pool(host
         await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name="a", memory=False))
         await move(parts, "other")
         await do(parts, parts.clones.clone, CloneVm(vm="db", name="copy", snapshot="a", start=True))
-        copy = parts.inventory.find_vm("copy")
+        copy = vm_named(parts.inventory, "copy")
         assert (copy.pool, [disk.pool for disk in copy.disks]) == ("other", ["local"])
         assert state(parts, "copy")["state"] == "running"
         await assert_clean(parts)
@@ -186,7 +187,7 @@ async def test_a_failed_move_leaves_the_disk_where_it_was(host, other, monkeypat
         task = await parts.disk_moves.move(MoveDisk(vm="db", disk="root", pool="other"), "test")
         assert "cannot move disk root of db" in str(await failure(parts, task))
         await write(parts, "write -P 2 1M 1M")
-        assert (parts.inventory.find_vm("db").disks, await mebibytes(parts)) == (
+        assert (vm_named(parts.inventory, "db").disks, await mebibytes(parts)) == (
             vm.disks,
             [1, 2, 0],
         )
@@ -219,7 +220,7 @@ async def test_a_move_ends_after_its_node_was_killed(host, other, moment, power_
         await assert_clean(parts)
         await until(lambda: state(parts, "db")["state"] == "running")
         await write(parts, "write -P 2 1M 1M")
-        vm = parts.inventory.find_vm("db")
+        vm = vm_named(parts.inventory, "db")
         assert (vm.pool, vm.disks[0].pool, await mebibytes(parts)) == ("other", "other", [1, 2, 0])
 
 
@@ -227,7 +228,7 @@ async def test_a_late_rollback_spares_the_disk_of_a_vm_that_has_left(host, other
     async with host.running() as parts:
         vm = await create(parts, "db", start=False)
         await move(parts, "other")
-        [new] = parts.inventory.find_vm("db").disks
+        [new] = vm_named(parts.inventory, "db").disks
         await parts.inventory.drop(vm.id)  # as when another node has recovered it
         moves = parts.disk_moves.move.__self__
         await moves._settle_disk(SettleDisk(id=vm.id, old=vm.disks[0], new=new, qemu=None))

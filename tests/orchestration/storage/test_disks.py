@@ -29,6 +29,7 @@ from tests.orchestration.qemu_host import (
     until,
     vm_directory,
 )
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 
@@ -122,7 +123,7 @@ async def test_a_guest_that_does_not_let_go_keeps_its_disk(host, monkeypatch):
             error = await failure(parts, await parts.disks.remove(wanted, "test"))
         assert error["code"] == "vm.conflict"
         assert "release disk data" in error["what"]
-        assert [disk.name for disk in parts.inventory.find_vm("web").disks][-1] == "data"
+        assert [disk.name for disk in vm_named(parts.inventory, "web").disks][-1] == "data"
         await parts.vms.resume(OfVm(vm="web"))
         await remove(parts, "data")
         await has(parts, root=1)

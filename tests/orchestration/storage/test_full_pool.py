@@ -19,6 +19,7 @@ from tests.orchestration.qemu_host import (
 )
 from tests.prerequisites import tmpfs
 from tests.vm.disk_files import content, write
+from tests.vm_names import vm_named
 
 
 @pytest.fixture
@@ -45,7 +46,7 @@ async def test_a_merge_needs_only_what_differs_and_is_retried(
     async with host.running(pools={"small": str(small_pool)}) as parts:
 
         def disk():
-            return disk_path(parts, parts.inventory.find_vm("web").disks[0])
+            return disk_path(parts, vm_named(parts.inventory, "web").disks[0])
 
         async def delete(name):
             fill(small_pool / "filler")
@@ -65,7 +66,7 @@ async def test_a_merge_needs_only_what_differs_and_is_retried(
         assert len(layers(parts)) == 2
         await delete("apart")
         assert len(layers(parts)) == 2
-        assert not parts.inventory.find_vm("web").snapshots
+        assert not vm_named(parts.inventory, "web").snapshots
         (small_pool / "filler").unlink()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(parts.overlays.controller.run)

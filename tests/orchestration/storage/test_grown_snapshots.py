@@ -8,6 +8,7 @@ from novacron.orchestration.requests import EditVm
 from novacron.orchestration.storage.requests import CloneVm
 from tests.orchestration.grown import MAXIMA, Size, grow, read_dimm, real_size, write_dimm
 from tests.orchestration.qemu_host import MIB, create, do, restore, state, take
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -33,11 +34,11 @@ async def test_a_grown_vm_returns_after_more_growth_and_after_a_restart(host):
 
         await parts.vms.edit(EditVm(vm="web", cpus=1, max_cpus=0, max_memory_bytes=0))
         await parts.power.stop(vm, force=True, timeout_seconds=0)
-        await parts.power.start(parts.inventory.find_vm("web"))
+        await parts.power.start(vm_named(parts.inventory, "web"))
         assert await real_size(parts) == Size(1, 320)
         await restore(parts, "grown")
         assert await read_dimm(parts, 0, MIB) == DATA
-        record = parts.inventory.find_vm("web")
+        record = vm_named(parts.inventory, "web")
         assert (record.cpus, record.max_cpus, record.has_plugged) == (2, 4, False)
 
         await restore(parts, "small")
@@ -45,4 +46,4 @@ async def test_a_grown_vm_returns_after_more_growth_and_after_a_restart(host):
         request = CloneVm(vm="web", name="copy", snapshot="grown", start=True)
         await do(parts, parts.clones.clone, request)
         assert await real_size(parts, "copy") == Size(2, 192)
-        assert not parts.inventory.find_vm("copy").has_plugged
+        assert not vm_named(parts.inventory, "copy").has_plugged

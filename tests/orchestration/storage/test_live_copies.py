@@ -21,6 +21,7 @@ from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.qemu_host import create, do, failure, until
 from tests.orchestration.writing_guest import WritingGuest
 from tests.vm.storage.sparse_disks import TIB
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 
@@ -183,7 +184,7 @@ async def test_a_merge_resumes_after_its_node_died_while_it_copied_missed_writes
                 await died.wait()
     async with host.running() as parts:
         await assert_clean(parts)
-        await parts.power.guest_of(parts.inventory.find_vm("db")).wait_connected(DEADLINE)
+        await parts.power.guest_of(vm_named(parts.inventory, "db")).wait_connected(DEADLINE)
         guest.attach(parts)
         await guest.assert_disk(12 * MIB)
         assert len(list(parts.pools.get("local").vms.glob("*/*.qcow2"))) == 1
@@ -241,7 +242,7 @@ async def test_a_newer_qemu_moves_a_disk_with_one_job(host, other, tmp_path, mon
         await move(parts, "other")
         await guest.write("write -P 3 0 1M")
         await guest.assert_disk(16 * MIB)
-        assert parts.inventory.find_vm("db").disks[0].pool == "other"
+        assert vm_named(parts.inventory, "db").disks[0].pool == "other"
 
 
 @pytest.mark.root("mounts a small pool")

@@ -28,6 +28,7 @@ from tests.orchestration.images.conftest import ANN
 from tests.orchestration.qemu_host import MIB, bring, create, do, empty_trash, failure, state, until
 from tests.orchestration.sharing import cluster_of
 from tests.vm.disk_files import raw_disk
+from tests.vm_names import id_of
 from tests.waiting import DEADLINE
 
 HINT = "novacron pool give-up old"
@@ -101,7 +102,7 @@ async def test_everything_that_was_in_a_lost_pool_can_be_deleted(host, old, tmp_
             assert "warning" not in result
         with pytest.raises(PoolUnavailableError):
             await parts.trash.restore(RestoreTrashEntry(entry=entry.id), "test")
-        assert (await parts.vms.view("lost"))["state"] == "stopped"
+        assert (await parts.vms.view(id_of(parts, "lost")))["state"] == "stopped"
         await do(parts, parts.vms.delete, DeleteVm(vm="lost"))
         for disk in ("data", "cdrom"):
             await do(parts, parts.disks.remove, RemoveDisk(vm="web", disk=disk))

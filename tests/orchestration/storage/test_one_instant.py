@@ -30,6 +30,7 @@ from tests.orchestration.sharing import cluster_of
 from tests.orchestration.sites.rounds import test_vms as rounds
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm.storage.blob_pools import blobs as blobs
+from tests.vm_names import id_of, vm_named
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
@@ -43,7 +44,7 @@ class CountingGuest:
     """The guest of the VM db, which writes further numbers before each of the node's steps."""
 
     def __init__(self, parts, monkeypatch):
-        vm = parts.inventory.find_vm("db")
+        vm = vm_named(parts.inventory, "db")
         guest = parts.power.guest_of(vm)
         self._execute = guest.execute
         monkeypatch.setattr(guest, "execute", self._execute_after_writes)
@@ -120,7 +121,7 @@ async def contents(parts, vm):
 
 
 async def read_and_delete_copy(parts):
-    found = await contents(parts, parts.inventory.find_vm("copy"))
+    found = await contents(parts, vm_named(parts.inventory, "copy"))
     await do(parts, parts.vms.delete, DeleteVm(vm="copy"))
     await empty_trash(parts)
     return found
@@ -142,7 +143,7 @@ async def snapshot_with_memory(parts):
 
 
 async def export(parts):
-    data = b"".join([chunk async for chunk in parts.exports.send("db", "test")])
+    data = b"".join([chunk async for chunk in parts.exports.send(id_of(parts, "db"), "test")])
     await ended(parts, await parts.imports.receive("copy", len(data), "test", parts_of(data), None))
     return await read_and_delete_copy(parts)
 
@@ -158,7 +159,7 @@ async def site_round(parts):
     """The node's own pool plays the other site."""
     rounds.equip(parts)
     async with contextlib.aclosing(parts.copies):
-        copy = parts.copies.copy("dr", "", parts.inventory.find_vm("db").id)
+        copy = parts.copies.copy("dr", "", vm_named(parts.inventory, "db").id)
         round = await rounds.send(parts, copy)
         return await contents(parts, await rounds.restore(parts, copy, round))
 

@@ -16,6 +16,7 @@ from tests.orchestration.disk_contents import assert_clean
 from tests.orchestration.qemu_host import bring, create, do, until
 from tests.orchestration.writing_guest import WritingGuest
 from tests.vm.storage.sparse_disks import TIB, qemu_io
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 
@@ -161,7 +162,7 @@ async def test_a_merge_resumes_after_a_crash(host, tmp_path, monkeypatch, no_job
         await assert_clean(parts)
         if killed == "both" and not parts.power.guests:
             await do(parts, parts.commands.start, OfVm(vm="db"))
-        await parts.power.guest_of(parts.inventory.find_vm("db")).wait_connected(DEADLINE)
+        await parts.power.guest_of(vm_named(parts.inventory, "db")).wait_connected(DEADLINE)
         guest.attach(parts)
         await guest.assert_disk(24 * MIB)
 

@@ -33,6 +33,7 @@ from tests.orchestration.qemu_host import (
     vm_directory,
 )
 from tests.sampling import share
+from tests.vm_names import id_of, vm_named
 
 
 async def delete(parts, name):
@@ -41,7 +42,7 @@ async def delete(parts, name):
 
 
 def snapshots(parts):
-    return [snapshot.name for snapshot in parts.inventory.find_vm("web").snapshots]
+    return [snapshot.name for snapshot in vm_named(parts.inventory, "web").snapshots]
 
 
 async def write(parts, text):
@@ -81,7 +82,7 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         assert len(parts.trash_store.entries()) == 3
         await empty_trash(parts)
         assert len(layers(parts)) == 3
-        shown = (await parts.vms.view("web"))["snapshots"]
+        shown = (await parts.vms.view(id_of(parts, "web")))["snapshots"]
         assert [(one["name"], one["current"]) for one in shown] == [
             ("first", True),
             ("second", False),
@@ -96,7 +97,7 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         assert len(layers(parts)) == 1
         await write(parts, "four")
         assert await read(parts) == ["four", "four"]
-        assert not list(vm_directory(parts, parts.inventory.find_vm("web")).glob("*.memory"))
+        assert not list(vm_directory(parts, vm_named(parts.inventory, "web")).glob("*.memory"))
 
         # From the record alone it starts with all of that.
         await ended(parts, await parts.commands.stop(StopVm(vm="web", force=True), "test"))
@@ -146,7 +147,7 @@ async def test_it_returns_with_the_memory_and_processors_it_had(host):
         edited = EditVm(vm="web", memory_bytes=128 * MIB, cpus=2, restart="always")
         await parts.vms.edit(edited)
         await restore(parts, "first")
-        machine = parts.inventory.find_vm("web")
+        machine = vm_named(parts.inventory, "web")
         assert (machine.cpus, machine.memory_bytes, machine.restart) == (1, 64 * MIB, "always")
         assert state(parts, "web")["state"] == "running"
 
@@ -197,7 +198,7 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
         # A saved memory that is damaged: it starts again from the disks that it had.
         await take(parts, "first")
         await write(parts, "two")
-        machine = parts.inventory.find_vm("web")
+        machine = vm_named(parts.inventory, "web")
         memory = parts.pools.get("local").path_of(machine.snapshots[0].memory)
         os.truncate(memory, 10 * MIB)
         wanted = RestoreSnapshot(vm="web", snapshot="first")
@@ -207,7 +208,7 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
         await idle(parts)
         await answering(parts)
         assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "two"
-        assert parts.inventory.find_vm("web").disks == machine.disks
+        assert vm_named(parts.inventory, "web").disks == machine.disks
 
 
 async def test_a_restore_whose_rollback_failed_is_not_rolled_back_by_a_later_node_start(
@@ -226,10 +227,10 @@ async def test_a_restore_whose_rollback_failed_is_not_rolled_back_by_a_later_nod
             await failure(parts, await parts.snapshots.restore(wanted, "test"))
         await take(parts, "second")
         await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
-        before = state(parts, "web")["pid"], parts.inventory.find_vm("web").disks, layers(parts)
+        before = state(parts, "web")["pid"], vm_named(parts.inventory, "web").disks, layers(parts)
     async with host.running() as parts:
         await idle(parts)
-        after = state(parts, "web")["pid"], parts.inventory.find_vm("web").disks, layers(parts)
+        after = state(parts, "web")["pid"], vm_named(parts.inventory, "web").disks, layers(parts)
         assert after == before
 
 
@@ -342,7 +343,7 @@ async def test_a_node_that_is_killed_while_it_takes_or_restores_a_snapshot_costs
         await answering(parts)
         await write(parts, "kept")
         await take(parts, "first")
-        snapshot = parts.inventory.find_vm("web").snapshots[0].id
+        snapshot = vm_named(parts.inventory, "web").snapshots[0].id
     for moment in share(RESTORING, 3, 1):
         async with host.running() as parts:
             await until(lambda: state(parts, "web")["state"] == "running", moment)

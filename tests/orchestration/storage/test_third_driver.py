@@ -15,6 +15,7 @@ from tests.orchestration.sharing import cluster_of
 from tests.orchestration.storage.reverts import assert_reverts
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm.storage.blob_pools import blobs as blobs
+from tests.vm_names import vm_named
 
 
 @pytest.mark.slow
@@ -43,7 +44,7 @@ async def test_a_running_vm_is_snapshotted_backed_up_migrated_and_moved(
         assert (await back_up(a))["read_bytes"] == MIB
         restore = RestoreBackup(target="vault", source="db", name="copy")
         await do(a, a.backups.restores.restore, restore)
-        assert a.inventory.find_vm("copy").disks[0].pool == "fast"
+        assert vm_named(a.inventory, "copy").disks[0].pool == "fast"
         assert await mebibytes(a, "copy") == [1, 2, 1]
         await do(a, a.vms.delete, DeleteVm(vm="copy", force=True))
         await assert_clean(a)
@@ -52,7 +53,7 @@ async def test_a_running_vm_is_snapshotted_backed_up_migrated_and_moved(
         for pool, byte in (("local", 3), ("fast", 4)):
             await move(b, pool)
             await write(b, f"write -P {byte} {byte - 3}M 1M")
-            assert b.inventory.find_vm("db").disks[0].pool == pool
+            assert vm_named(b.inventory, "db").disks[0].pool == pool
         assert (await mebibytes(b), state(b, "db")["state"]) == ([3, 4, 1], "running")
 
         await assert_clean(b)

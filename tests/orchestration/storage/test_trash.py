@@ -23,10 +23,11 @@ from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, re
 from tests.orchestration.replicas import content
 from tests.orchestration.storage.test_snapshots import die
 from tests.sampling import share
+from tests.vm_names import id_of, vm_named
 
 
 def path_of(parts, disk, vm):
-    [found] = (one for one in parts.inventory.find_vm(vm).disks if one.name == disk)
+    [found] = (one for one in vm_named(parts.inventory, vm).disks if one.name == disk)
     return parts.pools.get(found.pool).path_of(found.file)
 
 
@@ -94,7 +95,9 @@ async def test_a_restore_keeps_later_writes_and_disks_and_is_undone_without_loss
         [entry] = await entries(parts)
         assert (entry["id"], entry["disks"]) == (result["trash"][0]["id"], ["root", "data"])
         assert len(overlays(parts)) == 4
-        assert [one["name"] for one in (await parts.vms.view("web"))["snapshots"]] == ["first"]
+        assert [
+            one["name"] for one in (await parts.vms.view(id_of(parts, "web")))["snapshots"]
+        ] == ["first"]
 
         write(parts, 4)
         [displaced] = (await bring_back(parts, entry))["trash"]
@@ -160,7 +163,7 @@ async def test_an_entry_becomes_a_stopped_vm_on_a_host_that_is_too_small_for_it(
         await bring_back(parts, entry, "again")
         assert read(parts, vm="again") == 2
         with pytest.raises(VmCapacityError):
-            await parts.power.start(parts.inventory.find_vm("again"))
+            await parts.power.start(vm_named(parts.inventory, "again"))
 
 
 async def test_what_an_earlier_release_set_aside_is_listed_and_restored(host):
@@ -205,7 +208,7 @@ async def test_a_rollback_keeps_what_the_guest_has_written(host, monkeypatch):
 
         await with_one_entry(parts)
         write(parts, 5)
-        vm = parts.inventory.find_vm("web")
+        vm = vm_named(parts.inventory, "web")
         await parts.inventory.update(vm.id, wanted="running")
         with monkeypatch.context() as patched:
             patched.setattr(parts.power, "start", runs_and_fails)
@@ -314,7 +317,7 @@ async def test_a_restore_ends_well_after_its_node_was_killed(host, kind, moment)
             await with_one_entry(parts)
         else:
             await create(parts, "web", start=False)
-        stray = f"machines/{parts.inventory.find_vm('web').id}/stray"
+        stray = f"machines/{vm_named(parts.inventory, 'web').id}/stray"
         if kind == "vm":
             await ended(parts, await parts.vms.delete(DeleteVm(vm="web"), "test"))
         elif kind == "disk":

@@ -21,6 +21,7 @@ from novacron.vm.storage import replica_files
 from tests.listing import matching
 from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.qemu_host import MIB, create, do, failure, until
+from tests.vm_names import vm_named
 
 
 @pytest.fixture
@@ -46,7 +47,7 @@ async def in_both_twins(parts):
     await create(parts, "db", pool="old", start=False)
     await do(parts, parts.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB, pool="new"))
     await snapshot(parts, "a")
-    return parts.inventory.find_vm("db")
+    return vm_named(parts.inventory, "db")
 
 
 async def test_the_first_write_to_a_pool_is_no_leftover_for_its_twin(host, storage):
@@ -103,7 +104,7 @@ async def test_the_rollback_of_a_move_deletes_no_only_copy(host, storage):
     async with host.running() as parts:
         await create(parts, "db", pool="old", firmware="uefi", start=False)
         await snapshot(parts, "a")
-        vm, before, moves = parts.inventory.find_vm("db"), files(storage), parts.disk_moves
+        vm, before, moves = vm_named(parts.inventory, "db"), files(storage), parts.disk_moves
         for old, new in (("old", "new"), ("new", "old")):
             await moves._settle_files(SettleFiles(id=vm.id, old=old, new=new, move="m", qemu=None))
         # The record names the pool other, which has lost the copies.

@@ -17,6 +17,7 @@ from novacron.vm.qemu.installation import Qemu
 from tests.orchestration.qemu_host import create, ended, restore, take
 from tests.orchestration.scheduler.test_scheduler import made
 from tests.vm.qemu.stand_ins import kvm_qemu, newest_types, older_qemu, stand_in
+from tests.vm_names import vm_named
 
 V4, V3 = map(set, LEVELS)
 
@@ -26,7 +27,7 @@ async def test_a_single_node_gives_the_best_cpu_that_kvm_offers(host):
     qemu = kvm_qemu(host.root, offered | {"vmx-ept", "aes"})
     async with host.running(accelerator="kvm", qemu=qemu) as parts:
         await made(parts, "web", start=False)
-        assert features(parts.inventory.find_vm("web").cpu_model) == offered
+        assert features(vm_named(parts.inventory, "web").cpu_model) == offered
         told = read_host((await parts.own_host.status()).to_wire())
         assert set(told.kvm_features) == offered | {"aes"}
 
@@ -37,7 +38,7 @@ async def test_without_an_answer_of_kvm_the_kernels_flags_decide(host, caplog):
         await made(parts, "web", start=False)
         flags = set((await parts.own_host.status()).cpu_features)
         level = next(one for one in (V4, V3, set()) if one <= flags)
-        assert features(parts.inventory.find_vm("web").cpu_model) == level
+        assert features(vm_named(parts.inventory, "web").cpu_model) == level
         assert "no KVM" in parts.hypervisor.cpu.problem
         assert "no KVM" in caplog.text
 
@@ -97,7 +98,7 @@ async def test_a_type_that_qemu_lacks_changes_at_a_boot_and_never_under_saved_me
         await ended(parts, await parts.commands.stop(StopVm(vm="web", force=True), "test"))
     async with host.running(accelerator="tcg", qemu=older_qemu(host.root)) as parts:
         await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
-        machine = parts.inventory.find_vm("web")
+        machine = vm_named(parts.inventory, "web")
         assert (machine.machine_type, machine.snapshots[0].hardware.machine_type) == (old, new)
         guest = parts.power.guests[machine.id]
         with pytest.raises(VmUnavailableError, match=new):

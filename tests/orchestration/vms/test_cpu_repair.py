@@ -9,20 +9,21 @@ from novacron.vm.qemu.installation import Qemu
 from novacron.vm.spec import Snapshot, Vm
 from tests.orchestration.qemu_host import create, do, ended, restore, take
 from tests.vm.qemu.test_command_line import ask_qemu
+from tests.vm_names import id_of, vm_named
 
 RELEASED_V3 = ",+".join((BASE, *LEVELS[1]))
 QEMU = Qemu("qemu", (7, 2), "7.2", "pc-i440fx-7.2", ("pc-i440fx-7.2",))
 
 
 async def highest_leaf(parts):
-    guest = parts.power.guest_of(parts.inventory.find_vm("web"))
+    guest = parts.power.guest_of(vm_named(parts.inventory, "web"))
     path = (await guest.execute("query-cpus-fast"))[0]["qom-path"]
     return await guest.execute("qom-get", {"path": path, "property": "level"})
 
 
 async def test_the_repair_waits_for_a_cold_start_and_the_view_says_so(hosts, monkeypatch):
     async def state(parts):
-        warning = (await parts.vms.view("web"))["cpu_warning"]
+        warning = (await parts.vms.view(id_of(parts, "web")))["cpu_warning"]
         return await highest_leaf(parts), "is repaired when" in warning
 
     async with hosts[0].running(accelerator="tcg") as a, hosts[1].running(accelerator="tcg") as b:
@@ -37,7 +38,7 @@ async def test_the_repair_waits_for_a_cold_start_and_the_view_says_so(hosts, mon
         await ended(b, await b.commands.restart(RestartVm(vm="web", force=True), "test"))
         assert await state(b) == (13, False)
         # The text alone tells a node of an earlier release how to build this CPU.
-        assert b.inventory.find_vm("web").cpu_model == f"{RELEASED_V3},xsaveopt=on"
+        assert vm_named(b.inventory, "web").cpu_model == f"{RELEASED_V3},xsaveopt=on"
         await do(b, b.migration.migrate, MigrateVm(vm="web", to="a"))
         assert await state(a) == (13, False)
 
@@ -50,7 +51,7 @@ async def test_the_view_names_flags_whose_prerequisite_is_turned_off(host):
         vm = await create(parts, "web", cpu_model="Westmere,+avx2,+movbe,-avx")
         cpu = await query_guest_cpu(parts.power.guest_of(vm), vm.cpu_model)
         assert "avx" not in cpu.features
-        assert "without avx2:" in (await parts.vms.view("web"))["cpu_warning"]
+        assert "without avx2:" in (await parts.vms.view(id_of(parts, "web")))["cpu_warning"]
 
 
 def stored(model, **more):

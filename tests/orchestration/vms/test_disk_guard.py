@@ -17,6 +17,7 @@ from tests.orchestration.replicas import hurry, next_round
 from tests.orchestration.twins import Switchboard
 from tests.prerequisites import tmpfs
 from tests.tasks.plain_traits import PLAIN
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
@@ -60,7 +61,7 @@ def free(host):
 
 
 async def runs(parts, name):
-    guest = parts.power.guest_of(parts.inventory.find_vm(name))
+    guest = parts.power.guest_of(vm_named(parts.inventory, name))
     return (await guest.execute("query-status"))["running"]
 
 

@@ -28,6 +28,7 @@ from tests.orchestration.qemu_host import (
     take,
     until,
 )
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 MAXIMA = {"max_cpus": 4, "max_memory_bytes": GIB}
@@ -39,7 +40,7 @@ async def edit(parts, **changes):
 
 
 def guest_of(parts):
-    return parts.power.guests[parts.inventory.find_vm("web").id]
+    return parts.power.guests[vm_named(parts.inventory, "web").id]
 
 
 async def size(parts):
@@ -49,10 +50,10 @@ async def size(parts):
     memory = await guest.execute("query-memory-size-summary")
     memory_bytes = (memory["base-memory"] + memory.get("plugged-memory", 0)) // MIB * MIB
     found = len(await guest.execute("query-cpus-fast")), memory_bytes
-    hardware = await parts.hypervisor.hardware(parts.inventory.find_vm("web"))
+    hardware = await parts.hypervisor.hardware(vm_named(parts.inventory, "web"))
     committed = parts.admission.view(parts.power.running())
     assert (hardware.cpus, hardware.memory_bytes) == found
-    spec = parts.inventory.find_vm("web")
+    spec = vm_named(parts.inventory, "web")
     assert committed["cpus_committed"] == max(found[0], spec.cpus)
     assert committed["memory_committed_bytes"] == max(found[1], spec.memory_bytes)
     assert len(await guest.execute("query-memdev")) == 1 + len(hardware.dimms)
@@ -109,7 +110,7 @@ async def test_what_cannot_be_plugged_waits_and_says_why(host):
         with pytest.raises(VmInvalidError, match="maximum of 2 vCPUs"):
             await edit(parts, max_cpus=2)
         await edit(parts, max_cpus=0, max_memory_bytes=0)
-        assert parts.inventory.find_vm("web").model_dump()["spec_version"] < 9
+        assert vm_named(parts.inventory, "web").model_dump()["spec_version"] < 9
 
 
 async def test_a_vm_that_was_started_without_maxima_only_waits(host):
@@ -126,11 +127,11 @@ async def test_a_growth_for_which_the_host_has_no_room_changes_nothing(host):
         await create(parts, "web", **MAXIMA)
         await create(parts, "other")
         parts.admission.memory_limit_bytes, parts.admission.cpu_limit = 200 * MIB, 3
-        before = parts.inventory.find_vm("web")
+        before = vm_named(parts.inventory, "web")
         for change in ({"memory_bytes": 192 * MIB}, {"cpus": 3}):
             with pytest.raises(VmCapacityError, match="not enough"):
                 await edit(parts, **change)
-        assert parts.inventory.find_vm("web") == before
+        assert vm_named(parts.inventory, "web") == before
         assert (await edit(parts, cpus=2))["grown"]["added_cpus"] == 1
 
 
@@ -146,7 +147,7 @@ async def test_a_maximum_that_the_cpu_cannot_address_is_refused_before_a_restart
         await edit(parts, max_memory_bytes=400 * GIB)
         with pytest.raises(VmCapacityError, match="40 physical address bits"):
             await edit(parts, max_memory_bytes=512 * GIB)
-        assert parts.inventory.find_vm("web").max_memory_bytes == 400 * GIB
+        assert vm_named(parts.inventory, "web").max_memory_bytes == 400 * GIB
 
 
 async def test_a_refusal_of_qemu_leaves_the_truth_and_the_edit_can_be_repeated(host, monkeypatch):
@@ -189,7 +190,7 @@ async def test_growth_and_a_snapshot_exclude_each_other(host, monkeypatch):
             await edit(parts, cpus=2)
         released.set()
         await until(lambda: not parts.tasks.list("active"), "the end of the tasks")
-        assert parts.inventory.find_vm("web").snapshots[0].hardware.dimms == (128 * MIB,)
+        assert vm_named(parts.inventory, "web").snapshots[0].hardware.dimms == (128 * MIB,)
 
 
 async def test_the_limits_rise_before_the_guest_gets_anything(host, monkeypatch):

@@ -9,6 +9,7 @@ from novacron.orchestration.requests import Execute, OfVm, ReadLog, StopVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnresponsiveError
 from tests.orchestration.qemu_host import MIB, boot, create, ended, run, state, until
 from tests.prerequisites import tmpfs
+from tests.vm_names import id_of
 from tests.waiting import DEADLINE
 
 
@@ -61,7 +62,7 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
             while await guest_memory_bytes() < before + 24 * MIB:
                 pass
 
-        async with await parts.access.console("web") as console:
+        async with await parts.access.console(id_of(parts, "web")) as console:
             await console.send_all(b"echo $((6 * 7))\n")
             said = b""
             while b"\n42" not in said:

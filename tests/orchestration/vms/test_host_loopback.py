@@ -15,12 +15,13 @@ from novacron.orchestration.requests import EditVm
 from novacron.vm.qemu import loopback_guard
 from tests.orchestration.qemu_host import MIB, Host, boot, create, ended, shell
 from tests.orchestration.twins import Switchboard
+from tests.vm_names import vm_named
 
 KNOCK = "nc {} 8000 </dev/null 2>&1 || true"
 
 
 def why_open(parts):
-    vm = parts.inventory.find_vm("web")
+    vm = vm_named(parts.inventory, "web")
     return loopback_guard.why_open(vm, parts.hypervisor.directory(vm.id))
 
 
@@ -95,7 +96,7 @@ async def test_a_vm_that_is_open_against_its_setting_says_so(host):
         assert not (parts.hypervisor.directory(vm.id) / loopback_guard.MARKER).exists()
         assert not why_open(parts)
         await parts.vms.edit(EditVm(vm="web", host_loopback=False))
-        assert parts.inventory.find_vm("web").restart_needed
+        assert vm_named(parts.inventory, "web").restart_needed
         assert "restart" in why_open(parts)
 
 

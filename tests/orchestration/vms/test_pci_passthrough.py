@@ -18,6 +18,7 @@ from novacron.vm.passthrough import sysfs
 from novacron.vm.passthrough.allocator import PciAllocator
 from novacron.vm.spec import Vm
 from tests.orchestration.qemu_host import MIB, create, ended, take
+from tests.vm_names import vm_named
 
 FUNCTIONS = {
     "00:01.0": ("1", "pcieport"),
@@ -149,7 +150,7 @@ async def test_only_disks_are_saved_and_only_a_node_with_the_name_takes_it(hosts
         await a.power.stop(web, force=True, timeout_seconds=0)
         async with hosts[1].running(pci_devices={"gpu": ("0a:00.3",)}) as b:
             await ended(a, await a.migration.migrate(migration, "test"))
-            await b.power.start(b.inventory.find_vm("web"))
+            await b.power.start(vm_named(b.inventory, "web"))
             assert await a.hypervisor.pci.count_free() == {"gpu": 1}
             # The running VM keeps the device that its next start will lack.
             await b.vms.edit(EditVm(vm="web", pci_devices=()))

@@ -14,6 +14,7 @@ from novacron.vm.qemu.disk_io import DiskIo, suits_native_aio
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage import mounts
 from tests.orchestration.qemu_host import MIB, Host, create, ended, layers, take
+from tests.vm_names import vm_named
 
 
 @pytest.mark.parametrize(
@@ -91,7 +92,7 @@ async def test_overlays_and_new_disks_follow_the_running_qemu(host, monkeypatch,
         assert list(io.aio.values()) == [started_with] * usable
         assert [text.count("aio") for text in sent] == [usable, 2 * usable]
         # QEMU 7.2 with an iothread would abort when these NBD clients disconnect.
-        vm = parts.inventory.find_vm("web")
+        vm = vm_named(parts.inventory, "web")
         async with point_in_time.open_running(
             parts.pools, parts.hypervisor, vm, guest, "now", "", (), freeze=False
         ) as views:

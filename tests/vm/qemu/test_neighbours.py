@@ -27,6 +27,7 @@ from novacron.vm.qemu.run_directory import HARDWARE_FILE
 from tests.orchestration.qemu_host import MIB, Host, bring, create
 from tests.vm.qemu import neighbours
 from tests.vm.qemu.neighbours import Neighbour, not_ending_in
+from tests.vm_names import id_of
 from tests.waiting import until, wait_until
 
 pytestmark = pytest.mark.root("runs the launcher as another user")
@@ -130,14 +131,17 @@ async def test_a_vm_reaches_nothing_of_its_neighbour(
         assert not_ending_in("allowed", attempts, done.stdout.decode()) == expected
 
         assert (await check_running_vms(parts.power.guests.values())).status == "ok"
-        assert (await parts.vms.view("other"))["confinement_warning"] == ""
+        assert (await parts.vms.view(id_of(parts, "other")))["confinement_warning"] == ""
         # An outdated launcher that cannot be replaced still starts VMs, and they are named.
         monkeypatch.setattr("novacron.vm.qemu.launcher.FIRST_CONFINING_VERSION", 1000)
         await create(parts, "old")
         finding = await check_running_vms(parts.power.guests.values())
         assert finding.code == "confinement.outdated"
         assert finding.summary.endswith(": old")
-        assert "restart or migrate" in (await parts.vms.view("old"))["confinement_warning"]
+        assert (
+            "restart or migrate"
+            in (await parts.vms.view(id_of(parts, "old")))["confinement_warning"]
+        )
 
     # A node that only adopts VMs closes what the control has opened.
     monkeypatch.setattr(

@@ -19,6 +19,7 @@ from tests.orchestration.sites.protection.test_two_sites import (
 )
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm.launching import end_processes
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -68,7 +69,7 @@ async def test_each_copy_of_a_writing_guest_holds_one_recent_moment(tmp_path, ca
                 assert min(copies) >= before
                 newest = max(copies)
             await until(lambda: not parts.tasks.list("active"), "the end of all tasks")
-            assert parts.inventory.find_vm("web").snapshots == ()
+            assert vm_named(parts.inventory, "web").snapshots == ()
         finally:
             for node in nodes:
                 end_processes(node.directory)

@@ -36,6 +36,7 @@ from tests.orchestration.networks.reserving import nodes
 from tests.orchestration.qemu_host import MIB, bring, create, disk_path, do, until
 from tests.orchestration.replicas import next_round, write
 from tests.orchestration.sites.rounds.streams import KIB, link_to, noise
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -334,7 +335,7 @@ async def test_edits_wait_for_the_tasks_of_a_round_or_a_backup(host, name):
             await trio.testing.wait_all_tasks_blocked()
             released.set()
         await idle(a)
-        now = a.inventory.find_vm("db")
+        now = vm_named(a.inventory, "db")
         assert (now.description, now.cpus, now.snapshots) == ("edited", 2, ())
 
 
