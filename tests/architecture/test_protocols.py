@@ -11,6 +11,7 @@ from tests.architecture.tree import ROOT, python_files
 
 MARKS = {
     "mountinfo": (r"/mountinfo\b|\[0-7\]\{3\}|\\\\040", "novacron/system/mountinfo.py"),
+    "SFTP": (r"""["'][>!](?:IBI|LBL)["']|SSH_FXP|_OPENDIR\b|_READDIR\b""", "novacron/vm/sftp.py"),
 }
 """By protocol: a pattern that its code contains, and the one module that may contain it."""
 

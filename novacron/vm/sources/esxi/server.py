@@ -14,26 +14,34 @@ import contextlib
 import json
 import os
 import socket
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from novacron.vm.nbd_server import NbdServer
-from novacron.vm.sources.esxi.sftp import FAILURE, SftpReader, StatusError
+from novacron.vm import sftp
+from novacron.vm.nbd_server import MAX_READ_BYTES, NbdServer
 
-BUFFER_BYTES: Final = 1 << 18
+CHUNK_BYTES: Final = 65536  # ESXi runs OpenSSH.
+LIMITS: Final = sftp.Limits(CHUNK_BYTES, MAX_READ_BYTES // CHUNK_BYTES, silence_seconds=60.0)
+_REASONS: Final = {
+    sftp.END_OF_FILE: "the file is shorter than its disk",
+    sftp.NO_SUCH_FILE: "the file does not exist",
+    sftp.PERMISSION_DENIED: "permission denied",
+    sftp.FAILURE: "the file is locked or unreadable",
+}
 _exiting: Final = threading.Lock()
 
 
 class FlatFile:
     """One export, with the empty name. *holes* are the ascending starts and ends of its holes."""
 
-    def __init__(self, sftp: SftpReader, handle: bytes, size: int, holes: Sequence[int]) -> None:
+    def __init__(
+        self, client: sftp.SftpClient, handle: bytes, size: int, holes: Sequence[int]
+    ) -> None:
         self.sizes = {"": size}
-        self._sftp, self._handle, self._borders = sftp, handle, [*holes, size]
+        self._client, self._handle, self._borders = client, handle, [*holes, size]
 
     def extents(self, _name: str, offset: int, length: int) -> Iterator[tuple[int, bool]]:
         end = offset + length
@@ -47,8 +55,10 @@ class FlatFile:
         pieces = []
         try:
             for count, is_hole in self.extents(name, offset, length):
-                piece = bytes(count) if is_hole else self._sftp.read(self._handle, offset, count)
-                pieces.append(piece)
+                if is_hole:
+                    pieces.append(bytes(count))
+                else:
+                    pieces.append(self._client.read_exactly(self._handle, offset, count))
                 offset += count
         except OSError as exc:
             _fail(exc)
@@ -66,31 +76,28 @@ def main() -> None:
 def _start(command: Sequence[str], orders: list[dict[str, Any]]) -> None:
     label = ""
     try:
-        session, other_end = socket.socketpair()
-        with other_end:  # ssh ends with the session, and that with this process.
-            subprocess.Popen(command, stdin=other_end.fileno(), stdout=other_end.fileno())
-        responses = os.fdopen(os.dup(session.fileno()), "rb", BUFFER_BYTES)
-        sftp = SftpReader(responses, session.makefile("wb"), _fail)
+        client = sftp.SftpClient(sftp.start_ssh(command)[1], LIMITS, _fail)
         for disk in orders:
             label, flat = f"disk {disk['label']}: ", disk["flat"].encode()
-            if (size := sftp.size(flat)) != disk["size"]:
+            if (size := client.size(flat)) != disk["size"]:
                 raise OSError(f"it now has {size} bytes instead of {disk['size']}")
             if disk["socket"]:
-                _listen(Path(disk["socket"]), FlatFile(sftp, sftp.open(flat), size, disk["holes"]))
+                file = FlatFile(client, client.open(flat), size, disk["holes"])
+                _listen(Path(disk["socket"]), file)
             else:
-                _probe(sftp, disk["descriptor"].encode(), flat)
+                _probe(client, disk["descriptor"].encode(), flat)
     except OSError as exc:
         _fail(exc, label)
     os.write(sys.stdout.fileno(), b"\n")
 
 
-def _probe(sftp: SftpReader, descriptor: bytes, flat: bytes) -> None:
-    sftp.read(sftp.open(descriptor), 0, 1)
+def _probe(client: sftp.SftpClient, descriptor: bytes, flat: bytes) -> None:
+    client.read_exactly(client.open(descriptor), 0, 1)
     try:
-        sftp.read(sftp.open(flat), 0, 1)
-    except StatusError as exc:
+        client.read_exactly(client.open(flat), 0, 1)
+    except sftp.StatusError as exc:
         # While a VM runs, VMFS lets nobody else open its flat files.
-        if exc.status != FAILURE:
+        if exc.status != sftp.FAILURE:
             raise
 
 
@@ -112,7 +119,8 @@ def _accept(listener: socket.socket, file: FlatFile) -> None:
 
 
 def _fail(error: Exception, label: str = "") -> NoReturn:
+    why = _REASONS.get(error.status, error) if isinstance(error, sftp.StatusError) else error
     with _exiting:
         with contextlib.suppress(OSError):
-            os.write(sys.stdout.fileno(), f"{label}{error}\n".encode(errors="replace"))
+            os.write(sys.stdout.fileno(), f"{label}{why}\n".encode(errors="replace"))
         os._exit(1)
