@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Final, Protocol
 
 from novacron.units import KIB, MIB
+from novacron.vm import nbd_wire as wire
 
 MAX_OPTION_BYTES: Final = 8 * KIB
 MAX_READ_BYTES: Final = 32 * MIB
@@ -20,20 +21,8 @@ MAX_PARALLEL_REQUESTS: Final = 16  # as many as QEMU sends on one connection
 MAX_CONNECTIONS: Final = 1024  # QEMU has one for each file
 MAX_EXTENTS: Final = 4096  # in one reply; the client asks again for the rest
 
-_OPTION: Final = struct.Struct(">8sII")
-_OPTION_REPLY: Final = struct.Struct(">QIII")
-_REQUEST: Final = struct.Struct(">IHHQQI")
-_REPLY: Final = struct.Struct(">IIQ")
-_CHUNK: Final = struct.Struct(">IHHQI")
-_OPTION_REPLY_MAGIC, _REQUEST_MAGIC, _REPLY_MAGIC = 0x3E889045565A9, 0x25609513, 0x67446698
-_CHUNK_MAGIC, _LAST_CHUNK = 0x668E33EF, 1
-_FIXED_NEWSTYLE, _NO_ZEROES, _READ_ONLY = 1, 2, 3
-_EXPORT_NAME, _GO, _STRUCTURED_REPLY, _SET_META_CONTEXT = 1, 7, 8, 10
-_READ, _BLOCK_STATUS, _ONE_EXTENT = 0, 7, 8
-_ACKNOWLEDGED, _INFO, _META_CONTEXT = 1, 3, 4
-_UNSUPPORTED, _UNKNOWN_EXPORT = (1 << 31) + 1, (1 << 31) + 6
-_DATA_CHUNK, _STATUS_CHUNK, _ERROR_CHUNK = 1, 5, (1 << 15) + 1
-_ALLOCATION, _ALLOCATION_ID, _HOLE_OF_ZEROS = b"base:allocation", bytes(4), 3
+_EXPORT_FLAGS: Final = wire.HAS_FLAGS | wire.READ_ONLY
+_ALLOCATION_ID, _HOLE_OF_ZEROS = bytes(4), 3
 
 Extents = Callable[[str, int, int], Iterable[tuple[int, bool]]]
 """Divides a range of an export into lengths, and tells of each whether it is a hole."""
@@ -53,7 +42,7 @@ class _Client:
         self.connection = connection
         self.export = ""
         self.is_structured = False
-        self.commands = {_READ}
+        self.commands = {wire.READ}
         self._sending = threading.Lock()
 
     def receive(self, count: int) -> bytes:
@@ -69,7 +58,8 @@ class _Client:
 
     def send_chunk(self, cookie: int, kind: int, head: bytes, data: bytes = b"") -> None:
         length = len(head) + len(data)
-        self.send(_CHUNK.pack(_CHUNK_MAGIC, _LAST_CHUNK, kind, cookie, length) + head, data)
+        start = wire.CHUNK.pack(wire.CHUNK_MAGIC, wire.LAST_CHUNK, kind, cookie)
+        self.send(start + length.to_bytes(4) + head, data)
 
 
 class NbdServer:
@@ -91,13 +81,13 @@ class NbdServer:
         with client.connection, contextlib.suppress(OSError):
             self._negotiate(client)
             while True:
-                request = _REQUEST.unpack(client.receive(_REQUEST.size))
+                request = wire.REQUEST.unpack(client.receive(wire.REQUEST.size))
                 magic, flags, command, cookie, offset, length = request
                 is_inside = 0 < length <= self._exports.sizes[client.export] - offset
-                if magic != _REQUEST_MAGIC or command not in client.commands or not is_inside:
+                if magic != wire.REQUEST_MAGIC or command not in client.commands or not is_inside:
                     break
-                if command == _BLOCK_STATUS:
-                    count = 1 if flags & _ONE_EXTENT else MAX_EXTENTS
+                if command == wire.BLOCK_STATUS:
+                    count = 1 if flags & wire.ONE_EXTENT else MAX_EXTENTS
                     self._send_extents(client, cookie, offset, length, count)
                 elif length > MAX_READ_BYTES:
                     break
@@ -110,37 +100,40 @@ class NbdServer:
         """Return once the client has chosen its export."""
 
         def reply(kind: int, data: bytes = b"") -> None:
-            client.send(_OPTION_REPLY.pack(_OPTION_REPLY_MAGIC, option, kind, len(data)) + data)
+            client.send(
+                wire.OPTION_REPLY.pack(wire.OPTION_REPLY_MAGIC, option, kind, len(data)) + data
+            )
 
-        client.send(b"NBDMAGICIHAVEOPT" + (_FIXED_NEWSTYLE | _NO_ZEROES).to_bytes(2))
-        padding = b"" if int.from_bytes(client.receive(4)) & _NO_ZEROES else bytes(124)
+        client.send(wire.GREETING + (wire.FIXED_NEWSTYLE | wire.NO_ZEROES).to_bytes(2))
+        padding = b"" if int.from_bytes(client.receive(4)) & wire.NO_ZEROES else bytes(124)
         while True:
-            magic, option, length = _OPTION.unpack(client.receive(_OPTION.size))
-            if magic != b"IHAVEOPT" or length > MAX_OPTION_BYTES:
+            magic, option, length = wire.OPTION.unpack(client.receive(wire.OPTION.size))
+            if magic != wire.OPTION_MAGIC or length > MAX_OPTION_BYTES:
                 raise ConnectionAbortedError
             data = client.receive(length)
-            if option == _EXPORT_NAME:
+            if option == wire.EXPORT_NAME:
                 client.export = data.decode(errors="replace")
                 if (size := self._exports.sizes.get(client.export)) is None:
                     raise ConnectionAbortedError
-                client.send(struct.pack(">QH", size, _READ_ONLY), padding)
+                client.send(wire.EXPORT.pack(size, _EXPORT_FLAGS), padding)
                 return
             name = data[4 : 4 + int.from_bytes(data[:4])].decode(errors="replace")
-            if option == _GO and name in self._exports.sizes:
+            if option == wire.GO and name in self._exports.sizes:
                 client.export = name
-                reply(_INFO, struct.pack(">HQH", 0, self._exports.sizes[name], _READ_ONLY))
-                reply(_ACKNOWLEDGED)
+                export = wire.EXPORT.pack(self._exports.sizes[name], _EXPORT_FLAGS)
+                reply(wire.INFO, wire.INFO_EXPORT + export)
+                reply(wire.ACKNOWLEDGED)
                 return
-            if option == _STRUCTURED_REPLY and self._extents is not None:
+            if option == wire.STRUCTURED_REPLY and self._extents is not None:
                 client.is_structured = True
-                reply(_ACKNOWLEDGED)
-            elif option == _SET_META_CONTEXT and client.is_structured:
-                if len(_ALLOCATION).to_bytes(4) + _ALLOCATION in data:
-                    client.commands.add(_BLOCK_STATUS)
-                    reply(_META_CONTEXT, _ALLOCATION_ID + _ALLOCATION)
-                reply(_ACKNOWLEDGED)
+                reply(wire.ACKNOWLEDGED)
+            elif option == wire.SET_META_CONTEXT and client.is_structured:
+                if wire.prefixed(wire.ALLOCATION) in data:
+                    client.commands.add(wire.BLOCK_STATUS)
+                    reply(wire.META_CONTEXT, _ALLOCATION_ID + wire.ALLOCATION.encode())
+                reply(wire.ACKNOWLEDGED)
             else:
-                reply(_UNKNOWN_EXPORT if option == _GO else _UNSUPPORTED)
+                reply(wire.UNKNOWN_EXPORT if option == wire.GO else wire.UNSUPPORTED)
 
     def _send_data(self, client: _Client, cookie: int, offset: int, length: int) -> None:
         try:
@@ -148,11 +141,11 @@ class NbdServer:
         except Exception:  # It has been reported.
             error, data = errno.EIO, b""
         if not client.is_structured:
-            client.send(_REPLY.pack(_REPLY_MAGIC, error, cookie), data)
+            client.send(wire.SIMPLE_REPLY.pack(wire.SIMPLE_REPLY_MAGIC, error, cookie), data)
         elif error:
-            client.send_chunk(cookie, _ERROR_CHUNK, struct.pack(">IH", error, 0))
+            client.send_chunk(cookie, wire.ERROR_CHUNK, struct.pack(">IH", error, 0))
         else:
-            client.send_chunk(cookie, _DATA_CHUNK, offset.to_bytes(8), data)
+            client.send_chunk(cookie, wire.DATA_CHUNK, offset.to_bytes(8), data)
         self._requests.release()
 
     def _send_extents(
@@ -160,5 +153,5 @@ class NbdServer:
     ) -> None:
         assert self._extents is not None
         extents = islice(self._extents(client.export, offset, length), count)
-        data = b"".join(struct.pack(">II", size, _HOLE_OF_ZEROS * hole) for size, hole in extents)
-        client.send_chunk(cookie, _STATUS_CHUNK, _ALLOCATION_ID, data)
+        data = b"".join(wire.EXTENT.pack(size, _HOLE_OF_ZEROS * hole) for size, hole in extents)
+        client.send_chunk(cookie, wire.STATUS_CHUNK, _ALLOCATION_ID, data)

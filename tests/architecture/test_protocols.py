@@ -12,6 +12,9 @@ from tests.architecture.tree import ROOT, python_files
 MARKS = {
     "mountinfo": (r"/mountinfo\b|\[0-7\]\{3\}|\\\\040", "novacron/system/mountinfo.py"),
     "SFTP": (r"""["'][>!](?:IBI|LBL)["']|SSH_FXP|_OPENDIR\b|_READDIR\b""", "novacron/vm/sftp.py"),
+    "NBD": (r"(?i)NBDMAGIC|IHAVEOPT|0x25609513|0x67446698|0x668E33EF", "novacron/vm/nbd_wire.py"),
+    "NBD client": (r"\bREQUEST\.pack\(", "novacron/vm/storage/nbd.py"),
+    "NBD server": (r"\bwire\.REQUEST\.unpack\(", "novacron/vm/nbd_server.py"),
 }
 """By protocol: a pattern that its code contains, and the one module that may contain it."""
 

@@ -20,13 +20,15 @@ import trio
 
 from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
+from novacron.system import unix_sockets
 from novacron.vm.errors import VmError, VmUnavailableError
+from novacron.vm.sources.errors import SourceUnreachableError
 from novacron.vm.sources.images import Locator
 from novacron.vm.sources.login_errors import last_words
 from novacron.vm.sources.model import MAX_FIRMWARE_STATE_BYTES, SourceDisk, printable
-from novacron.vm.sources.nbd_client import Export, NbdError, open_export
 from novacron.vm.sources.programs import EXIT_SECONDS, Program, ended_by
 from novacron.vm.sources.shell import MAX_NOISE_BYTES, Result, Shell, private_directory, short_path
+from novacron.vm.storage.nbd import Export
 
 SILENCE_SECONDS = 60
 START_SECONDS: Final = hang_timeout(120.0)
@@ -98,9 +100,34 @@ def _name(disk: SourceDisk) -> str:
 async def _read(shell: Shell, disk: SourceDisk, export: Export, offset: int, length: int) -> bytes:
     try:
         with shell.deadline(_WHAT):
-            return await export.read(offset, length)
-    except NbdError as exc:
-        raise await shell.broken_or(shell.failure(_WHAT, f"{_name(disk)}: {exc}")) from exc
+            return bytes(await export.read(offset, length))
+    except SourceUnreachableError:
+        raise  # The deadline has passed.
+    except (VmError, trio.BrokenResourceError, trio.TooSlowError) as exc:
+        why = _why_failed(exc)
+        if isinstance(exc, VmError) and isinstance(exc.__cause__, OSError):
+            why = f"reading at byte {offset} fails with NBD error {exc.__cause__.errno}"
+        raise await shell.broken_or(shell.failure(_WHAT, f"{_name(disk)}: {why}")) from exc
+
+
+@contextlib.asynccontextmanager
+async def open_export(socket: Path) -> AsyncIterator[Export]:
+    """Connect to the server at *socket*. Raises OSError, or one of the errors of an Export."""
+    stream = await unix_sockets.connect(socket)
+    with stream.socket:
+        yield await Export.open_foreign(stream)
+
+
+def _why_failed(error: Exception) -> str:
+    """Describe an error of :func:`open_export` or of its export."""
+    match error:
+        case OSError():
+            return f"cannot connect to its server: {error.strerror}"
+        case VmError():
+            return error.why
+        case trio.TooSlowError():
+            return "its server does not respond"
+    return "its server closed the connection"
 
 
 @contextlib.asynccontextmanager
@@ -203,9 +230,11 @@ class _Servers:
         try:
             with shell.deadline(_WHAT, START_SECONDS):
                 export = await stack.enter_async_context(open_export(socket))
-        except NbdError as exc:
+        except SourceUnreachableError:
+            raise  # The deadline has passed.
+        except (OSError, VmError, trio.BrokenResourceError) as exc:
             raise await self._failure(
-                f"qemu-nbd runs, but cannot be reached through SSH ({exc})",
+                f"qemu-nbd runs, but cannot be reached through SSH ({_why_failed(exc)})",
                 "allow forwarding there: set AllowStreamLocalForwarding and AllowTcpForwarding to yes or local in sshd_config, without DisableForwarding, and remove `restrict` and `no-port-forwarding` from the key",
             ) from exc
         if not export.is_read_only:

@@ -1,4 +1,4 @@
-"""An NBD client for one call at a time, and qemu-nbd as a child process."""
+"""The NBD client, for one call at a time, and qemu-nbd as a child process."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import contextlib
 import os
 import shutil
 import socket
-import struct
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
@@ -18,10 +17,11 @@ from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.system.system_calls import memfd_create
 from novacron.units import GIB, MIB
+from novacron.vm import nbd_wire as wire
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.storage import qemu_img
 
-ALLOCATION: Final = "base:allocation"
+ALLOCATION: Final = wire.ALLOCATION
 ZERO: Final = 2  # an extent flag in the context ALLOCATION
 BITMAP: Final = "qemu:dirty-bitmap:"
 DIRTY: Final = 1  # an extent flag in the context of a bitmap
@@ -36,18 +36,7 @@ MAX_COMPLAINT_BYTES: Final = 400
 MIN_WINDOW_BYTES: Final = 3 * GIB  # Only a pass over a whole disk asks about so much at once.
 WINDOWS_AHEAD: Final = 32  # Their tables fit into QEMU's cache, and the replies into the socket.
 
-_GREETING: Final = struct.Struct(">8s8sH")
-_OPTION: Final = struct.Struct(">8sII")
-_OPTION_REPLY: Final = struct.Struct(">QIII")
-_REQUEST: Final = struct.Struct(">IHHQQI")
-_REPLY: Final = struct.Struct(">IHHQ")
-_REQUEST_MAGIC, _SIMPLE_MAGIC = 0x25609513, 0x67446698
-_FIXED_NEWSTYLE, _ACKNOWLEDGED, _REFUSED = 1, 1, 1 << 31
-_GO, _STRUCTURED, _SET_CONTEXT = 7, 8, 10
-_ONE_EXTENT, _STATUS_CHUNK = 8, 5
-_INFO, _INFO_EXPORT = 3, bytes(2)
-_READ, _WRITE, _FLUSH, _CACHE, _WRITE_ZEROES, _BLOCK_STATUS = 0, 1, 3, 5, 6, 7
-_UNFRAGMENTED, _LAST_CHUNK, _ERROR_CHUNK = 4, 1, 1 << 15
+_NO_NBD: Final = "its server does not speak NBD"
 _SECTOR_BYTES: Final = 512
 
 
@@ -67,9 +56,11 @@ class DiskReader(Protocol):
 class Export:
     """A client for one NBD export, unusable after VmError, BrokenResourceError or TooSlowError."""
 
-    def __init__(self, stream: trio.SocketStream) -> None:
+    def __init__(self, stream: trio.SocketStream, *, is_structured: bool) -> None:
         self._stream = stream
+        self._is_structured = is_structured
         self.size_bytes = 0
+        self.is_read_only = False
         self.after_flush: Callable[[], Awaitable[None]] | None = None
         """Syncs the file of a server whose flush only hands its data to the kernel."""
         self._next_window = (0, 0)
@@ -83,43 +74,58 @@ class Export:
     @classmethod
     async def open(cls, stream: trio.SocketStream, name: str, context: str = ALLOCATION) -> Export:
         """Negotiate the NBD export *name*; :meth:`extents` reports on the metadata *context*."""
-        export = cls(stream)
+        export = cls(stream, is_structured=True)
         with stalls.fail_after(REQUEST_TIMEOUT_SECONDS):
-            await receive_exactly(stream, _GREETING.size)
-            await stream.send_all(_FIXED_NEWSTYLE.to_bytes(4))
-            await export._negotiate_nbd_option(_STRUCTURED, b"")
+            await export._greet(wire.FIXED_NEWSTYLE)
+            await export._negotiate_nbd_option(wire.STRUCTURED_REPLY, b"")
             await export._negotiate_nbd_option(
-                _SET_CONTEXT,
-                _encode_length_prefixed(name) + (1).to_bytes(4) + _encode_length_prefixed(context),
+                wire.SET_META_CONTEXT,
+                wire.prefixed(name) + (1).to_bytes(4) + wire.prefixed(context),
             )
-            await export._negotiate_nbd_option(_GO, _encode_length_prefixed(name) + bytes(2))
+            await export._negotiate_nbd_option(wire.GO, wire.prefixed(name) + bytes(2))
         return export
+
+    @classmethod
+    async def open_foreign(cls, stream: trio.SocketStream) -> Export:
+        """Open the default export of a server that may be old or hostile. The caller sets a deadline.
+
+        Such an export has no extents. Its server chooses the length of nothing that is received.
+        """
+        export = cls(stream, is_structured=False)
+        await export._greet(wire.FIXED_NEWSTYLE | wire.NO_ZEROES)
+        await stream.send_all(wire.OPTION.pack(wire.OPTION_MAGIC, wire.EXPORT_NAME, 0))
+        export._note_export(await receive_exactly(stream, wire.EXPORT.size))
+        return export
+
+    async def wait_until_closed(self) -> None:
+        """Wait until the server closes the idle connection, or speaks without a request."""
+        with contextlib.suppress(trio.BrokenResourceError):
+            await self._stream.receive_some(1)
 
     async def read(self, offset: int, length: int) -> memoryview:
         """Read a byte range of the disk over NBD."""
-        # Before the data the server repeats the offset.
-        return memoryview(await self._send_nbd_request(_READ, offset, length, flags=_UNFRAGMENTED))[
-            8:
-        ]
+        if not self._is_structured:
+            return memoryview(await self._send_nbd_request(wire.READ, offset, length))
+        payload = await self._send_nbd_request(wire.READ, offset, length, flags=wire.UNFRAGMENTED)
+        return memoryview(payload)[8:]  # Before the data the server repeats the offset.
 
     async def write(self, offset: int, data: bytes) -> None:
         """Write *data* to the disk over NBD."""
-        await self._send_nbd_request(_WRITE, offset, len(data), data)
+        await self._send_nbd_request(wire.WRITE, offset, len(data), data)
 
     async def zero(self, offset: int, length: int) -> None:
         """Fill a byte range of the disk with zeros over NBD."""
-        await self._send_nbd_request(_WRITE_ZEROES, offset, length)
+        await self._send_nbd_request(wire.WRITE_ZEROES, offset, length)
 
     async def copy_on_read(self, offset: int, length: int) -> None:
         """Have QEMU copy a range of at most 32 MiB from the backing files into the top file."""
-        await self._send_nbd_request(_CACHE, offset, length)
+        await self._send_nbd_request(wire.CACHE, offset, length)
 
     async def begin_copy_on_read(self, offset: int, length: int) -> None:
         """Like :meth:`copy_on_read`, without waiting. Call :meth:`wait_copied` once for each."""
         self._ahead.clear()
         with stalls.fail_after(REQUEST_TIMEOUT_SECONDS):
-            head = _REQUEST.pack(_REQUEST_MAGIC, 0, _CACHE, offset, offset, length)
-            await self._stream.send_all(head)
+            await self._stream.send_all(_request(wire.CACHE, offset, length, cookie=offset))
 
     async def wait_copied(self) -> None:
         """Wait until any one of the copies that have begun has ended."""
@@ -129,7 +135,7 @@ class Export:
     async def create_tables(self, offsets: Iterable[int], *, at_once: int = 1) -> None:
         """Have a qcow2 file create the tables for *offsets*. The disk's content does not change."""
         heads = [
-            _REQUEST.pack(_REQUEST_MAGIC, 0, _CACHE, number, offset, _SECTOR_BYTES)
+            _request(wire.CACHE, offset, _SECTOR_BYTES, cookie=number)
             for number, offset in enumerate(offsets)
             if offset + _SECTOR_BYTES <= self.size_bytes
         ]
@@ -144,7 +150,7 @@ class Export:
 
     async def flush(self) -> None:
         """Ask the NBD server to make earlier writes durable."""
-        await self._send_nbd_request(_FLUSH, 0, 0)
+        await self._send_nbd_request(wire.FLUSH, 0, 0)
         if self.after_flush is not None:
             await self.after_flush()
 
@@ -165,23 +171,25 @@ class Export:
             if (whole := self._ahead.pop(offset, None)) is not None:
                 return [whole]
         while offset < end:
-            payload = await self._send_nbd_request(_BLOCK_STATUS, offset, end - offset)
-            for size, flags in struct.iter_unpack(">II", payload[4:]):
+            payload = await self._send_nbd_request(wire.BLOCK_STATUS, offset, end - offset)
+            for size, flags in wire.EXTENT.iter_unpack(payload[4:]):
                 found.append(Extent(offset, min(size, end - offset), flags))
                 offset += size
         return found
 
     async def first_extent(self, offset: int, length: int) -> Extent:
         """Return the extent that begins at *offset*, as far as it lies within *length*."""
-        payload = await self._send_nbd_request(_BLOCK_STATUS, offset, length, flags=_ONE_EXTENT)
-        size, flags = struct.unpack_from(">II", payload, 4)
+        payload = await self._send_nbd_request(
+            wire.BLOCK_STATUS, offset, length, flags=wire.ONE_EXTENT
+        )
+        size, flags = wire.EXTENT.unpack_from(payload, 4)
         return Extent(offset, min(size, length), flags)
 
     async def _ask_ahead(self, start: int, length: int) -> None:
         """Ask at once for the first extent of each of the next windows."""
         offsets = range(start, self.size_bytes - length + 1, length)[:WINDOWS_AHEAD]
         requests = (
-            _REQUEST.pack(_REQUEST_MAGIC, _ONE_EXTENT, _BLOCK_STATUS, offset, offset, length)
+            _request(wire.BLOCK_STATUS, offset, length, flags=wire.ONE_EXTENT, cookie=offset)
             for offset in offsets
         )
         found: dict[int, Extent | None] = dict.fromkeys(offsets)
@@ -189,45 +197,81 @@ class Export:
         with stalls.fail_after(REQUEST_TIMEOUT_SECONDS) as scope:
             await self._stream.send_all(b"".join(requests))
             while unanswered:
-                offset, kind, payload, is_last = await _receive_chunk(replies)
-                if kind == _STATUS_CHUNK:
-                    size, flags = struct.unpack_from(">II", payload, 4)
+                offset, kind, payload, is_last = await self._receive_chunk(replies)
+                if kind == wire.STATUS_CHUNK:
+                    size, flags = wire.EXTENT.unpack_from(payload, 4)
                     found[offset] = Extent(offset, length, flags) if size >= length else None
                 unanswered -= is_last
                 scope.restart(REQUEST_TIMEOUT_SECONDS)
         self._ahead = found
 
+    async def _greet(self, flags: int) -> None:
+        greeting = await receive_exactly(self._stream, len(wire.GREETING) + 2)
+        if not greeting.startswith(wire.GREETING):
+            raise server_error(_NO_NBD)
+        await self._stream.send_all(flags.to_bytes(4))
+
+    def _note_export(self, description: bytes) -> None:
+        self.size_bytes, flags = wire.EXPORT.unpack(description)
+        self.is_read_only = bool(flags & wire.READ_ONLY)
+
     async def _negotiate_nbd_option(self, option: int, data: bytes) -> None:
-        await self._stream.send_all(_OPTION.pack(b"IHAVEOPT", option, len(data)) + data)
+        await self._stream.send_all(wire.OPTION.pack(wire.OPTION_MAGIC, option, len(data)) + data)
         kind = 0
-        while kind != _ACKNOWLEDGED:
-            head = await receive_exactly(self._stream, _OPTION_REPLY.size)
-            _, _, kind, length = _OPTION_REPLY.unpack(head)
+        while kind != wire.ACKNOWLEDGED:
+            head = await receive_exactly(self._stream, wire.OPTION_REPLY.size)
+            magic, _, kind, length = wire.OPTION_REPLY.unpack(head)
+            if magic != wire.OPTION_REPLY_MAGIC:
+                raise server_error(_NO_NBD)
             payload = await receive_exactly(self._stream, length)
-            if kind & _REFUSED:
+            if kind & wire.REFUSED:
                 raise server_error(payload.decode(errors="replace"))
-            if kind == _INFO and payload.startswith(_INFO_EXPORT):
-                self.size_bytes = int.from_bytes(payload[2:10])
+            if kind == wire.INFO and payload.startswith(wire.INFO_EXPORT):
+                self._note_export(payload.removeprefix(wire.INFO_EXPORT))
 
     async def _send_nbd_request(
         self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
     ) -> bytes:
-        if command in (_WRITE, _WRITE_ZEROES, _CACHE) and offset + length > self._next_window[0]:
+        if (
+            command in (wire.WRITE, wire.WRITE_ZEROES, wire.CACHE)
+            and offset + length > self._next_window[0]
+        ):
             self._ahead.clear()
         with stalls.fail_after(
-            FLUSH_TIMEOUT_SECONDS if command == _FLUSH else REQUEST_TIMEOUT_SECONDS
+            FLUSH_TIMEOUT_SECONDS if command == wire.FLUSH else REQUEST_TIMEOUT_SECONDS
         ):
-            head = _REQUEST.pack(_REQUEST_MAGIC, flags, command, 0, offset, length)
-            await self._stream.send_all(head + data)
-            return await self._receive_reply()
+            await self._stream.send_all(_request(command, offset, length, flags=flags) + data)
+            payload = await self._receive_reply()
+            if command == wire.READ and not self._is_structured:
+                return await receive_exactly(self._stream, length)
+            return payload
 
     async def _receive_reply(self) -> bytes:
         found = b""
         while True:
-            _, _, payload, is_last = await _receive_chunk(self._stream)
+            _, _, payload, is_last = await self._receive_chunk(self._stream)
             found = payload or found
             if is_last:
                 return found
+
+    async def _receive_chunk(self, stream: trio.abc.ReceiveStream) -> tuple[int, int, bytes, bool]:
+        """Return a chunk's cookie, kind and payload, and whether it ends its reply.
+
+        A simple reply, whose head is as long as a chunk's, counts as a last chunk without payload.
+        """
+        head = await receive_exactly(stream, wire.CHUNK.size)
+        magic, flags, kind, cookie = wire.CHUNK.unpack(head)
+        if magic == wire.SIMPLE_REPLY_MAGIC:
+            if error := wire.SIMPLE_REPLY.unpack(head)[1]:
+                raise _refusal(error)
+            return cookie, 0, b"", True
+        if magic != wire.CHUNK_MAGIC or not self._is_structured:
+            raise server_error(_NO_NBD)
+        size = int.from_bytes(await receive_exactly(stream, 4))
+        payload = await receive_exactly(stream, size)
+        if kind & wire.ERROR_BIT:
+            raise _refusal(int.from_bytes(payload[:4]))
+        return cookie, kind, payload, bool(flags & wire.LAST_CHUNK)
 
 
 class _Buffered(trio.abc.ReceiveStream):
@@ -247,24 +291,16 @@ class _Buffered(trio.abc.ReceiveStream):
         await self._stream.aclose()
 
 
-async def _receive_chunk(stream: trio.abc.ReceiveStream) -> tuple[int, int, bytes, bool]:
-    """Return a chunk's handle, type and payload, and whether it ends its reply."""
-    magic, marks, kind, handle = _REPLY.unpack(await receive_exactly(stream, _REPLY.size))
-    if magic == _SIMPLE_MAGIC:
-        # A simple reply has its errno where a structured chunk has its type.
-        if kind:
-            raise server_error(os.strerror(kind))
-        return handle, 0, b"", True
-    size = int.from_bytes(await receive_exactly(stream, 4))
-    payload = await receive_exactly(stream, size)
-    if kind & _ERROR_CHUNK:
-        raise server_error(os.strerror(int.from_bytes(payload[:4])))
-    return handle, kind, payload, bool(marks & _LAST_CHUNK)
+def _request(command: int, offset: int, length: int, *, flags: int = 0, cookie: int = 0) -> bytes:
+    return wire.REQUEST.pack(wire.REQUEST_MAGIC, flags, command, cookie, offset, length)
 
 
-def _encode_length_prefixed(text: str) -> bytes:
-    """Encode a string for NBD: its length in four bytes, then its UTF-8."""
-    return len(text.encode()).to_bytes(4) + text.encode()
+def _refusal(number: int) -> VmError:
+    """Return the error for a refused request. Its cause is an OSError with the server's number."""
+    # No errno is larger, and os.strerror takes only a C int.
+    error = server_error(os.strerror(min(number, 0xFFFF)))
+    error.__cause__ = OSError(number, error.why)
+    return error
 
 
 def server_error(why: str) -> VmError:

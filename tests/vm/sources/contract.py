@@ -20,7 +20,7 @@ from novacron.vm.sources import shell
 from novacron.vm.sources.connection import connect
 from novacron.vm.sources.errors import SourceError, SourceUnreachableError
 from novacron.vm.sources.model import Kind, Mark, SourceDisk, Startup
-from novacron.vm.sources.nbd_client import NbdError, open_export
+from novacron.vm.sources.qemu_nbd import open_export
 from tests.vm.sources.exports import data_bytes, equals, qemu, until
 from tests.vm.sources.lab import SourceHost, make_disk
 
@@ -275,7 +275,7 @@ class DriverContract:
         with monkeypatch.context() as patch, pytest.raises(SourceUnreachableError):
             patch.setattr(shell, "ALIVE_SECONDS", 2)
             await serve_until_broken()
-        with pytest.raises(NbdError):
+        with pytest.raises((OSError, trio.BrokenResourceError)):
             async with open_export(socket):
                 pass
         source.host.link.restore()

@@ -12,7 +12,7 @@ from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.sources.connection import connect
 from novacron.vm.sources.errors import SourceError
 from novacron.vm.sources.esxi.files import Locator
-from novacron.vm.sources.nbd_client import NbdError, open_export
+from novacron.vm.sources.qemu_nbd import open_export
 from tests.vm.sources.contract import HOLDER, SHUTDOWN_SECONDS, DriverContract, small_disk
 from tests.vm.sources.exports import data_bytes, equals
 from tests.vm.sources.stand_in_lab import EsxiHost
@@ -140,7 +140,7 @@ async def test_a_flat_file_that_is_locked_passes_only_the_probe(source, driver, 
     async def read():
         async with driver.serve({source.folder / "socket": locked}):
             async with open_export(source.folder / "socket") as export:
-                with pytest.raises(NbdError, match="closed the connection"):
+                with pytest.raises(trio.BrokenResourceError):
                     await export.read(0, 1)
             await trio.sleep_forever()
 
