@@ -15,6 +15,10 @@ MARKS = {
     "NBD": (r"(?i)NBDMAGIC|IHAVEOPT|0x25609513|0x67446698|0x668E33EF", "novacron/vm/nbd_wire.py"),
     "NBD client": (r"\bREQUEST\.pack\(", "novacron/vm/storage/nbd.py"),
     "NBD server": (r"\bwire\.REQUEST\.unpack\(", "novacron/vm/nbd_server.py"),
+    "the proxy for etcd": (
+        r'= "CONNECT"|b"CONNECT |b"Proxy-Authorization',
+        "novacron/cluster/state/voters/proxy.py",
+    ),
 }
 """By protocol: a pattern that its code contains, and the one module that may contain it."""
 

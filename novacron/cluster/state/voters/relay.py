@@ -10,24 +10,31 @@ the local etcd trusts, and presents the node's own certificate to the member.
 
 from __future__ import annotations
 
-import contextlib
 import ipaddress
 import logging
 import ssl
 import tempfile
 from datetime import UTC, datetime, timedelta
 from typing import Final
-from urllib.parse import urlsplit
 
 import trio
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from novacron.cluster.state.voters.networks.relay import authorization, read_head
 from novacron.cluster.state.voters.process import EtcdProcess
+from novacron.cluster.state.voters.proxy import (
+    CONNECTED,
+    CONNECTION_ERRORS,
+    ConnectProxy,
+    accept_connections,
+    connect_through,
+    new_login,
+    pass_through,
+    proxy_url,
+)
 from novacron.errors import NovaCronError
-from novacron.parsing.address import split_address
+from novacron.parsing.address import join_address, split_address
 from novacron.security import Security
 from novacron.security.pki import inspection
 
@@ -35,7 +42,6 @@ logger = logging.getLogger("novacron.state")
 
 MAX_CONNECTIONS: Final = 128
 CONNECT_SECONDS: Final = 10.0
-_CONNECTION_ERRORS: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class EtcdRelay:
@@ -56,59 +62,50 @@ class EtcdRelay:
 
     async def run(self, *, task_status: trio.TaskStatus[str]) -> None:
         """Serve until cancelled, reporting the proxy's URL through *task_status*."""
-        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        task_status.started(f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}")
-        await trio.serve_listeners(self._accept_within_limit, listeners)
+        proxy = ConnectProxy(new_login(), self._tunnel_within_limit)
+        [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        async with listener, trio.open_nursery() as nursery:
+            task_status.started(proxy_url(proxy.login, listener.socket.getsockname()[1]))
+            await accept_connections(listener, proxy.serve, nursery)
 
-    async def _accept_within_limit(self, stream: trio.SocketStream) -> None:
+    async def _tunnel_within_limit(
+        self, stream: trio.SocketStream, target: tuple[str, int]
+    ) -> None:
         """Relay a connection to an etcd member unless too many are already open."""
         self._connections += 1
         try:
             if self._connections <= MAX_CONNECTIONS:
-                await self._forward_to_member(stream)
-        except (*_CONNECTION_ERRORS, trio.TooSlowError, NovaCronError, ValueError) as exc:
+                await self._forward_to_member(stream, join_address(*target))
+        except (*CONNECTION_ERRORS, trio.TooSlowError, NovaCronError, ValueError) as exc:
             logger.debug("cannot relay an etcd connection: %r", exc)
         finally:
             self._connections -= 1
 
-    async def _forward_to_member(self, stream: trio.SocketStream) -> None:
+    async def _forward_to_member(self, stream: trio.SocketStream, target: str) -> None:
+        if target not in self.routes:
+            return
+        host = split_address(self.routes[target])[0]
         with trio.fail_after(CONNECT_SECONDS):
-            target = await _read_target(stream)
-            if target not in self.routes:
-                return
-            host = split_address(self.routes[target])[0]
             # Connect before any TLS work: etcd retries a down member many times a second.
             connection = await self._connect(self.routes[target])
         async with connection:
             with trio.fail_after(CONNECT_SECONDS):
-                await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
+                await stream.send_all(CONNECTED)
                 server, client = await self._tls_contexts(split_address(target)[0])
                 local = trio.SSLStream(stream, server, server_side=True, https_compatible=True)
                 await local.do_handshake()
-            # Any user of this host can connect, and must not borrow the node's certificate.
+            # The password is not enough to borrow the node's certificate: only its etcd may.
             presented = inspection.load_der(local.getpeercert(True) or b"")
             if inspection.node_name(presented) != self._node_id:
                 return
             member = trio.SSLStream(connection, client, server_hostname=host, https_compatible=True)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(_copy_stream_until_closed, local, member, nursery.cancel_scope)
-                nursery.start_soon(_copy_stream_until_closed, member, local, nursery.cancel_scope)
+            await pass_through(local, member)
 
     async def _connect(self, member: str) -> trio.SocketStream:
         """Connect to the ``host:port`` of a *member*, over either network if the node has two."""
         if self._voter.relay is None:
             return await trio.open_tcp_stream(*split_address(member))
-        login, _, proxy = urlsplit(self._voter.relay.proxy).netloc.partition("@")
-        stream = await trio.open_tcp_stream(*split_address(proxy))
-        try:
-            request = b"CONNECT %s HTTP/1.1\r\n%s\r\n\r\n"
-            await stream.send_all(request % (member.encode(), authorization(login)))
-            if not (await read_head(stream)).startswith(b"HTTP/1.1 200"):
-                raise ConnectionError(f"{member} is unreachable")
-        except BaseException:
-            stream.socket.close()
-            raise
-        return stream
+        return await connect_through(self._voter.relay.proxy, member)
 
     async def _tls_contexts(self, host: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Return the cached TLS contexts for the local etcd and for the remote member."""
@@ -165,23 +162,3 @@ def member_context(security: Security) -> ssl.SSLContext:
 
 def _x509_common_name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
-
-
-async def _read_target(stream: trio.SocketStream) -> str:
-    """Read an HTTP CONNECT request and return its ``host:port``. Raises ValueError."""
-    request = await read_head(stream)
-    if not request:
-        raise ValueError("the etcd relay CONNECT request is incomplete or too long")
-    method, target, _ = request.decode("ascii").split(" ", 2)
-    if method != "CONNECT":
-        raise ValueError("expected a CONNECT request from etcd")
-    return target
-
-
-async def _copy_stream_until_closed(
-    source: trio.abc.Stream, target: trio.abc.Stream, both: trio.CancelScope
-) -> None:
-    with contextlib.suppress(*_CONNECTION_ERRORS):
-        async for data in source:
-            await target.send_all(data)
-    both.cancel()

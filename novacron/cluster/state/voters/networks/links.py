@@ -16,6 +16,7 @@ from typing import Final
 import trio
 
 from novacron.cluster.state.voters.networks.choice import ANSWER_SECONDS, PathName
+from novacron.cluster.state.voters.proxy import CONNECTION_ERRORS
 from novacron.pacing import stalls
 
 TUNNEL: Final = b"T"
@@ -23,7 +24,6 @@ PINGS: Final = b"P"
 LARGE_PING_BYTES: Final = 9216
 """More than a jumbo frame: with a wrong MTU, heartbeats would pass and no write would."""
 LARGE_PING_EVERY: Final = 5
-CONNECTION_ERRORS: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class MemberLinks:

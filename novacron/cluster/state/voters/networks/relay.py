@@ -7,14 +7,12 @@ each with a :class:`Report`, both as lines of JSON, and ends with that input.
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import hmac
 import json
 import socket
 import sys
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator
 from functools import partial
 from typing import Final
 
@@ -22,21 +20,24 @@ import trio
 
 from novacron.cluster.state.voters.networks.choice import PING_INTERVAL_SECONDS, PathChoice
 from novacron.cluster.state.voters.networks.links import (
-    CONNECTION_ERRORS,
     PINGS,
     TUNNEL,
     MemberLinks,
     connect,
     tcp_socket,
 )
-from novacron.parsing.address import join_address, split_address
+from novacron.cluster.state.voters.proxy import (
+    CONNECTED,
+    UNREACHABLE,
+    ConnectProxy,
+    accept_connections,
+    pass_through,
+)
+from novacron.parsing.address import join_address
 from novacron.record import Record
 
-MAX_REQUEST_BYTES: Final = 4096
 SILENT_SECONDS: Final = 5.0
-"""For a request, and between pings."""
-MAX_ANONYMOUS: Final = 128
-"""Connections to the proxy that have yet to show the password; a further one ends the oldest."""
+"""For a member's first byte, between its pings, and for connecting to the local etcd."""
 MAX_PER_MEMBER: Final = 128
 UNACKNOWLEDGED_MILLISECONDS: Final = 1500
 """Ends a dead connection from a member, into which the local etcd may be blocked writing."""
@@ -75,21 +76,22 @@ class PathRelay:
         self._settings = settings
         self._nursery = nursery
         self._choices: dict[tuple[str, int], PathChoice] = {}
-        self._anonymous: list[trio.CancelScope] = []
+        self._proxy = ConnectProxy(settings.login, self._serve_etcd)
         self._inbound: Counter[str] = Counter()
         self._tunnels = 0
         self._tunnel_ended = trio.Event()
         self._listener: tuple[tuple[str, int], trio.SocketListener] | None = None
-        self._proxy: trio.SocketListener | None = None
+        self._proxy_listener: trio.SocketListener | None = None
 
     def serve_proxy(self, listener: trio.SocketListener) -> None:
         """Accept the local etcd's requests on *listener*."""
-        self._proxy = listener
-        self._nursery.start_soon(self._accept, listener, True)
+        self._proxy_listener = listener
+        self._nursery.start_soon(accept_connections, listener, self._proxy.serve, self._nursery)
 
     async def apply(self, settings: Settings) -> Report:
         """Take over *settings*, which leaves the connections of unchanged addresses alone."""
         self._settings, failure = settings, ""
+        self._proxy.login = settings.login
         wanted = settings.second, settings.port
         if self._listener is not None and self._listener[0] != wanted:
             await self._listener[1].aclose()
@@ -100,7 +102,9 @@ class PathRelay:
             except OSError as exc:
                 failure = f"cannot listen on {join_address(*wanted)}: {exc.strerror}"
             else:
-                self._nursery.start_soon(self._accept, self._listener[1], False)
+                self._nursery.start_soon(
+                    accept_connections, self._listener[1], self._serve_member, self._nursery
+                )
         choices = {host: choice for (host, _), choice in self._choices.items()}
         return Report(
             {host: choice.preferred for host, choice in choices.items()},
@@ -110,7 +114,7 @@ class PathRelay:
 
     async def finish(self) -> None:
         """Free the ports for a successor, and wait briefly for etcd to close its connections."""
-        for listener in (self._proxy, self._listener and self._listener[1]):
+        for listener in (self._proxy_listener, self._listener and self._listener[1]):
             if listener:
                 await listener.aclose()
         with trio.move_on_after(LINGER_SECONDS):
@@ -118,38 +122,13 @@ class PathRelay:
                 self._tunnel_ended = trio.Event()
                 await self._tunnel_ended.wait()
 
-    async def _accept(self, listener: trio.SocketListener, is_proxy: bool) -> None:
-        serve = self._serve_etcd if is_proxy else self._serve_member
-        while True:
-            try:
-                stream = await listener.accept()
-            except trio.ClosedResourceError:
-                return
-            except OSError:
-                await trio.sleep(0.1)  # Out of descriptors or memory.
-            else:
-                self._nursery.start_soon(_serve_and_close, serve, stream)
-
-    async def _serve_etcd(self, local: trio.SocketStream) -> None:
-        target = None
-        with trio.move_on_after(SILENT_SECONDS) as scope:
-            self._anonymous.append(scope)
-            if len(self._anonymous) > MAX_ANONYMOUS:
-                self._anonymous.pop(0).cancel()
-            try:
-                target = parse_request(await read_head(local), self._settings.login)
-            finally:
-                if scope in self._anonymous:
-                    self._anonymous.remove(scope)
-        if target is None:
-            return
-
+    async def _serve_etcd(self, local: trio.SocketStream, target: tuple[str, int]) -> None:
         async def confirm_and_pass(remote: trio.abc.Stream) -> None:
-            await local.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
+            await local.send_all(CONNECTED)
             await self._pass_through(local, remote)
 
         if not await self._choice(target).carry(confirm_and_pass):
-            await local.send_all(b"HTTP/1.1 502 the member is unreachable\r\n\r\n")
+            await local.send_all(UNREACHABLE)
 
     def _choice(self, target: tuple[str, int]) -> PathChoice:
         if target not in self._choices:
@@ -203,28 +182,13 @@ class PathRelay:
                 return await connect("127.0.0.1", settings.loopback_port)
             return await connect(settings.first, settings.port, source=loopback_of(settings.first))
 
-    async def _pass_through(self, one: trio.abc.Stream, other: trio.abc.Stream) -> None:
-        async def copy(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
-            with contextlib.suppress(*CONNECTION_ERRORS):
-                async for data in source:
-                    await target.send_all(data)
-            nursery.cancel_scope.cancel()
-
+    async def _pass_through(self, local: trio.abc.Stream, remote: trio.abc.Stream) -> None:
         self._tunnels += 1
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(copy, one, other)
-                await copy(other, one)
+            await pass_through(local, remote)
         finally:
             self._tunnels -= 1
             self._tunnel_ended.set()
-
-
-async def _serve_and_close(
-    serve: Callable[[trio.SocketStream], Awaitable[None]], stream: trio.SocketStream
-) -> None:
-    with stream.socket, contextlib.suppress(*CONNECTION_ERRORS, trio.TooSlowError):
-        await serve(stream)
 
 
 async def _echo(stream: trio.SocketStream) -> None:
@@ -252,34 +216,6 @@ async def _listen(host: str, port: int) -> trio.SocketListener:
 def loopback_of(host: str) -> str:
     """Return the loopback address of the family of *host*."""
     return "::1" if ":" in host else "127.0.0.1"
-
-
-def authorization(login: str) -> bytes:
-    """Return the header line with which Go presents the *login* of a proxy's URL."""
-    return b"Proxy-Authorization: Basic " + base64.b64encode(login.encode())
-
-
-async def read_head(stream: trio.abc.ReceiveStream) -> bytes:
-    """Read the head of an HTTP message that nothing follows; empty if it is cut off or too long."""
-    head = b""
-    while not head.endswith(b"\r\n\r\n"):
-        part = await stream.receive_some(MAX_REQUEST_BYTES)
-        head += part
-        if not part or len(head) > MAX_REQUEST_BYTES:
-            return b""
-    return head
-
-
-def parse_request(head: bytes, login: str) -> tuple[str, int] | None:
-    """Return the target of a CONNECT request that has the *login*; otherwise None."""
-    request, *headers = head.split(b"\r\n")
-    if not any(hmac.compare_digest(header, authorization(login)) for header in headers):
-        return None
-    try:
-        method, target, _ = request.decode("ascii").split(" ")
-        return split_address(target) if method == "CONNECT" else None
-    except ValueError:
-        return None
 
 
 async def read_lines(stream: trio.abc.ReceiveStream) -> AsyncGenerator[bytes, None]:

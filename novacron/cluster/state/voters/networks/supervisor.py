@@ -6,7 +6,6 @@ import contextlib
 import json
 import logging
 import os
-import secrets
 import socket
 import subprocess
 import sys
@@ -20,7 +19,6 @@ import novacron
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.messages import MemberConfig
 from novacron.cluster.state.voters.addresses import VoterNode
-from novacron.cluster.state.voters.networks.links import CONNECTION_ERRORS
 from novacron.cluster.state.voters.networks.relay import (
     LINGER_SECONDS,
     Report,
@@ -30,6 +28,7 @@ from novacron.cluster.state.voters.networks.relay import (
 )
 from novacron.cluster.state.voters.networks.restart import SafeRestart
 from novacron.cluster.state.voters.process import RelayUrls
+from novacron.cluster.state.voters.proxy import CONNECTION_ERRORS, new_login, proxy_url
 from novacron.pacing import stalls
 from novacron.pacing.timeouts import hang_timeout
 from novacron.parsing.address import split_address
@@ -59,7 +58,7 @@ class RelaySupervisor:
         self._voter = service.voter
         self._paths = service.network.paths
         self._restart = SafeRestart(service)
-        self._login = f"etcd:{secrets.token_hex(16)}"
+        self._login = new_login()
         self._loopback_port = 0
         self._urls = RelayUrls("", "")
         self._chosen: dict[str, str] = {}
@@ -74,7 +73,7 @@ class RelaySupervisor:
             held.bind(("127.0.0.1", 0))
             self._loopback_port = held.getsockname()[1]
             self._urls = RelayUrls(
-                f"http://{self._login}@127.0.0.1:{proxy.getsockname()[1]}",
+                proxy_url(self._login, proxy.getsockname()[1]),
                 f"https://127.0.0.1:{self._loopback_port}",
             )
             self._update_voter()

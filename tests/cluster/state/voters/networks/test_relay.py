@@ -11,15 +11,14 @@ import pytest
 import trio
 
 from bench.processes import free_port
-from novacron.cluster.state.voters.networks import choice, relay
+from novacron.cluster.state.voters import proxy as etcd_proxy
+from novacron.cluster.state.voters.networks import choice
 from novacron.cluster.state.voters.networks.links import PINGS, TUNNEL, MemberLinks, connect
 from novacron.cluster.state.voters.networks.relay import (
     PathRelay,
     Settings,
-    authorization,
-    parse_request,
-    read_head,
 )
+from novacron.cluster.state.voters.proxy import authorization, parse_request, read_head
 from tests.waiting import DEADLINE
 
 LOGIN = "etcd:right"
@@ -135,8 +134,8 @@ async def test_the_proxy_serves_nobody_without_the_password(
 async def test_silent_clients_of_the_proxy_do_not_lock_etcd_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(relay, "MAX_ANONYMOUS", 2)
-    monkeypatch.setattr(relay, "SILENT_SECONDS", 2 * DEADLINE)
+    monkeypatch.setattr(etcd_proxy, "MAX_ANONYMOUS", 2)
+    monkeypatch.setattr(etcd_proxy, "REQUEST_SECONDS", 2 * DEADLINE)
     async with relays(monkeypatch) as pair, contextlib.AsyncExitStack() as stack:
         silent = [
             await stack.enter_async_context(await connect("127.0.0.1", pair.proxy_port))
