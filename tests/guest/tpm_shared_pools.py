@@ -51,5 +51,5 @@ async def test_a_tpm_in_a_shared_pool_migrates_and_fails_over(new_data_directory
         await until(lambda: not b.fence.exposed(vm_named(b.inventory, "db")), "sharing it")
         await store_and_wait(b, "2nd!")
         nodes[1].lose()
-        await until(lambda: vm.id in a.power.guests | c.power.guests, "the fail-over")
-        assert await stored(a if vm.id in a.power.guests else c) == "2nd!"
+        await until(lambda: any(one.power.state(vm.id).has_qemu for one in (a, c)), "the fail-over")
+        assert await stored(a if a.power.state(vm.id).has_qemu else c) == "2nd!"

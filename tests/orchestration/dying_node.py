@@ -60,8 +60,8 @@ async def _main(root: str, kind: str, arguments: str, moment: str, vm: str = "{}
         given = json.loads(arguments)
         held = given.get("id") or given["holder"]
         if "id" in given:
-            await until(lambda: held in parts.power.guests)
-            await parts.power.guests[held].wait_connected(60)
+            await until(lambda: parts.power.state(held).has_qemu)
+            await parts.power.state(held).guest.wait_connected(60)
         _arm(moment)
         stored = type(
             "Stored",

@@ -17,7 +17,7 @@ class Size(NamedTuple):
 
 
 def guest_of(parts, name="web"):
-    return parts.power.guests[vm_named(parts.inventory, name).id]
+    return parts.power.state(vm_named(parts.inventory, name).id).guest
 
 
 async def grow(parts, cpus, memory_mib, name="web"):

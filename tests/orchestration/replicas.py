@@ -14,7 +14,7 @@ from tests.waiting import DEADLINE
 
 async def write(parts, command, disk="root"):
     """A *command* of qemu-io, through the guest's device."""
-    guest = parts.power.guests[vm_named(parts.inventory, "db").id]
+    guest = parts.power.state(vm_named(parts.inventory, "db").id).guest
     for one in (command, "flush"):
         line = f'qemu-io -d device-{disk}/virtio-backend "{one}"'
         assert not await guest.execute(

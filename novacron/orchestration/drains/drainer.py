@@ -295,9 +295,9 @@ class NodeDrainer:
                 for one in self._inventory.vms.values()
                 if not one.is_migrating
                 if not for_shutdown
-                or (one.on_host_shutdown == "migrate" and one.id in self._power.guests)
+                or (one.on_host_shutdown == "migrate" and self._power.state(one.id).has_qemu)
             ),
-            key=lambda one: (one.id not in self._power.guests, one.name.lower()),
+            key=lambda one: (not self._power.state(one.id).has_qemu, one.name.lower()),
         )
 
     async def _report_free_memory(self, node: str, request: Empty) -> Room:

@@ -354,7 +354,7 @@ class VmRecovery:
         notes += notes_on_name(away_vms(self._catalog.cluster), vm.name, vm.id)
         if not vm.replicate_seconds:
             await self._layers.merge_if_needed(vm)
-        if vm.wanted == "running" and vm.id not in self._power.guests:
+        if vm.wanted == "running" and not self._power.state(vm.id).has_qemu:
             context.progress("starting the VM")
             try:
                 await self._power.start(vm)
@@ -369,7 +369,7 @@ class VmRecovery:
             "id": vm.id,
             "name": vm.name,
             "node": self._own.name,
-            "running": vm.id in self._power.guests,
+            "running": self._power.state(vm.id).has_qemu,
             "copied_at": vm.taken.replica_at if vm.taken else None,
         }
         await context.commit(result={**result, **as_warning(notes)})

@@ -236,8 +236,8 @@ class Images:
     async def _running_users(self, image: Image) -> Sequence[str]:
         """Return the running VMs whose QEMU was started with *image*."""
         users = []
-        for id in tuple(self._power.guests):
-            if vm := self._inventory.vms.get(id):
+        for guest in self._power.all_guests():
+            if vm := self._inventory.vms.get(guest.id):
                 running = await self._hypervisor.hardware(vm)
                 if image.id in (running.kernel, running.initrd, *(d.image for d in running.disks)):
                     users.append(f"{vm.name} (until it stops)")

@@ -162,9 +162,9 @@ class LiveCopies(ABC):
         if not (disks := restoring_disks(vm)):
             return False
         await self._serve(vm)
-        if (guest := self._power.guests.get(id)) is not None:
+        if (guest := self._power.state(id).guest) is not None:
             step = await self._copy_under_guest(vm, guest, disks[0])
-        elif self._power.is_launching(id) or self._tasks.busy(id):
+        elif self._power.state(id).is_launching or self._tasks.busy(id):
             return False
         elif vm.on_node_loss == "restart":
             # Another node may take its disks despite their locks; only a guest's QEMU is fenced.
@@ -222,7 +222,7 @@ class LiveCopies(ABC):
         for disk in restoring_disks(vm):
             if not await disk_stream.is_copied(self._pools, disk):
                 continue
-            if (guest := self._power.guests.get(id)) is not None:
+            if (guest := self._power.state(id).guest) is not None:
                 await disk_stream.clean_up(guest, disk)
                 await guest.refresh_disks()
             # Before the record lets other tasks open the disks.

@@ -208,7 +208,7 @@ class ImportCopies(LiveCopies):
             await self._pause(id)
 
     async def _pause(self, id: str) -> None:
-        if (guest := self._power.guests.get(id)) is not None and guest.state == "running":
+        if (guest := self._power.state(id).guest) is not None and guest.state == "running":
             await guest.pause()
 
     async def _copy(self, id: str) -> bool:
@@ -216,7 +216,7 @@ class ImportCopies(LiveCopies):
         origin = _origin(self._inventory.find_vm(id))
         if origin.mark is None and self._tasks.busy(id):
             return False
-        if origin.trial and id not in self._power.guests:
+        if origin.trial and not self._power.state(id).has_qemu:
             await self._serve(self._inventory.find_vm(id))
             return False
         return await super()._copy(id)
@@ -247,7 +247,7 @@ class ImportCopies(LiveCopies):
     def _new_sparse_copy(self, id: str, disk: Disk) -> SparseCopy:
         assert isinstance(disk.restoring, SourceExport)
         copy = RemoteCopy(self._directory(id), disk, disk.restoring)
-        if id in self._power.guests:
+        if self._power.state(id).has_qemu:
             copy.pace = remote_copy.BOOT_PACE
             self._boots_until.setdefault(id, trio.current_time() + BOOT_SECONDS)
         return copy
@@ -272,7 +272,7 @@ class ImportCopies(LiveCopies):
         """Sample the guest's counters, and choose the pace of the copy by them."""
         origin = _origin(self._inventory.find_vm(id))
         before, activity = self._activity.get(id), None
-        if (guest := self._power.running_guest(id)) is not None:
+        if (guest := self._power.state(id).running_guest) is not None:
             with contextlib.suppress(VmError):
                 activity = self._activity[id] = await writes.sample(guest)
         if activity is not None:

@@ -361,7 +361,7 @@ class MigrationDestination:
             await self._release_directory_claims(vm, move)
             await self._receipts.delete_oldest()
             arrived = self._inventory.find_vm(vm.id)
-            if arrived.wanted == "running" and arrived.id not in self._power.guests:
+            if arrived.wanted == "running" and not self._power.state(arrived.id).has_qemu:
                 task.progress("starting the VM")
                 await self._power.start(arrived)
             result = {"id": arrived.id, "name": arrived.name, "from": arrival.node_name}
@@ -556,12 +556,12 @@ class MigrationDestination:
         if vm is None or vm.move is None or vm.move.id != step.move:
             return
         if vm.move.has_arrived:
-            if (guest := self._power.guests.get(step.id)) is not None:
+            if (guest := self._power.state(step.id).guest) is not None:
                 with contextlib.suppress(VmUnresponsiveError):  # Its restart policy decides then.
                     await guest.wait_connected(overlays.IO_TIMEOUT_SECONDS)
                     await self._resume_guest_or_stop_qemu(guest, running=step.running)
             await self._release_directory_claims(vm, vm.move)
-            if vm.wanted == "running" and step.id not in self._power.guests:
+            if vm.wanted == "running" and not self._power.state(step.id).has_qemu:
                 start = StartTask(id=step.id)
                 await self._tasks.enqueue(start, vm.name, holds=[step.id], resumes=True)
             return

@@ -191,7 +191,7 @@ class MigrationSource:
         """Check whether a migration is possible, and estimate its size and duration."""
         route = self.routes.to(site)
         vm, node, offer = await self._offer_for_request(route, params, Use.MOVE)
-        guest = self._power.guests.get(vm.id) if offer.running else None
+        guest = self._power.state(vm.id).guest if offer.running else None
         past = self._copies.past(node.id)
         return await dry_run(
             route, self._hypervisor, self._pools, params, node, offer, guest, past, patient=patient
@@ -202,7 +202,7 @@ class MigrationSource:
         route = self.routes.to(None)
         vm, node, offer = await self._offer_for_request(route, params, use)
         response = await _send_offer(route, node, offer, dry_run=True, report=True)
-        guest = self._power.guests.get(vm.id)
+        guest = self._power.state(vm.id).guest
         return await estimate_load(self._hypervisor, self._pools, node, offer, response, guest)
 
     async def _offer_for_request(
@@ -239,7 +239,7 @@ class MigrationSource:
         check_restored(vm, f"cannot migrate {vm.name}")
         self._releases.check_migration(vm, node.id)
         await self._pools.require_present(pools_of(vm, self._inventory.images))
-        guest = None if offline else self._power.guests.get(vm.id)
+        guest = None if offline else self._power.state(vm.id).guest
         facts = await self._hypervisor.capabilities()
         accelerator = facts.accelerator.name
         whole, vm = vm, route.travelling(vm)
@@ -361,7 +361,7 @@ class MigrationSource:
         vm = self._inventory.find_vm(arguments.id)
         began = trio.current_time()
         move = Move(id=id, node=node.id, node_name=node.name, state="leaving", site=site)
-        stopped = vm.id not in self._power.guests
+        stopped = not self._power.state(vm.id).has_qemu
         stay = Stay(id=vm.id, move=move, stopped=stopped, offline=arguments.offline)
         await task.record_undo(stay)
         if arguments.offline and not stopped:
@@ -395,7 +395,7 @@ class MigrationSource:
                 remedy="check the mounts and vm.shared_pools on both, then migrate again",
             )
         await route.send_history(vm, move)
-        guest = self._power.guests.get(vm.id)
+        guest = self._power.state(vm.id).guest
         if guest is None and not stopped:
             raise VmError(f"{vm.name} stopped during its migration")
         if guest is None:
@@ -455,7 +455,7 @@ class MigrationSource:
         with trio.CancelScope(shield=True):
             if not move.site:
                 await self._history.send_rest(vm, move)
-            if guest := self._power.guests.get(vm.id):
+            if guest := self._power.state(vm.id).guest:
                 guest.migrated_to = move.node_name
             await self._power.stop(vm, force=True, timeout_seconds=0)
             if move.site:
@@ -494,7 +494,7 @@ class MigrationSource:
         with contextlib.suppress(NovaCronError), trio.move_on_after(RETRY_SECONDS):
             await self.routes.of(step.move).call_off(step.id, step.move)
         # The guest may have shut down before the migration could record that.
-        has_shut_down = step.offline and vm.id not in self._power.guests
+        has_shut_down = step.offline and not self._power.state(vm.id).has_qemu
         await self._resume_vm_on_source(vm, stopped=step.stopped or has_shut_down)
 
     async def _resume_vm_on_source(self, vm: Vm, *, stopped: bool) -> None:
@@ -505,7 +505,7 @@ class MigrationSource:
                 start = StartTask(id=vm.id)
                 await self._tasks.enqueue(start, vm.name, holds=[vm.id], resumes=True)
             return
-        guest = self._power.guests.get(vm.id)
+        guest = self._power.state(vm.id).guest
         if guest is None:
             return
         with contextlib.suppress(VmUnresponsiveError):
@@ -570,7 +570,7 @@ class MigrationSource:
             generation = next_generation(vm.current_generation() + 1)
         vm = await self._inventory.update(arguments.id, move=None, generation=generation)
         # QEMU may have exited, e.g. if this host rebooted.
-        stopped = arguments.stopped or recovered or vm.id not in self._power.guests
+        stopped = arguments.stopped or recovered or not self._power.state(vm.id).has_qemu
         await self._resume_vm_on_source(vm, stopped=stopped)
 
     async def _was_recovered(self, vm: Vm) -> bool:

@@ -310,7 +310,7 @@ class Nics:
                 why=f"it is on the bridge {nic.bridge}, not in a guest network",
                 remedy="create a lan on that bridge, and add a NIC in it",
             )
-        if vm.id in self._power.guests:
+        if self._power.state(vm.id).has_qemu:
             raise VmConflictError(
                 what,
                 why="the VM is running, and its guest would keep using the old ones",

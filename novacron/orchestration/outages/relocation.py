@@ -158,7 +158,7 @@ class Relocation:
             return None
         attempts, now = self._attempts.get(vm.id) or _Attempts(), trio.current_time()
         why_no_migration = attempts.why_paused if now < attempts.paused_until else ""
-        guest = self._power.running_guest(vm.id)
+        guest = self._power.state(vm.id).running_guest
         facts = VmFacts(
             self._known.needs_of(vm),
             # A guest that waits for a failed disk has noticed that its pool is unusable.
@@ -190,7 +190,7 @@ class Relocation:
             return ""
         if kind := self._tasks.busy(vm.id):
             return f"the task {kind} is running"
-        if self._power.is_launching(vm.id):
+        if self._power.state(vm.id).is_launching:
             return "it is being started"
         try:
             self._power.claims.check(Use.FAIL_OVER if _lost_pools(plan) else Use.DRAIN, vm, "")
@@ -333,7 +333,9 @@ class Relocation:
     def may_have_written(self, id: str, lacking: Sequence[tuple[str, str]]) -> bool:
         """Nothing opens a VM's volumes unless all of its pools are present."""
         pools = (name for kind, name in lacking if kind == "pool")
-        return id in self._power.guests or not any(map(self._pools.is_absent_since_boot, pools))
+        return self._power.state(id).has_qemu or not any(
+            map(self._pools.is_absent_since_boot, pools)
+        )
 
     async def _ask_to_expect(self, node: Node, specs: dict[str, str]) -> Mapping[str, str]:
         why = f"no response within {EXPECT_TIMEOUT_SECONDS:g} s"
@@ -357,7 +359,7 @@ class Relocation:
 
     async def pause(self, id: str) -> bool:
         """Return whether QEMU has paused the guest, for which it completes all of its writes."""
-        if (guest := self._power.running_guest(id)) is not None:
+        if (guest := self._power.state(id).running_guest) is not None:
             with contextlib.suppress(VmError), stalls.move_on_after(FLUSH_SECONDS):
                 await guest.pause()
                 return True

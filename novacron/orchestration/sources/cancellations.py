@@ -65,7 +65,7 @@ class Cancellations:
                 why="it has its whole disks",
                 remedy="to go back after an import, stop or delete the VM, and start the original at its source",
             )
-        has_written = may_have_written(view, is_running=vm.id in self._power.guests)
+        has_written = may_have_written(view, is_running=self._power.state(vm.id).has_qemu)
         return {
             "id": vm.id,
             "name": vm.name,

@@ -197,7 +197,7 @@ class Waves:
                 missing="vm",
             )
         outcome["id"] = vm.id
-        outcome["state"] = "running" if vm.id in self._power.guests else "stopped"
+        outcome["state"] = "running" if self._power.state(vm.id).has_qemu else "stopped"
         outcome["warnings"] += await self._read_guard(request.source, vm)
 
     def _earlier_take(self, vm_id: str) -> Task | None:
@@ -218,7 +218,7 @@ class Waves:
         except NovaCronError as exc:
             current = self._inventory.vms.get(vm.id)
             origin = current and current.importing
-            if current and origin and start.attempts <= 1 and vm.id not in self._power.guests:
+            if current and origin and start.attempts <= 1 and not self._power.state(vm.id).has_qemu:
                 # Refused in its turn if the guest has run after all.
                 deletion = await self._provisioner.delete(
                     current, caller=task.task.caller, force=False

@@ -98,7 +98,7 @@ class Clones:
             clone, original, f"cannot clone {original.name}"
         )
         await self._admission.admit(clone, Purpose.CLONE, runs=request.start)
-        if snapshot is None and original.id in self._power.guests:
+        if snapshot is None and self._power.state(original.id).has_qemu:
             await self._require_room_for_capture(original, clone)
         arguments = CreateClone(
             original=original.id,

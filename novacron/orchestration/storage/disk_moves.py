@@ -152,7 +152,7 @@ class DiskMoves:
         with trio.CancelScope(shield=True):
             vm = self._inventory.find_vm(vm.id)
             if _has_left_home(vm):
-                await self._move_files(task, vm, self._power.guests.get(vm.id), pool)
+                await self._move_files(task, vm, self._power.state(vm.id).guest, pool)
             result = {"id": vm.id, "name": vm.name, "disk": disk.name, "pool": pool}
             warnings = self._power.fence.risks_of(vm)
             if disk.pool != pool and any(disk.id in one.disks for one in vm.snapshots):
@@ -199,7 +199,7 @@ class DiskMoves:
             await self._settle_disk(step)
 
     async def _same_guest(self, id: str, qemu: int | None) -> Guest | None:
-        guest = self._power.guests.get(id)
+        guest = self._power.state(id).guest
         if guest is None or guest.process.started != qemu:
             return None
         await guest.wait_connected(START_TIMEOUT_SECONDS)

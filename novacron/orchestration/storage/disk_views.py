@@ -71,7 +71,7 @@ class DiskViews:
         if all(pool.capabilities.thin_overlays for pool in used):
             return False
         with contextlib.suppress(VmUnresponsiveError):  # It is starting or exiting.
-            if guest := self._power.guests.get(vm.id):
+            if guest := self._power.state(vm.id).guest:
                 return await bounded_views.is_supported(guest)
         return True
 

@@ -103,7 +103,7 @@ class FirmwareChanges:
         return changed
 
     async def _check(self, vm: Vm, changed: Vm) -> None:
-        if vm.id in self._host.power.guests:
+        if self._host.power.state(vm.id).has_qemu:
             raise VmConflictError(
                 f"cannot change the firmware of {vm.name}",
                 why="the VM is running",

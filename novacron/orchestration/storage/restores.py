@@ -292,7 +292,7 @@ class VmRestores:
             await self._reuse.move(reuses)
         retired = [(one.pool, one.retired) for one in step.reuses]
         await self.clean_up_later(vm, [*step.gone, *retired], step.files)
-        if vm.wanted == "running" and vm.id not in self._power.guests:
+        if vm.wanted == "running" and not self._power.state(vm.id).has_qemu:
             await self._tasks.enqueue(StartTask(id=vm.id), vm.name, holds=[vm.id], resumes=True)
 
     async def _reserve_earlier_nics(self, vm: Vm, target: Snapshot) -> Vm:
@@ -358,13 +358,13 @@ class VmRestores:
         if set(_writable_volumes(vm)) != set(earlier):
             # The VM has changed since, so nothing of it belongs to this task any more.
             return None
-        if vm.id not in self._power.guests and undo.entry:
+        if not self._power.state(vm.id).has_qemu and undo.entry:
             copies = state_files.snapshot_copies(vm, undo.entry)
             await state_files.restore_by_rename(self._pools, vm, copies)
         # The snapshot may have brought UEFI variables to a VM with a BIOS.
         stray = [variables_file(vm).file] if vm.firmware == "bios" else []
         await self.clean_up_later(vm, undo.made, stray)
-        if vm.wanted == "running" and vm.id not in self._power.guests:
+        if vm.wanted == "running" and not self._power.state(vm.id).has_qemu:
             await self._tasks.enqueue(StartTask(id=vm.id), vm.name, holds=[vm.id], resumes=True)
         return [entry.summary() for entry in trash_entries_of_vm(vm) if entry.id not in known]
 

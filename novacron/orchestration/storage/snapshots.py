@@ -168,7 +168,7 @@ class Snapshots:
                 )
         self._overlays.check_snapshot_limit(vm)
         check_room_for_snapshot(f"cannot create another snapshot of {vm.name}", vm)
-        memory = arguments.memory and vm.id in self._power.guests
+        memory = arguments.memory and self._power.state(vm.id).has_qemu
         if memory:
             check_state_can_be_saved(
                 await self._hypervisor.hardware(vm),
@@ -184,7 +184,7 @@ class Snapshots:
             what = f"cannot create a snapshot of {vm.name}"
             await self._projects.check(with_snapshot_added(vm, charged), what)
             await allocation.require_room(self._pools, vm.disks, f"a snapshot of {vm.name}")
-        if memory and (guest := self._power.guests.get(vm.id)) is not None:
+        if memory and (guest := self._power.state(vm.id).guest) is not None:
             rounds = MemoryRounds((await self._hypervisor.hardware(vm)).memory_bytes)
             size = rounds.required_bytes(running=guest.state != "paused")
             overlay_bytes = allocation.by_pool(self._pools, vm.disks)[vm.pool]

@@ -86,14 +86,14 @@ class VmGrowth:
         self.controller = Controller(
             "bring the hot-plugged vCPUs and memory of guests online",
             self._bring_online_later,
-            keys=lambda: [id for id, guest in host.power.guests.items() if guest.onlining_attempts],
+            keys=lambda: [guest.id for guest in host.power.all_guests() if guest.onlining_attempts],
             resync=AGENT_POLL_SECONDS,
             workers=4,
         )
 
     async def _growable(self, vm: Vm) -> Hardware | None:
         """Return the running hardware of *vm*, if it was started with a maximum."""
-        guest = self._power.running_guest(vm.id)
+        guest = self._power.state(vm.id).running_guest
         if guest is None or not self._power.is_in_use(guest):
             return None
         running = await self._hypervisor.hardware(vm)
@@ -141,7 +141,7 @@ class VmGrowth:
         from novacron.orchestration.vms.growth_report import growth_result
 
         vm = self._inventory.find_vm(arguments.id)
-        if (guest := self._power.running_guest(vm.id)) is None:
+        if (guest := self._power.state(vm.id).running_guest) is None:
             raise VmConflictError(f"cannot grow {vm.name}", why="it has stopped meanwhile")
         await guest.wait_connected(START_TIMEOUT_SECONDS)
         before = await self._hypervisor.hardware(vm)
@@ -188,7 +188,7 @@ class VmGrowth:
     async def _record_plugged(self, step: RecordPlugged) -> None:
         from novacron.vm.live import growth
 
-        vm, guest = self._inventory.vms.get(step.id), self._power.running_guest(step.id)
+        vm, guest = self._inventory.vms.get(step.id), self._power.state(step.id).running_guest
         if vm is None or guest is None:
             return
         await guest.wait_connected(START_TIMEOUT_SECONDS)
@@ -220,7 +220,7 @@ class VmGrowth:
 
     async def _bring_online_later(self, id: str) -> None:
         """Catch up once the agent runs: after a pause, the guest's own reboot, or a slow growth."""
-        vm, guest = self._inventory.vms.get(id), self._power.running_guest(id)
+        vm, guest = self._inventory.vms.get(id), self._power.state(id).running_guest
         if vm is None or guest is None or guest.state != "running" or self._tasks.busy(id):
             return
         with contextlib.suppress(VmError):
@@ -229,7 +229,7 @@ class VmGrowth:
 
     async def view(self, vm: Vm) -> responses.GrowthView | None:
         """Return how far the running guest can grow, or None unless it or the spec has a maximum."""
-        if self._power.running_guest(vm.id) is None:
+        if self._power.state(vm.id).running_guest is None:
             return None
         running = await self._hypervisor.hardware(vm)
         if not any(one.max_cpus or one.max_memory_bytes for one in (vm, running)):

@@ -106,7 +106,7 @@ class Overlays:
 
     async def reconciled_guest(self, id: str) -> Guest | None:
         """Return the VM's guest after cleaning up any interrupted task, or None if not running."""
-        guest = self._power.guests.get(id)
+        guest = self._power.state(id).guest
         if guest is None:
             return None
         try:
@@ -194,7 +194,7 @@ class Overlays:
             OverlaySwitch(driver_for(self._pools, disk.pool), disk.file, overlay.file)
             for disk, overlay in pairs
         ]
-        if (guest := self._power.guests.get(vm.id)) is not None:
+        if (guest := self._power.state(vm.id).guest) is not None:
             for driver, current, overlay in switches:
                 await driver.prepare(current, guest)
                 await self._hypervisor.grant_volume_access(driver.pool.name, overlay)

@@ -78,7 +78,7 @@ async def test_each_caller_gets_the_current_list_of_its_own_projects(pair, monke
     [peer] = await (await pair.a.real[Nodes].use()).neighbours.query_all()
     assert peer.listed_at is not None
 
-    host.power.last_exit[web.id] = "changed without an event"
+    host.power.report_failed_start(web.id, "changed without an event")
     listed = (await pair.a.get("/cluster/vms"))["elsewhere"]
     assert [vm["last_exit"] for vm in listed] == [None, "changed without an event"]
     async with pair.a.client() as admin:

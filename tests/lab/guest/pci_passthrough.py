@@ -43,7 +43,7 @@ def build_disk(folder):
 async def copies_by_dma(parts, vm):
     console = parts.hypervisor.directory(vm.id) / "console.log"
     while b"the end" not in console.read_bytes():
-        assert vm.id in parts.power.guests, parts.hypervisor.last_error(vm.id)
+        assert parts.power.state(vm.id).has_qemu, parts.hypervisor.last_error(vm.id)
         await trio.sleep(0.5)
     return console.read_bytes().count(b"by DMA.")
 

@@ -106,7 +106,9 @@ async def test_backups_stay_incremental_across_stops_and_snapshots(a):
     assert await restored(a) == disks(a)
     vm = vm_named(a.inventory, "db")
     assert (
-        len(await driver_for(a.pools, "local").bitmaps(vm.disks[0].file, a.power.guests[vm.id]))
+        len(
+            await driver_for(a.pools, "local").bitmaps(vm.disks[0].file, a.power.state(vm.id).guest)
+        )
         == 2
     )
     await assert_no_leftovers(a)
@@ -150,7 +152,7 @@ async def test_a_bitmap_in_doubt_means_a_full_read(members, a, b, doubt):
     await start(a)
     await change(a)
     if doubt.startswith("crash"):
-        await a.power.guests[vm.id].kill()
+        await a.power.state(vm.id).guest.kill()
         await until(lambda: vm_named(a.inventory, "db").wanted == "stopped")
         if doubt.endswith("start"):
             await start(a)

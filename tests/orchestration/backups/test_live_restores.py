@@ -349,7 +349,7 @@ async def test_a_copier_is_not_awaited_once_a_deletion_has_removed_its_socket(a,
 
 
 async def test_an_error_on_an_attached_backup_leaves_the_vm_alone(a):
-    guest = a.power.guests[(await create(a, "db")).id]
+    guest = a.power.state((await create(a, "db")).id).guest
     await back_up(a)
     await do(a, a.backups.disks.attach, AttachBackup(vm="db", target="vault"))
     [block] = [one for one in await guest.execute("query-blockstats") if "backup" in one["qdev"]]
@@ -412,7 +412,7 @@ async def test_a_disk_of_terabytes_is_copied_without_a_walk_over_its_holes(
     assert 9 * MIB < sum(cached) < 12 * MIB
     vm = vm_named(a.inventory, "db")
     if has_guest:
-        guest = a.power.guests[vm.id]
+        guest = a.power.state(vm.id).guest
         assert await guest.execute("query-block-exports") == []
         nodes = await block_nodes.query_block_node_names(guest)
         assert not [name for name in nodes if name.startswith("restore-")]

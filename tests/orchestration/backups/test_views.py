@@ -331,6 +331,6 @@ async def test_a_busy_guest_is_frozen_for_the_instant_and_may_power_itself_off(t
     await assert_no_views(a)
     async with stalled_backup(a) as outcome:
         await shell(a, "(sleep 1; poweroff -f) >/dev/null 2>&1 </dev/null &", "db")
-        await until(lambda: not a.power.guests, "the guest's power-off")
+        await until(lambda: not a.power.all_guests(), "the guest's power-off")
     assert (outcome[0].error, outcome[0].result["full_reads"]) == (None, {})
     assert await restored(a) == disks(a)

@@ -118,7 +118,7 @@ async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
         await b.stop()
         await a.boot()
         await until(lambda: not a.parts.inventory.vms, "giving it up")
-        assert not a.parts.power.guests
+        assert not a.parts.power.all_guests()
         assert content(disk_path(a.parts, now.disks[0]))[0] == 7
         a.has_quorum = True
         await until(lambda: a.service.collections.synchronized.is_set())

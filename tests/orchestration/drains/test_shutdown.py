@@ -26,7 +26,7 @@ async def test_marked_machines_leave_and_come_back_unless_an_operator_has_cordon
             await create(a, "web", on_host_shutdown="migrate")
         async with hosts[0].running() as a:
             assert not b.inventory.vms
-            await a.power.guests[vm_named(a.inventory, "web").id].wait_connected(60)
+            await a.power.state(vm_named(a.inventory, "web").id).guest.wait_connected(60)
             assert await shut_down(a) == ["web"]
             assert a.admission.view([])["cordoned"]
         async with hosts[0].running() as a:

@@ -82,7 +82,7 @@ async def test_the_pool_tells_a_host_without_a_quorum_and_the_next_qemu_waits_fo
         await until_promised(lost, vm, WriteFence(locks=("team",)))
         shown = state(lost.parts, "web")
         assert (shown["fence"], shown["fence_seconds"], shown["fence_risk"]) == ("locks", 20, "")
-        former, disk = lost.parts.power.guests[vm.id], disk_path(lost.parts, vm.disks[0])
+        former, disk = lost.parts.power.state(vm.id).guest, disk_path(lost.parts, vm.disks[0])
         inode = disk.stat().st_ino
         write_notice, failures = takeover_notices.write, [OSError(errno.ENOSPC, "it is full")]
 
@@ -102,7 +102,7 @@ async def test_the_pool_tells_a_host_without_a_quorum_and_the_next_qemu_waits_fo
             why = state(heir.parts, "web")["why"]
             assert why.startswith("waiting for the locks of its disks in pool team, which a holds")
         await until(heir.runs, "the fail-over")
-        assert starts_with_locks(heir.parts.power.guests[vm.id])
+        assert starts_with_locks(heir.parts.power.state(vm.id).guest)
         assert disk.stat().st_ino == inode
         assert not list((tmp_path / "team/takeovers").iterdir())
         await until_promised(heir, vm, WriteFence(locks=("team",)))
@@ -166,7 +166,7 @@ async def test_the_wait_for_a_watchdog_ends_with_a_stop_and_follows_the_vm_throu
             nursery.start_soon(parts.fencing.hosted.start_if_desired, vm.id)
             await until(lambda: "the watchdog of a" in state(parts, "db")["why"], "the wait")
             await do(parts, parts.commands.stop, StopVm(vm="db"))
-        assert not parts.power.guests
+        assert not parts.power.all_guests()
         assert vm_named(parts.inventory, "db").taken == taken
         await do(parts, parts.vms.delete, DeleteVm(vm="db", trash=True))
         [entry] = (await parts.trash.list())["entries"]
@@ -214,7 +214,7 @@ async def test_the_copy_ends_once_the_former_host_has_its_pool_and_no_qemu(
                 nursery.start_soon(b.fencing.hosted.start_if_desired, vm.id)
                 await is_copying.wait()
                 await until(lambda: len(asked) > 1, "a second question")
-                assert not b.power.guests
+                assert not b.power.all_guests()
         assert await runs(b)
         assert not queued.exists()
 
@@ -286,5 +286,5 @@ async def test_a_disk_that_is_added_while_fail_over_is_off_still_bypasses_the_pa
     async with fenced_vm(new_data_directory, tmp_path) as (parts, vm):
         await parts.vms.edit(EditVm(vm="db", on_node_loss="wait"))
         await do(parts, parts.disks.add, AddDisk(vm="db", name="data", size_bytes=1 << 20))
-        disks = await parts.power.guests[vm.id].execute("query-block")
+        disks = await parts.power.state(vm.id).guest.execute("query-block")
         assert [one["inserted"]["cache"]["direct"] for one in disks] == [True, True]

@@ -65,7 +65,7 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
 
         async with locked_by_another_qemu(files[0]):
             await ended(parts, await parts.commands.start(OfVm(vm="db"), "test"))
-            guest = parts.power.guests[vm.id]
+            guest = parts.power.state(vm.id).guest
             await write(parts, "write -P 2 64k 64k")
             if snapshot_meanwhile:
                 await snapshot(parts, "meanwhile")
@@ -84,7 +84,7 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
         path = disk_path(parts, writable_disks(vm_named(parts.inventory, "db"))[0])
         assert is_in_use(path)
         assert list(content(path)[: 256 * 1024 : 64 * 1024]) == [1, 2, 3, 4]
-        assert (state(parts, "db")["state"], parts.power.guests[vm.id]) == ("running", guest)
+        assert (state(parts, "db")["state"], parts.power.state(vm.id).guest) == ("running", guest)
         open_files = [str(fd.readlink()) for fd in Path(f"/proc/{guest.process.pid}/fd").iterdir()]
         assert not [file for file in open_files if file.endswith(".qcow2 (deleted)")]
 

@@ -170,7 +170,10 @@ async def test_a_cut_link_pauses_a_guest_that_lacks_a_block_and_a_trial_copies_n
     root = make_disk(tmp_path / "root", data={MIB // 2: os.urandom(MIB)}, boot=BOOT_SECTOR[:510])
     async with importing_node(host, source.address()) as a:
         id = await import_vm(a, source.define("shop", [root]), trial=True)
-        guest, console = a.power.guests[id], Path((await a.vms.view(id_of(a, "db")))["console_log"])
+        guest, console = (
+            a.power.state(id).guest,
+            Path((await a.vms.view(id_of(a, "db")))["console_log"]),
+        )
         await until(lambda: HAS_READ in console.read_bytes(), "the boot")
         break_link(source)
         await until(lambda: imports._waiting.values == {("db",): 1}, "the metric of the alert")
@@ -203,7 +206,7 @@ async def test_a_start_at_the_source_during_a_cut_halts_the_import_for_good(
 
     async def assert_halted(a):
         await until(lambda: imports._halted.values == {("db",): 1}, "the metric of the alert")
-        await until(lambda: a.power.guests[id].state == "paused", "the pause")
+        await until(lambda: a.power.state(id).guest.state == "paused", "the pause")
         assert not imports._waiting.values
         assert "vm import db --cancel" in progress(a)["remedy"]
         with pytest.raises(VmConflictError, match="halted"):
@@ -221,7 +224,7 @@ async def test_a_start_at_the_source_during_a_cut_halts_the_import_for_good(
         await a.copies.set_limit(id, 0)
         source.link.restore()
         await assert_halted(a)
-        await a.power.guests[id].resume()
+        await a.power.state(id).guest.resume()
     imports._halted.values.clear()
 
     async with importing_node(host, source.address()) as a:

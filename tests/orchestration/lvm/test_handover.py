@@ -30,14 +30,16 @@ async def test_the_destination_takes_the_disks_only_with_the_vm(new_data_directo
         a, b = (one.parts for one in cluster.members)
         await create(a, "db", pool=POOL, disk_bytes=2 * MIB, restart="no")
         vm = vm_named(a.inventory, "db")
-        await driver_for(a.pools, POOL).add_bitmap(vm.disks[0].file, "kept", a.power.guests[vm.id])
+        await driver_for(a.pools, POOL).add_bitmap(
+            vm.disks[0].file, "kept", a.power.state(vm.id).guest
+        )
         await write(a, "write -P 1 0 1M")
         before_release = []
 
         async def fail_once_the_memory_has_arrived(self, wait_stopped):
             await wait_stopped()
-            await migration.wait_completed(b.power.guests[vm.id])
-            before_release.append(await loaded_bitmaps(b.power.guests[vm.id]))
+            await migration.wait_completed(b.power.state(vm.id).guest)
+            before_release.append(await loaded_bitmaps(b.power.state(vm.id).guest))
             raise VmError("injected fault")
 
         with patch.object(Handover, "hand_over", fail_once_the_memory_has_arrived):
@@ -47,8 +49,8 @@ async def test_the_destination_takes_the_disks_only_with_the_vm(new_data_directo
         await write(a, "write -P 2 1M 1M")
         await until(lambda: vm.id not in b.inventory.vms and not b.tasks.list("active"))
 
-        await a.power.guests[vm.id].pause()
+        await a.power.state(vm.id).guest.pause()
         await migrate(a, "b")
         await until(lambda: state(b, "db")["state"] == "paused")
-        assert await loaded_bitmaps(b.power.guests[vm.id]) == ["kept"]
+        assert await loaded_bitmaps(b.power.state(vm.id).guest) == ["kept"]
         assert await mebibytes(b) == [1, 2]

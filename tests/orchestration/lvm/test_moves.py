@@ -43,7 +43,7 @@ DB = {"disk_bytes": 3 * MIB, "restart": "no"}
 
 
 def guest(parts):
-    return parts.power.guests[vm_named(parts.inventory, "db").id]
+    return parts.power.state(vm_named(parts.inventory, "db").id).guest
 
 
 async def stop(parts):

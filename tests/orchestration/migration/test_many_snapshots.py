@@ -34,7 +34,7 @@ def first_bytes(parts, name, count):
 
 async def write_block(parts, number):
     vm = vm_named(parts.inventory, "web")
-    if (guest := parts.power.guests.get(vm.id)) is None:
+    if (guest := parts.power.state(vm.id).guest) is None:
         write(disk_path(parts, vm.disks[0]), number * BLOCK, BLOCK, number + 1)
         return
     for command in (f"write -P {number + 1} {number * BLOCK} {BLOCK}", "flush"):

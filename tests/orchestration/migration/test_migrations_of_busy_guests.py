@@ -37,7 +37,7 @@ async def test_a_switch_over_may_outlast_the_deadline_of_a_monitor_command(hosts
     async with hosts[0].running() as a, hosts[1].running() as b:
         await boot(a, memory_bytes=128 * MIB)
         await shell(a, "memory fill 16 random")
-        source = a.power.guests[vm_named(a.inventory, "web").id]
+        source = a.power.state(vm_named(a.inventory, "web").id).guest
         execute = source.execute
 
         async def send_everything_at_the_end(command, arguments=None, **options):

@@ -142,10 +142,10 @@ async def test_a_drain_that_is_cancelled_leaves_the_rest_where_they_run(hosts):
         await until(lambda: b.inventory.vms, "an arrival")
         await a.tasks.cancel(task.id)
         await until(lambda: not (a.tasks.list("active") or b.tasks.list("active")), "the end")
-        assert len(a.power.guests) + len(b.power.guests) == 2
+        assert len(a.power.all_guests()) + len(b.power.all_guests()) == 2
         assert "web" in {machine.name for machine in a.inventory.vms.values()}
         await ended(a, await a.drains.undrain("test"))
-        assert len(a.power.guests) == 2
+        assert len(a.power.all_guests()) == 2
 
 
 @pytest.mark.parametrize("stopping", [True, False], ids=["by a task", "by itself"])

@@ -172,7 +172,7 @@ async def test_a_migration_queued_behind_a_restore_leaves_no_orphan(hosts, tmp_p
 @pytest.mark.slow
 async def test_a_paused_vm_stays_paused_and_usable_after_a_memory_snapshot(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
-        guest = a.power.guests[(await create(a, "web")).id]
+        guest = a.power.state((await create(a, "web")).id).guest
         await a.vms.pause(OfVm(vm="web"))
         resumed_at = guest.resumed_at
         await take(a, "first")
@@ -186,6 +186,6 @@ async def test_a_paused_vm_stays_paused_and_usable_after_a_memory_snapshot(hosts
         await ended(a, await a.snapshots.delete(deletion, "test"))
         assert (guest.state, guest.resumed_at) == ("paused", resumed_at)
         await move(a, "b")
-        [arrived] = b.power.guests.values()
+        [arrived] = b.power.all_guests()
         assert not (await arrived.execute("query-status"))["running"]
         assert content(disk_path(b, vm_named(b.inventory, "web").disks[0]), 0, 1) == b"\7"

@@ -143,7 +143,7 @@ async def test_a_guest_that_writes_during_the_scan_loses_nothing(hosts, pauses):
         await boot(a, disk_bytes=TIB)
         # A table for each 512 MiB makes the scan long, and a discard creates one without data.
         await shell(a, "dd if=/dev/urandom of=/tmp/noise bs=4k count=1")
-        [guest] = a.power.guests.values()
+        [guest] = a.power.all_guests()
         for number in range(1, 257):
             await write(guest, f"discard {number}G 64k")
         dd = "dd if=/tmp/noise of=/dev/vda bs=4k seek=$((i * 16)) oflag=direct"
@@ -199,7 +199,7 @@ async def test_the_guest_waits_for_no_new_table_and_no_large_flush(hosts, pauses
     monkeypatch.setattr(write_back, "sync", synced.append)
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web", disk_bytes=TIB)
-        [guest] = a.power.guests.values()
+        [guest] = a.power.all_guests()
         pieces = [f"write -P 1 {number * GIB + MIB} 64k" for number in range(20)]
         for command in (*pieces, "write -z 100G 64k", "flush"):
             await write(guest, command)
@@ -216,7 +216,7 @@ async def test_no_job_copies_while_qemu_drains_the_disks(hosts, pauses, monkeypa
     drained = []
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web", disk_bytes=GIB)
-        [guest] = a.power.guests.values()
+        [guest] = a.power.all_guests()
         await write(guest, "write -P 1 0 96M")
         await write(guest, "flush")
         execute = guest.execute
@@ -244,7 +244,7 @@ def lose_early_writes(monkeypatch, b):
         for command in ("write -P 7 7T 64k", "write -z 0 64k"):
             await write(guest, command)
         done_bytes = await wait_for_jobs(guest, *arguments)
-        [waiting] = b.power.guests.values()
+        [waiting] = b.power.all_guests()
         async with await mirroring.connect(waiting.directory / mirroring.SOCKET) as stream:
             disk = await nbd.Export.open(stream, "root")
             await disk.zero(7 * TIB, 64 * KIB)
@@ -265,7 +265,7 @@ async def test_early_writes_are_copied_before_the_pause(hosts, pauses, monkeypat
         for parts in (a, b):
             await bring(parts, "base", image, "disk")
         await create(a, "web", image="base", disk_bytes=8 * TIB)
-        [guest] = a.power.guests.values()
+        [guest] = a.power.all_guests()
         lose_early_writes(monkeypatch, b)
 
         with monkeypatch.context() as patched:
@@ -296,7 +296,7 @@ async def test_the_node_writes_nowhere_that_a_job_takes_for_zero(
     async with hosts[0].running() as a, hosts[1].running() as b:
         await bring(a, "base", image, "disk")
         await create(a, "web", image="base", disk_bytes=16 * MIB)
-        [guest] = a.power.guests.values()
+        [guest] = a.power.all_guests()
         execute = guest.execute
 
         async def note(command, *arguments, **options):
@@ -329,7 +329,7 @@ async def test_the_node_writes_nowhere_that_a_job_takes_for_zero(
 async def test_a_cancellation_loses_no_bitmap(hosts, monkeypatch):
     async with hosts[0].running() as a:
         await create(a, "web")
-        [guest] = a.power.guests.values()
+        [guest] = a.power.all_guests()
         await bitmaps.add(guest, "disk-root", "backup-1")
         execute = guest.execute
 
@@ -350,7 +350,7 @@ async def test_a_cancellation_loses_no_bitmap(hosts, monkeypatch):
 @pytest.mark.slow
 async def test_the_source_stores_no_bitmap_in_the_pause(hosts, monkeypatch):
     async def bitmaps_of(parts):
-        [guest] = parts.power.guests.values()
+        [guest] = parts.power.all_guests()
         return [
             (bitmap["name"], bitmap["count"], bitmap["persistent"])
             for node in await guest.execute("query-named-block-nodes", {"flat": True})
@@ -366,7 +366,7 @@ async def test_the_source_stores_no_bitmap_in_the_pause(hosts, monkeypatch):
     in_the_pause = []
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web", disk_bytes=8 * TIB)
-        [guest] = a.power.guests.values()
+        [guest] = a.power.all_guests()
         await bitmaps.add(guest, "disk-root", "backup-1")
         await write(guest, "write 7T 64k")
         with monkeypatch.context() as patched:
@@ -393,7 +393,7 @@ async def test_a_stall_in_the_nbd_handshake_fails_a_migration_only_before_qemu_1
 
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
-        [guest] = a.power.guests.values()
+        [guest] = a.power.all_guests()
         major, *_ = await block_nodes.query_version(guest)
         monkeypatch.setattr(mirroring, "connect_to_exports", connect_and_stall)
         if major < nbd_server.HANDSHAKE_OPTION_VERSION:

@@ -106,7 +106,7 @@ def differences(before, after):
 
 async def show_on_console(parts, text):
     """As its guest would, through the serial port."""
-    [guest] = parts.power.guests.values()
+    [guest] = parts.power.all_guests()
     for byte in text.encode():
         await guest.execute("human-monitor-command", {"command-line": f"o /b 0x3f8 {byte}"})
 
@@ -129,9 +129,9 @@ async def with_a_past(parts, **more):
     """A VM that was taken over, has crashed, has a snapshot, has written, printed and been sampled."""
     vm = await create(parts, "db", restart="on-failure", **more)
     await parts.inventory.update(vm.id, taken=Taken(node="c", node_name="c", at=1.0, locks=True))
-    first = parts.power.guests[vm.id]
+    first = parts.power.state(vm.id).guest
     os.kill(first.process.pid, signal.SIGKILL)
-    await until(lambda: parts.power.guests.get(vm.id, first) is not first, "its restart")
+    await until(lambda: parts.power.state(vm.id).guest not in (None, first), "its restart")
     await until(lambda: state(parts, "db")["state"] == "running", "its restart")
     snapshot = TakeSnapshot(vm="db", name="one", memory=False)
     await ended(parts, await parts.snapshots.create(snapshot, "test"))

@@ -151,12 +151,12 @@ async def test_a_forced_stop_during_a_migration_leaves_one_stopped_vm(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
         task = await a.migration.migrate(MigrateVm(vm="web", to="b", limit_bps=1000), "test")
-        await until(lambda: b.power.guests, "the receiving QEMU")
+        await until(lambda: b.power.all_guests(), "the receiving QEMU")
         await ended(a, await a.commands.stop(StopVm(vm="web", force=True), "test"))
         await a.tasks.wait_ended(task.id)
         await until(lambda: nothing_is_left(b), "the rollback")
         vm = vm_named(a.inventory, "web")
-        assert (vm.wanted, vm.move, a.power.guests) == ("stopped", None, {})
+        assert (vm.wanted, vm.move, a.power.all_guests()) == ("stopped", None, [])
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
 
     async def cut_the_link(guest, *poll_seconds):
         await wait_completed(guest, *poll_seconds)
-        if guest in a.power.guests.values():
+        if guest in a.power.all_guests():
             assert vm_named(a.inventory, "web").move.state == "leaving"
             board.broken = True
             raise NetworkError("the link is cut")
@@ -46,11 +46,11 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
         await complete_mirrors(guest, mirrors)
 
     async def fail_the_last_flush(export):
-        if any(guest.state == "paused" for guest in a.power.guests.values()):
+        if any(guest.state == "paused" for guest in a.power.all_guests()):
             raise nbd.server_error("Input/output error")
 
     async def die_in_a_flush(export):
-        [waiting] = b.power.guests.values()
+        [waiting] = b.power.all_guests()
         await waiting.kill()
         raise trio.BrokenResourceError
 
@@ -86,7 +86,7 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
         assert "QEMU exited" in b.tasks.list()[0]["error"]["what"]
 
         # Nothing is left in QEMU, and without early writes nothing is copied again.
-        [guest] = a.power.guests.values()
+        [guest] = a.power.all_guests()
         commands, execute = [], guest.execute
 
         async def note(command, *arguments, **options):
@@ -109,7 +109,7 @@ async def test_a_node_that_dies_while_the_last_pages_travel(hosts, monkeypatch, 
 
     async def hold_the_source(guest, *poll_seconds):
         await wait_completed(guest, *poll_seconds)
-        if guest in a.power.guests.values():
+        if guest in a.power.all_guests():
             reached.set()
             await go_on.wait()
 
@@ -131,7 +131,7 @@ async def test_a_node_that_dies_while_the_last_pages_travel(hosts, monkeypatch, 
             with trio.fail_after(DEADLINE):
                 await reached.wait()
             # The destination has all of the VM and was asked to take it, but lacks the release.
-            [waiting] = b.power.guests.values()
+            [waiting] = b.power.all_guests()
             await until((waiting.directory / overlays.PAUSE_MARKER).exists, "the last flush")
             await trio.sleep(0.2)
             assert (await runs(a), await runs(b)) == (False, False)
@@ -151,7 +151,7 @@ async def test_a_destination_of_an_earlier_release_is_asked_only_after_the_relea
             return await serve["vm.prepare"](node, body) | {"can_await_release": False}
 
         async def take(node, body):
-            [guest] = a.power.guests.values()
+            [guest] = a.power.all_guests()
             move = vm_named(a.inventory, "web").move
             seen.append((body.pop("awaits_release"), move.state, guest.migration_status))
             return await serve["vm.take"](node, body)

@@ -311,5 +311,5 @@ async def test_a_guest_keeps_changed_nics_through_migration_and_restore(
         await guest_runs(b.parts, "ping -c1 -W1 10.9.0.1")
         vm = vm_named(b.parts.inventory, "web")
         assert [(nic.slot, nic.limit_bits_per_second) for nic in vm.nics] == [(4, 0), (5, 0)]
-        async with await b.parts.power.guests[vm.id].connect_port(80):
+        async with await b.parts.power.state(vm.id).guest.connect_port(80):
             pass

@@ -39,7 +39,7 @@ async def test_a_stop_ends_the_copy_and_the_next_start_makes_it(host, monkeypatc
                 await is_copying.wait()
                 assert state(parts, "db")["why"].startswith("copying the VM's disks")
                 await do(parts, parts.commands.stop, StopVm(vm="db"))
-        assert vm.id not in parts.power.guests
+        assert not parts.power.state(vm.id).has_qemu
         with disk_path(parts, vm.disks[0]).open("rb") as before:
             await do(parts, parts.commands.start, OfVm(vm="db"))
             assert os.fstat(before.fileno()).st_nlink == 0
@@ -70,7 +70,7 @@ async def test_the_copy_before_an_autostart_holds_up_no_other_and_ends_with_a_st
         await parts.power.start_when_possible(web.id, slots)
         await do(parts, parts.commands.stop, StopVm(vm="db"))
         await until(lambda: not copies, "the end of the copy")
-        assert list(parts.power.guests) == [web.id]
+        assert [guest.id for guest in parts.power.all_guests()] == [web.id]
 
 
 async def test_only_a_host_that_has_lacked_the_pool_since_its_boot_has_no_late_writes(

@@ -53,7 +53,7 @@ async def write_seed_disk(parts, vm):
 
 
 async def snapshot_with_passed_files(parts, vm):
-    await parts.power.guests[vm.id].passed_files.allow(str(vm_directory(parts, vm)))
+    await parts.power.state(vm.id).guest.passed_files.allow(str(vm_directory(parts, vm)))
     await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name="s", memory=False))
 
 

@@ -120,7 +120,7 @@ async def test_a_vm_restarts_elsewhere_when_its_mount_hangs_and_late_writes_miss
         await create(a, "plain", pool="team")
         await create(a, "local", pool="local")
         await b.admission.cordon.set("maintenance")
-        former = a.power.guests[vm.id]
+        former = a.power.state(vm.id).guest
         with disk_path(a, vm.disks[0]).open("r+b", buffering=0) as queued:
             remount(hung)
             try:

@@ -516,7 +516,7 @@ async def test_a_holder_that_is_starting_keeps_its_replica(hosts):
 
 async def test_rounds_do_not_list_the_block_nodes_and_leave_no_bitmaps_behind(hosts, monkeypatch):
     async with hosts[0].running() as a, hosts[1].running() as b:
-        guest = a.power.guests[(await create(a, "db", **HOURLY)).id]
+        guest = a.power.state((await create(a, "db", **HOURLY)).id).guest
         await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
         await next_round(a)
         await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="one", memory=False))

@@ -139,7 +139,7 @@ async def test_an_ejected_iso_leaves_qemu_and_saved_memory(host, tmp_path, how):
         await parts.images.delete("setup")
         await take(parts, "installed")
         await restore(parts, "installed")
-        blocks = await parts.power.guests[vm.id].execute("query-block")
+        blocks = await parts.power.state(vm.id).guest.execute("query-block")
         [drive] = [block for block in blocks if "cdrom" in block["qdev"]]
         assert "inserted" not in drive
 
@@ -157,7 +157,7 @@ async def test_an_iso_that_only_qemu_still_has_stays_in_use(host, tmp_path):
 async def test_a_guest_that_a_killed_node_left_frozen_is_thawed(host):
     async with host.running() as parts:
         vm = await boot_with_disk(parts)
-        guest = parts.power.guests[vm.id]
+        guest = parts.power.state(vm.id).guest
         task = await parts.clones.clone(CloneVm(vm="web", name="copy"), "test")
         assert (await ended(parts, task))["frozen"]
         assert await guest.agent.call("guest-fsfreeze-status") == "thawed"

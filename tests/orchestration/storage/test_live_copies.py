@@ -100,7 +100,7 @@ async def test_a_large_merge_gets_its_tables_first_and_is_flushed_in_steps(
     monkeypatch.setattr(nbd.Export, "flush", note_step)
     async with host.running() as parts:
         guest = await with_snapshot(parts, tmp_path, TIB)
-        [qemu] = parts.power.guests.values()
+        [qemu] = parts.power.all_guests()
         files = parts.pools.get("local").vms.glob("*/*.qcow2")
         [base] = [path for path in files if not qcow2.read_header(path).backing]
         await guest.write(*(f"write -P 4 {number * GIB + MIB} 4K" for number in range(1, 21)))
@@ -129,7 +129,7 @@ async def test_a_merge_of_a_few_seconds_of_writes_is_synced_before_qemu_drains_o
     monkeypatch.setattr(missed_writes, "stop_recording", count_syncs)
     async with host.running() as parts:
         guest = await with_snapshot(parts, tmp_path, TIB)
-        [qemu] = parts.power.guests.values()
+        [qemu] = parts.power.all_guests()
         await guest.write("write -P 4 9M 5M", "write -P 5 100M 1M")
         await merge(parts)
         await guest.assert_disk(32 * MIB)

@@ -84,7 +84,7 @@ async def test_only_the_backing_file_is_copied_while_the_guest_writes(
         guest = await with_snapshots(parts, tmp_path, base=base)
         if restarted:  # QEMU then opens the backing files by itself.
             await restart(parts, guest)
-        [qemu] = parts.power.guests.values()
+        [qemu] = parts.power.all_guests()
         execute, before = qemu.execute, await active_node(qemu)
         with monkeypatch.context() as patch:
             patch.delattr(block_jobs, "start")
@@ -118,7 +118,7 @@ async def restart(parts, guest):
 async def test_the_copy_marks_no_bitmap_and_trimming_still_frees_space(host, tmp_path, no_job):
     async with host.running() as parts:
         guest = await with_snapshots(parts, tmp_path)
-        [qemu] = parts.power.guests.values()
+        [qemu] = parts.power.all_guests()
         bitmap = {"node": (await active_node(qemu))["node-name"], "name": "b"}
         await qemu.execute("block-dirty-bitmap-add", bitmap | {"persistent": True})
         await guest.write("write -P 4 1G 64K")
@@ -149,7 +149,7 @@ async def test_a_merge_resumes_after_a_crash(host, tmp_path, monkeypatch, no_job
     async with host.running() as parts:
         guest = await with_snapshots(parts, tmp_path, base=after != "change-backing-file")
         await guest.qemu_io("flush")
-        [qemu] = parts.power.guests.values()
+        [qemu] = parts.power.all_guests()
         execute, count, pid = qemu.execute, len(files_of(parts)), qemu.process.pid
         monkeypatch.setattr(qemu, "execute", execute_until_dead)
         await parts.snapshots.delete(DeleteSnapshot(vm="db", snapshot="old"), "test")
@@ -160,7 +160,7 @@ async def test_a_merge_resumes_after_a_crash(host, tmp_path, monkeypatch, no_job
     async with host.running() as parts:
         await until(lambda: len(files_of(parts)) == count - 1)
         await assert_clean(parts)
-        if killed == "both" and not parts.power.guests:
+        if killed == "both" and not parts.power.all_guests():
             await do(parts, parts.commands.start, OfVm(vm="db"))
         await parts.power.guest_of(vm_named(parts.inventory, "db")).wait_connected(DEADLINE)
         guest.attach(parts)

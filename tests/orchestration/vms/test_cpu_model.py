@@ -65,7 +65,8 @@ async def test_an_edited_model_applies_at_the_next_start_and_not_to_saved_memory
         async def has_movbe():
             model = (await parts.hypervisor.hardware(machine)).cpu_model
             return (
-                "movbe" in (await query_guest_cpu(parts.power.guests[machine.id], model)).features
+                "movbe"
+                in (await query_guest_cpu(parts.power.state(machine.id).guest, model)).features
             )
 
         shown = await parts.scheduler.edit(EditVm(vm="web", cpu_model="X86-64-V2,+MOVBE"))
@@ -100,10 +101,10 @@ async def test_a_type_that_qemu_lacks_changes_at_a_boot_and_never_under_saved_me
         await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         machine = vm_named(parts.inventory, "web")
         assert (machine.machine_type, machine.snapshots[0].hardware.machine_type) == (old, new)
-        guest = parts.power.guests[machine.id]
+        guest = parts.power.state(machine.id).guest
         with pytest.raises(VmUnavailableError, match=new):
             await restore(parts, "warm")
-        assert parts.power.guests[machine.id] is guest
+        assert parts.power.state(machine.id).guest is guest
         await restore(parts, "cold")
         wanted = CloneVm(vm="web", name="copy", snapshot="warm", start=True)
         await ended(parts, await parts.clones.clone(wanted, "test"))

@@ -40,7 +40,7 @@ async def edit(parts, **changes):
 
 
 def guest_of(parts):
-    return parts.power.guests[vm_named(parts.inventory, "web").id]
+    return parts.power.state(vm_named(parts.inventory, "web").id).guest
 
 
 async def size(parts):

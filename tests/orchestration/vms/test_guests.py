@@ -33,7 +33,7 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
         with pytest.raises(VmInvalidError, match=r"kernel is .*initrd"):
             await create(parts, "db", image="kernel")
 
-        guest = parts.power.guests[machine.id]
+        guest = parts.power.state(machine.id).guest
         while "default" not in await run(parts, "web", "ip", "route"):  # DHCP follows the agent.
             await trio.sleep(0.1)
         async with await guest.connect_port(80) as stream:

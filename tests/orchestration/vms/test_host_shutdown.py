@@ -118,7 +118,7 @@ async def test_what_may_run_on_another_node_never_runs_here_again(host, monkeypa
         fenced, leaving, unknown = [
             await create(parts, name) for name in ("fenced", "leaving", "unknown")
         ]
-        guests = dict(parts.power.guests)
+        guests = {guest.id: guest for guest in parts.power.all_guests()}
         for machine in (leaving, unknown):
             await guests[machine.id].pause()
         move = Move(id="move", node="b", node_name="b", state="leaving")

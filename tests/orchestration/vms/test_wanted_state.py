@@ -177,10 +177,10 @@ async def test_a_vm_waits_for_its_pool_at_boot_and_over_a_restart_of_the_node(ho
     pool.rename(away)
     pool.mkdir()
     async with host.running() as parts:
-        await until(lambda: parts.power.waiting)
+        await until(lambda: any(parts.power.state(id).waiting for id in parts.inventory.vms))
         assert "far" in state(parts, "web")["why"]
     async with host.running() as parts:
-        await until(lambda: parts.power.waiting)
+        await until(lambda: any(parts.power.state(id).waiting for id in parts.inventory.vms))
         shutil.rmtree(pool)
         away.rename(pool)
         await until(lambda: power_state(parts) == ("running", "running"))
@@ -195,7 +195,7 @@ async def test_resume_wakes_a_suspended_guest(host, tmp_path):
         await until(lambda: state(parts, "web")["state"] == "paused")
         assert "suspended" in state(parts, "web")["why"]
         await parts.vms.resume(OfVm(vm="web"))
-        assert (await parts.power.guests[vm.id].execute("query-status"))["running"]
+        assert (await parts.power.state(vm.id).guest.execute("query-status"))["running"]
 
 
 async def test_the_clock_is_set_after_a_pause_although_the_agent_refuses_at_first(host):
@@ -208,7 +208,7 @@ async def test_the_clock_is_set_after_a_pause_although_the_agent_refuses_at_firs
             if len(attempts) == 1:
                 raise VmConflictError("the agent is frozen")
 
-        parts.power.guests[vm.id].agent.set_clock = set_clock
+        parts.power.state(vm.id).guest.agent.set_clock = set_clock
         await parts.vms.pause(OfVm(vm="web"))
         await parts.vms.resume(OfVm(vm="web"))
         await until(lambda: len(attempts) == 2)
@@ -221,7 +221,7 @@ async def test_an_odd_status_concerns_only_its_vm(host, monkeypatch, answer, res
     monkeypatch.setattr("novacron.vm.qemu.guest.HEARTBEAT_SECONDS", 0.05)
     async with host.running() as parts:
         vm = await create(parts, "web")
-        guest = parts.power.guests[vm.id]
+        guest = parts.power.state(vm.id).guest
         monitor = guest._monitor
         execute = monitor.execute
 
@@ -234,7 +234,7 @@ async def test_an_odd_status_concerns_only_its_vm(host, monkeypatch, answer, res
 
         monitor.execute = lie
         await until(lambda: monitor.closed and state(parts, "web")["state"] == "running")
-        assert (parts.power.guests[vm.id] is not guest) == restarted
+        assert (parts.power.state(vm.id).guest is not guest) == restarted
         assert ("internal error" in (state(parts, "web")["last_exit"] or "")) == restarted
 
 

@@ -71,7 +71,7 @@ async def test_overlays_and_new_disks_follow_the_running_qemu(host, monkeypatch,
             elif started_with == "a failed probe":
                 patched.setattr(Launcher, "run_and_capture", fail)
             vm = await create(parts, "web")
-        guest = parts.power.guests[vm.id]
+        guest = parts.power.state(vm.id).guest
         sent, execute = [], guest.execute
 
         async def record(command, arguments=None, **options):

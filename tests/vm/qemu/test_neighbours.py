@@ -130,12 +130,12 @@ async def test_a_vm_reaches_nothing_of_its_neighbour(
         expected = neighbours.refused_by_this_kernel(attempts)
         assert not_ending_in("allowed", attempts, done.stdout.decode()) == expected
 
-        assert (await check_running_vms(parts.power.guests.values())).status == "ok"
+        assert (await check_running_vms(parts.power.all_guests())).status == "ok"
         assert (await parts.vms.view(id_of(parts, "other")))["confinement_warning"] == ""
         # An outdated launcher that cannot be replaced still starts VMs, and they are named.
         monkeypatch.setattr("novacron.vm.qemu.launcher.FIRST_CONFINING_VERSION", 1000)
         await create(parts, "old")
-        finding = await check_running_vms(parts.power.guests.values())
+        finding = await check_running_vms(parts.power.all_guests())
         assert finding.code == "confinement.outdated"
         assert finding.summary.endswith(": old")
         assert (

@@ -82,7 +82,7 @@ class DepartureSteps:
             await power.stop(vm, force=False, timeout_seconds=step.timeout_seconds)
         except VmUnresponsiveError as exc:
             if not step.force:
-                if guest := power.guests.get(vm.id):
+                if guest := power.state(vm.id).guest:
                     guest.restart_until = trio.current_time() + LATE_SHUTDOWN_SECONDS
                 exc.remedy = "raise --timeout, or add --force to power it off. If the guest still shuts down within an hour, it is started again"
                 raise

@@ -217,7 +217,7 @@ class Standby:
             return SETTLE_SECONDS
         if vm is None or self._host.tasks.busy(id) or vm.is_migrating:
             return POLL_SECONDS
-        if record.start_on not in ("", self._own.id) and id not in self._host.power.guests:
+        if record.start_on not in ("", self._own.id) and not self._host.power.state(id).has_qemu:
             await self._move(vm, record)
             return POLL_SECONDS
         if self._must_wait(id, record):
@@ -264,7 +264,7 @@ class Standby:
     async def _start(self, vm: Vm, record: Primary) -> None:
         host, error = self._host, ""
         try:
-            if vm.id not in host.power.guests:
+            if not host.power.state(vm.id).has_qemu:
                 try:
                     await self._run_start(vm)
                 except VmUnavailableError:
@@ -294,7 +294,7 @@ class Standby:
         """Only if another VM waits for it: a guest that never answers must not delay the report."""
         power = self._host.power
         is_needed = any(vm.id in (one.start_after or ()) for one in self._primaries.all().values())
-        guest = power.guests.get(vm.id)
+        guest = power.state(vm.id).guest
         if guest is None or vm.ready == "started" or not is_needed:
             return
         with stalls.move_on_after(self._ready_seconds):

@@ -223,7 +223,7 @@ class RoundSender:
 
     def _stopped(self, vm_id: str) -> Vm:
         vm = self._inventory.find_vm(vm_id)
-        if vm.id in self._power.guests:
+        if self._power.state(vm.id).has_qemu:
             raise VmConflictError(
                 f"cannot read the disks of {vm.name}",
                 why="the VM is running",

@@ -85,7 +85,7 @@ def vm_of(node, name):
 
 
 def runs(node, name):
-    return (vm := vm_of(node, name)) is not None and vm.id in host(node).power.guests
+    return (vm := vm_of(node, name)) is not None and host(node).power.state(vm.id).has_qemu
 
 
 def has_left(node, *names):
@@ -140,7 +140,7 @@ async def protect(node, *names, **options):
 
 
 async def shell(node, text):
-    guest = host(node).power.guests[vm_of(node, "db").id]
+    guest = host(node).power.state(vm_of(node, "db").id).guest
     while not await guest.agent.ping():
         await trio.sleep(0.1)
     request = Execute(vm="db", command=("sh", "-c", text))
@@ -273,7 +273,7 @@ async def test_vms_are_switched_and_promoted_and_come_back(tmp_path):
 
         await main.start()
         await until(lambda: has_left(main, "db", "web"))
-        assert not host(main).power._runs.total()
+        assert not any(state.launches for state in host(main).power._states.all().values())
         assert runs(dr, "db")
         entry = [one for one in trash(main) if one.vm_name == "db"][-1]
         assert entry.id[:8] in await follow(main, "When the site returns")
@@ -318,7 +318,7 @@ async def test_a_switch_that_fails_leaves_the_vm_at_one_site(tmp_path):
 
         await done(main, "vms", name="db", tags=["prod"], **TINY)
         await protect(main, "db", every_seconds=3600)
-        first = host(main).power.guests[vm_of(main, "db").id]
+        first = host(main).power.state(vm_of(main, "db").id).guest
 
         await grant(dr, may_start=False)
         await stays("does not let this one start VMs")
@@ -373,7 +373,7 @@ async def test_a_switch_that_fails_leaves_the_vm_at_one_site(tmp_path):
             await node.start()
         await until(lambda: any(runs(node, "db") for node in dr) and not vm_of(main, "db"))
         assert len(at_dr()) == len(trash(main)) == 1
-        assert not host(main).power._runs.total()
+        assert not any(state.launches for state in host(main).power._states.all().values())
         assert [bool(copy.locked) for copy in view(dr[0], COPIES).values()] == [True]
 
 
@@ -438,7 +438,7 @@ async def test_a_promotion_goes_back_in_time_and_stops_a_site_that_is_alive(tmp_
         await done(main, "vms", name="db", tags=["prod"], restart="always", **TINY)
         await done(dr, "vms", name="own", **TINY)
         await protect(main, "db", every_seconds=3600)
-        before_attack, old = time.time(), host(main).power.guests[vm_of(main, "db").id]
+        before_attack, old = time.time(), host(main).power.state(vm_of(main, "db").id).guest
         await until(lambda: not host(main).tasks.unfinished())
         await main.call("PATCH", "vms/db", description="encrypted")
         await send_round(main, "dr", "db")

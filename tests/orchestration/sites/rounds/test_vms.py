@@ -114,7 +114,7 @@ async def start(parts):
 
 
 async def fill(parts, offset, size):
-    (data := next(iter(parts.power.guests.values())).directory / "data").write_bytes(
+    (data := next(iter(parts.power.all_guests())).directory / "data").write_bytes(
         noise(size, offset)
     )
     data.chmod(0o644)
@@ -122,7 +122,7 @@ async def fill(parts, offset, size):
 
 
 async def plan_while_a_round_freezes(parts, vm):
-    marker, snapshots = parts.power.guests[vm.id].directory / MARKER, parts.temporary_snapshots
+    marker, snapshots = parts.power.state(vm.id).guest.directory / MARKER, parts.temporary_snapshots
 
     async def freeze(*_):
         marker.touch()
@@ -205,7 +205,7 @@ async def test_rounds_stay_incremental_and_give_way_to_a_migration(pair):
     assert disk_path(b, clones[2].disks[0]).stat().st_size < MIB
 
     await b.sender.untrack(vm.id, "dr")
-    disk, guest = b.inventory.vms[vm.id].disks[0], b.power.guests[vm.id]
+    disk, guest = b.inventory.vms[vm.id].disks[0], b.power.state(vm.id).guest
     left = await driver_for(b.pools, "local").bitmaps(disk.file, guest)
     assert [one.partition("/")[0] for one in left if one.startswith("site-")] == ["site-third"]
 
@@ -291,7 +291,7 @@ async def test_a_vm_in_ceph_is_tracked_and_restored_into_ceph(ceph, pair):
     # A crash loses the bitmap.
     await write(a, "write -P 3 2M 4k")
     os.kill((await a.hypervisor.find_own(vm.id)).pid, signal.SIGKILL)
-    await until(lambda: vm.id not in a.power.guests, "the end of QEMU")
+    await until(lambda: not a.power.state(vm.id).has_qemu, "the end of QEMU")
     sent = await send(a, copy)
     assert (sent.compared, sent.changed_bytes) == (("root",), 4 * KIB)
     assert await digests(a, await restore(a, copy, sent)) == await digests(a, vm)
