@@ -3,7 +3,6 @@
 import pytest
 
 from novacron.orchestration.balancing import automatic, meter
-from novacron.orchestration.fence import late_writes
 from novacron.orchestration.host import claim_rules, pool_evidence, unfinished_disks
 from novacron.orchestration.outages import interruptions
 from novacron.orchestration.vms import agent, disk_guard, power_commands, stalled_guests, views
@@ -162,10 +161,11 @@ def results_of(kind):
         claim_rules.use_of_task(kind),
         kinds.traits_of(kind).resource or Resource("", "", None),
     )
+    traits, holding = kinds.traits_of(kind), kinds.holding_of(kind)
     projects = {scope._project_of_task(kind, subject) for subject in ("web", "shop_web")}
     results = {
-        "takes no slot in the queue": not kinds.traits_of(kind).takes_slot,
-        "runs despite a pending rollback": kinds.holding_of(kind).despite_rollback,
+        "takes no slot in the queue": not traits.takes_slot,
+        "runs despite a pending rollback": holding.despite_rollback,
         f"claims as {use.value}": use is not claim_rules.Use.CHANGE,
         "runs beside a view": kind in claim_rules.BESIDE_VIEW,
         "runs although QEMU keeps a view": use is claim_rules.Use.LAUNCH or kind == "vm.delete",
@@ -180,7 +180,7 @@ def results_of(kind):
         in unfinished_disks._PURPOSES,
         "is cancelled without a link": kind in interruptions.WITHOUT_LINK,
         "is cancelled without a pool": kind in interruptions.WITHOUT_POOL,
-        "leaves the VM off": kind in late_writes.ENDING_TASKS,
+        "leaves the VM off": holding.leaves_vm_off,
         "ends the guest": kind in power_commands._ENDING,
         "starts the guest": kind in power_commands._STARTING,
         "runs on an unfit guest": kind in stalled_guests._ENDING_TASKS

@@ -24,7 +24,6 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import (
     Use,
     keeps_failover,
-    use_of_task,
     yields_to_failover,
 )
 from novacron.orchestration.host.context import NodeContext
@@ -32,6 +31,7 @@ from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.host.hooks import Takeover
 from novacron.orchestration.vms.replica_status import Replicated
 from novacron.orchestration.vms.wiring import VmServices
+from novacron.tasks.kinds import holding_of
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.processes import is_frozen
 from novacron.vm.spec import Image, Vm, WriteFence
@@ -197,7 +197,7 @@ class HostedVms:
 
     def _is_being_changed(self, id: str) -> bool:
         kind = self._tasks.busy(id)
-        return (bool(kind) and use_of_task(kind) is not Use.LAUNCH) or id in self.promoting
+        return (bool(kind) and holding_of(kind).failover != "stays") or id in self.promoting
 
     def encode_spec(self, id: str, surrender: Surrender | None = None) -> bytes | None:
         vm = self._inventory.vms.get(id)

@@ -39,7 +39,6 @@ POLL_SECONDS: Final = 0.25
 LOCK_POLL_SECONDS: Final = 0.5
 NOTICE_RETRY_SECONDS: Final = 2.0
 REMOVE_SECONDS: Final = 2.0
-ENDING_TASKS: Final = ("vm.stop", "vm.delete")
 
 
 async def exposed_volumes(pools: Pools, vm: Vm, pool: str) -> tuple[list[str], list[str]]:
@@ -97,7 +96,7 @@ class LateWrites:
         # The stop of a VM without a QEMU is over between two polls.
         if now is None or (before.wanted, now.wanted) == ("running", "stopped"):
             return True
-        return any(task.kind in ENDING_TASKS for task in self._tasks.active(before.id))
+        return any(task.holding.leaves_vm_off for task in self._tasks.active(before.id))
 
     async def shut_out_if_wanted(self, id: str) -> None:
         """Like :meth:`shut_out`, for a VM that is about to start unless an operator stops it."""

@@ -23,11 +23,11 @@ from novacron.orchestration.fence.engine import Failover
 from novacron.orchestration.fence.former_hosts import FormerHostWrites
 from novacron.orchestration.fence.guards import VmGuards
 from novacron.orchestration.fence.hosted import HostedVms
-from novacron.orchestration.fence.late_writes import ENDING_TASKS, LateWrites
+from novacron.orchestration.fence.late_writes import LateWrites
 from novacron.orchestration.fence.ownership import VmOwnership
 from novacron.orchestration.fence.quorum_check import QuorumCheck
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.claim_rules import Use, keeps_failover, use_of_task
+from novacron.orchestration.host.claim_rules import keeps_failover
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import fencing_gaps
 from novacron.orchestration.host.fence import Fence, guard_of
@@ -141,16 +141,16 @@ class FenceServices(FeatureServices):
         """Pause a VM's replication and fail-over, so no node starts it half-changed by *task*."""
         for id in task.holds:
             await self.hosted.wait_started(id)
-            if (vm := self._host.inventory.vms.get(id)) and task.kind != "vm.settle":
+            if (vm := self._host.inventory.vms.get(id)) and task.holding.effect != "settle":
                 # If the task was queued behind a migration, the destination may own the VM now.
                 check_not_handed_over(vm)
-            if use_of_task(task.kind) is not Use.LAUNCH and task.kind not in ENDING_TASKS:
+            if task.holding.failover != "stays" and not task.holding.leaves_vm_off:
                 await self.late_writes.shut_out(id)
             await self._host.power.claims.grant(task, id)
             if id in self.fence.marked:
                 with trio.move_on_after(QUORUM_WAIT_SECONDS):
                     await self.fence.wait_settled(id)
-                if use_of_task(task.kind) is Use.LAUNCH:
+                if task.holding.failover == "stays":
                     continue
                 self.fence.deadline(id, task.subject)
                 assert self.fence.engine is not None
