@@ -2,7 +2,6 @@
 
 import pytest
 
-from novacron.orchestration.balancing import automatic, meter
 from novacron.orchestration.host import claim_rules, pool_evidence, unfinished_disks
 from novacron.orchestration.outages import interruptions
 from novacron.orchestration.vms import agent, disk_guard, power_commands, stalled_guests, views
@@ -187,10 +186,10 @@ def results_of(kind):
         or kind in agent.WITHOUT_POOL,
         "needs a pause to last": kind in disk_guard.RUN_STATE_TASKS,
         "hands the VM over": kind in power_commands._MIGRATING,
-        "is part of a migration": kind in meter.MIGRATION_TASKS,
+        "is part of a migration": holding.migrates,
         "may lack the VM's files": kind in pool_evidence.INCOMPLETE_DURING,
         f"shows as {views._STATE_BY_TASK.get(kind)}": kind in views._STATE_BY_TASK,
-        f"balancing waits for {automatic._GOES_FIRST.get(kind)}": kind in automatic._GOES_FIRST,
+        f"balancing waits for {traits.delays_balancing}": traits.delays_balancing,
         "is hidden from all members": projects == {None},
         "is hidden from members of default": projects == {None, "shop"},
         f"is about: {resource.kind.partition('_or_')[0]}": resource.kind,

@@ -45,6 +45,7 @@ from novacron.orchestration.watches import whole
 from novacron.parsing.text import format_count, format_size
 from novacron.placement.moves import AUTOMATIC, MOVES_PER_ROUND, ROUND_SECONDS
 from novacron.security import Principal, Role
+from novacron.tasks.kinds import traits_of
 from novacron.vm.errors import VmConflictError
 
 if TYPE_CHECKING:
@@ -58,16 +59,6 @@ FOLLOW_SECONDS: Final = 2.0
 SETTLE_SECONDS: Final = 15.0
 """After its start, a node waits this long for its sessions, or for an interval if that is less."""
 _PRINCIPAL: Final = Principal("node", CALLER, Role.OPERATOR)
-_GOES_FIRST: Final = {
-    **dict.fromkeys(("node.drain", "node.undrain"), "the drain"),
-    "cluster.rebalance": "the rebalance",
-    "cluster.shutdown": "the shutdown",
-    "cluster.test": "the cluster test",
-    "vm.recover": "the recovery of a VM",
-    "backup.restore_all": "the restore of all VMs",
-    **dict.fromkeys(("site.switch", "site.take", "site.promote"), "the move between sites"),
-}
-"""The tasks that have planned with the hosts as they were. Others hold up only their own VM."""
 
 
 class _OutOfTimeError(Exception):
@@ -185,8 +176,9 @@ class AutomaticBalancer:
         for node, facts in layout.facts.items():
             if facts.shuts_down:
                 return f"waiting for the shutdown of {names[node]}"
-            for kind in _GOES_FIRST.keys() & facts.tasks:
-                return f"waiting for {_GOES_FIRST[kind]} on {names[node]}"
+            for kind in facts.tasks:
+                if work := traits_of(kind).delays_balancing:
+                    return f"waiting for {work} on {names[node]}"
         running = {vm.id for vm in layout.vms}
         for id, vm in self._cluster.view(VMS).items():
             is_wanted = vm.fails_over and vm.spec.get("wanted") == "running"

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 from novacron.orchestration.balancing.calls import READ_FACTS, NodeFacts, VmFacts
 from novacron.orchestration.balancing.holds import EXEMPT, HAS_PCI
-from novacron.orchestration.balancing.meter import MIGRATION_TASKS
 from novacron.orchestration.balancing.source import BalancingSource
 from novacron.orchestration.nodes.neighbours import POLL_TIMEOUT_SECONDS
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
@@ -19,6 +18,7 @@ from novacron.placement.hosts import CPUS, MEMORY, Host, disk
 from novacron.placement.load import Load
 from novacron.placement.moves import Placed
 from novacron.record import Record
+from novacron.tasks.kinds import holding_of
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -68,7 +68,7 @@ class Layout(Record):
         unsettled = {
             node: "is busy with another migration"
             for node, facts in self.facts.items()
-            if not MIGRATION_TASKS.isdisjoint(facts.tasks)
+            if any(holding_of(kind).migrates for kind in facts.tasks)
         }
         unsettled |= {
             host.id: "has no known load"

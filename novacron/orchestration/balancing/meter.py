@@ -35,7 +35,6 @@ log = logging.getLogger("novacron.orchestration")
 
 STALE_INTERVALS: Final = 3
 """Without a sample for this long, the host's load is unknown."""
-MIGRATION_TASKS: Final = frozenset({"vm.migrate", "vm.settle", "vm.arrive", "site.arrive"})
 
 _StoredTrend = dict[str, Annotated[FiniteFloat, Field(ge=0)]]
 
@@ -145,7 +144,7 @@ class LoadMeter:
 
     async def _read(self) -> Reading:
         pids = {guest.id: guest.process.pid for guest in self._host.power.all_guests()}
-        tasks = (task for task in self._host.tasks.unfinished() if task.kind in MIGRATION_TASKS)
+        tasks = (task for task in self._host.tasks.unfinished() if task.holding.migrates)
         migrating = {id for task in tasks for id in task.holds}
         try:
             use, processes = await trio.to_thread.run_sync(
