@@ -18,9 +18,11 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage, Request, Response
 from novacron.orchestration.peers import Node
+from novacron.orchestration.sites.recovery.requests import TrySiteCopies
 from novacron.record import Record
 from novacron.tasks.queue import ENDED, TaskContext, Tasks
 from novacron.tasks.record import Task, TaskArguments, UndoStep, check_done
+from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnresponsiveError
 
 POLL_SECONDS: Final = 2.0
@@ -39,6 +41,20 @@ class Step(TaskArguments):
     vm: str
     name: str
     parent: Parent
+
+
+class TrialTask(TaskArguments):
+    KIND = "site.test"
+    TRAITS = Traits(
+        resource=None,
+        visible_to="project except default",
+        takes_slot=False,
+        delays_balancing="",
+        cancelled_without=(),
+        reads=None,
+        holds=None,
+    )
+    request: TrySiteCopies
 
 
 class EndSteps(UndoStep):
@@ -77,7 +93,6 @@ CANCEL_TEST: Final = PeerCall("site.step.cancel_test", OfTask, Empty)
 
 AnyStep = TypeVar("AnyStep", bound=Step)
 Item = TypeVar("Item")
-TEST_KIND: Final = "site.test"
 
 
 class Running(Record):
@@ -262,7 +277,7 @@ class NodeSteps:
         await self.end(self._own.id, parent.task)
 
     async def _cancel_test(self, node: str, request: OfTask) -> Empty:
-        if any((task.id, task.kind) == (request.task, TEST_KIND) for task in self._active()):
+        if any((task.id, task.kind) == (request.task, TrialTask.KIND) for task in self._active()):
             await self._cancel(request.task)
         return Empty()
 

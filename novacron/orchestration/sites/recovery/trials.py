@@ -20,11 +20,10 @@ from novacron.orchestration.sites.recovery.inspection import Finding, Inspect, I
 from novacron.orchestration.sites.recovery.messages import Outcome, result_of
 from novacron.orchestration.sites.recovery.requests import TrySiteCopies
 from novacron.orchestration.sites.recovery.selection import prerequisites
-from novacron.orchestration.sites.recovery.steps import TEST_KIND, NodeSteps, Running, for_each
+from novacron.orchestration.sites.recovery.steps import NodeSteps, Running, TrialTask, for_each
 from novacron.parsing.project_names import full_name, project_of
 from novacron.tasks.queue import Task, TaskContext, Tasks
-from novacron.tasks.record import TaskArguments, UndoStep
-from novacron.tasks.traits import Traits
+from novacron.tasks.record import UndoStep
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 
 SPARE_RANGE: Final = ip_network("198.18.0.0/15")
@@ -32,20 +31,6 @@ SPARE_RANGE: Final = ip_network("198.18.0.0/15")
 SPARE_ATTEMPTS: Final = 3
 RELEASE_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.5
-
-
-class TrialTask(TaskArguments):
-    KIND = TEST_KIND
-    TRAITS = Traits(
-        resource=None,
-        visible_to="project except default",
-        takes_slot=False,
-        delays_balancing="",
-        cancelled_without=(),
-        reads=None,
-        holds=None,
-    )
-    request: TrySiteCopies
 
 
 class RemoveTestNetwork(UndoStep):
