@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from functools import cache
+from typing import TypeGuard
 
 import pytest
 
@@ -32,3 +34,62 @@ def sources() -> dict[str, str]:
 def test_one_module_speaks_each_protocol(protocol: str) -> None:
     pattern, home = MARKS[protocol]
     assert [path for path, text in sources().items() if re.search(pattern, text)] == [home]
+
+
+DELAY = re.compile(r"pause|delay|wait|backoff|retry|interval|seconds", re.IGNORECASE)
+MAY_GROW = re.compile(r"\*\*|\*=|\b(?:2|2\.0|1\.5) \* |\* (?:2|2\.0|1\.5)\b")
+
+
+def growing_delays(source: str) -> list[int]:
+    """Return the lines that multiply a delay by a power, or set it to a multiple of itself."""
+    if not any(MAY_GROW.search(line) and DELAY.search(line) for line in source.splitlines()):
+        return []  # Most files are spared the parser.
+    return [node.lineno for node in ast.walk(ast.parse(source)) if _grows_a_delay(node)]
+
+
+def _grows_a_delay(node: ast.AST) -> TypeGuard[ast.expr | ast.stmt]:
+    match node:
+        case ast.BinOp(delay, ast.Mult(), ast.BinOp(_, ast.Pow(), exponent)) | ast.BinOp(
+            ast.BinOp(_, ast.Pow(), exponent), ast.Mult(), delay
+        ):
+            return not isinstance(exponent, ast.Constant) and bool(DELAY.search(_name(delay)))
+        case ast.AugAssign(delay, ast.Mult()):
+            return bool(DELAY.search(_name(delay)))
+        case ast.Assign(targets, value):
+            assigned = {_name(part) for target in targets for part in ast.walk(target)}
+            return any(DELAY.search(name) for name in assigned & _multiplied(value))
+    return False
+
+
+def _multiplied(value: ast.expr) -> set[str]:
+    return {
+        _name(factor)
+        for product in ast.walk(value)
+        if isinstance(product, ast.BinOp) and isinstance(product.op, ast.Mult)
+        for factor in (product.left, product.right)
+    }
+
+
+def _name(node: ast.AST) -> str:
+    return getattr(node, "id", "") or getattr(node, "attr", "")
+
+
+@pytest.mark.parametrize(
+    ("line", "grows"),
+    [
+        ("pause = min(2 * pause, LONGEST)", True),
+        ("timeout, self._backoff = 1, min(LONGEST, last._backoff * 1.5)", True),
+        ("wait_seconds *= 2", True),
+        ("sleep(RETRY_SECONDS * 2 ** (failures - 1))", True),
+        ("microseconds = seconds * 10**6", False),
+        ("deadline = now + 2 * pause", False),
+        ("size *= 2  # after a pause", False),
+    ],
+)
+def test_a_back_off_is_seen_in_each_usual_form(line: str, grows: bool) -> None:
+    assert bool(growing_delays(line)) is grows
+
+
+def test_every_back_off_comes_from_the_retry_module() -> None:
+    found = {path: lines for path, text in sources().items() if (lines := growing_delays(text))}
+    assert list(found) == ["novacron/pacing/retry.py"], found

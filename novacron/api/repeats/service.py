@@ -30,6 +30,7 @@ from novacron.api.repeats.records import KeyRecord, digest, live_record
 from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision
 from novacron.errors import NovaCronError
 from novacron.files.stored import new_id
+from novacron.pacing.retry import backoff_delays
 from novacron.security.access.resources import is_member, is_restricted
 from novacron.security.access.token_policy import MEMBER_PREFIX
 
@@ -158,7 +159,8 @@ class Repeats(Group):
         self, ledger: Ledger, name: str, claim: KeyRecord, caller: Caller
     ) -> Entry | KeyRecord:
         """Return the entry in which *claim* is now stored, or the finished record of the key."""
-        give_up_at, pause_seconds = trio.current_time() + WAIT_SECONDS, 0.02
+        give_up_at = trio.current_time() + WAIT_SECONDS
+        pauses = backoff_delays(0.02, MAX_PAUSE_SECONDS)
         # An outdated shard will do for a new key, as the commit checks, and for a finished one.
         fresh = False
         while True:
@@ -178,8 +180,7 @@ class Repeats(Group):
                 if not outcome:
                     if trio.current_time() >= give_up_at:
                         raise in_use_error()
-                    await trio.sleep(pause_seconds)
-                    pause_seconds = min(2 * pause_seconds, MAX_PAUSE_SECONDS)
+                    await trio.sleep(next(pauses))
                     continue
             expired = _expired_if_there_is_room(shard, name, claim, caller)
             expected = [Expect(one.key, one.revision) for one in expired]

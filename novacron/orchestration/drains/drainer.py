@@ -28,6 +28,7 @@ from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
+from novacron.pacing.retry import backoff_delays
 from novacron.tasks.queue import Task, TaskContext
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
@@ -212,7 +213,8 @@ class NodeDrainer:
         total = len(pending)
         moved: list[str] = []
         stayed: dict[str, str] = {}
-        last_success, pause_seconds = trio.current_time(), FIRST_RETRY_SECONDS
+        last_success = trio.current_time()
+        pauses = backoff_delays(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)
         while pending:
             again = set()
             evacuation = self._evacuation(DrainPass(context, arguments.to, len(moved), total))
@@ -233,8 +235,7 @@ class NodeDrainer:
                 break
             log.warning("the node drain will retry: %s", _format_why_vms_stayed(stayed))
             context.progress("waiting to retry", len(moved), total, "VMs")
-            await trio.sleep(pause_seconds)
-            pause_seconds = min(MAX_RETRY_SECONDS, 2 * pause_seconds)
+            await trio.sleep(next(pauses))
             pending = [one for one in self._vms_to_drain(for_shutdown=True) if one.id in again]
         # Again, for one that no node took, or that came here meanwhile.
         gateways |= await self._hand_over_gateways(context, arguments.to)

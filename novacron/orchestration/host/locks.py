@@ -11,6 +11,7 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.host import run_state
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.run_table import RunTable
+from novacron.pacing.retry import backoff_delays
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.registry import drive_of, state_files, writable_disks
 from novacron.vm.qemu.guest import Guest
@@ -58,17 +59,16 @@ class MissingLocks:
         self._states = states
 
     async def acquire_when_free(self, guest: Guest) -> None:
-        delay_seconds = RETRY_SECONDS
+        delays = backoff_delays(RETRY_SECONDS, MAX_RETRY_SECONDS)
         while True:
-            with trio.move_on_after(delay_seconds):
+            with trio.move_on_after(next(delays)):
                 await guest.ended.wait()
                 return
-            # Back off only after an error, so that errors do not flood the log.
-            delay_seconds = min(2 * delay_seconds, MAX_RETRY_SECONDS)
             with contained("restore the image locks of a VM", guest.name):
                 if await self._try_acquire(guest):
                     return
-                delay_seconds = RETRY_SECONDS
+                # Back off only after an error, so that errors do not flood the log.
+                delays = backoff_delays(RETRY_SECONDS, MAX_RETRY_SECONDS)
 
     async def _try_acquire(self, guest: Guest) -> bool:
         vm = self._inventory.vms.get(guest.id)

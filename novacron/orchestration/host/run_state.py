@@ -11,6 +11,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
+from novacron.pacing.retry import backoff_delay
 from novacron.record import Record
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
@@ -190,4 +191,4 @@ def restarts_after(vm: Vm, *, clean: bool) -> bool:
 
 def restart_delay_seconds(state: RunState, first_seconds: float) -> float:
     """Return the delay before the restart that *state* has just counted; it doubles with each."""
-    return min(MAX_BACKOFF_SECONDS, first_seconds * 2.0 ** min(state.restarts - 1, 20))
+    return backoff_delay(state.restarts, first_seconds, MAX_BACKOFF_SECONDS)

@@ -31,6 +31,7 @@ from novacron.orchestration.spec_versions import SpecUnsupportedError, check_spe
 from novacron.orchestration.vms.replica_status import Replicated, ReplicationStatus
 from novacron.orchestration.watches import watch_events
 from novacron.pacing import stalls
+from novacron.pacing.retry import backoff_delay
 from novacron.tasks.events import Event
 from novacron.vm.errors import ReplicaCommittingError, VmUnavailableError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
@@ -215,9 +216,7 @@ class Replication:
                     why,
                     extra={"vm": vm.name},
                 )
-            pause = min(
-                MAX_BACKOFF_SECONDS, BACKOFF_SECONDS * 2 ** min(rounds.failures.total(), 10)
-            )
+            pause = backoff_delay(rounds.failures.total() + 1, BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
             rounds.not_before = trio.current_time() + min(pause, vm.replicate_seconds)
             if isinstance(exc, ReplicaCommittingError):
                 rounds.failing_since = inf

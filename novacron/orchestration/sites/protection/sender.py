@@ -39,6 +39,7 @@ from novacron.orchestration.sites.rounds.sender import Progress as Counters
 from novacron.orchestration.sites.rounds.sender import RoundDisplacedError
 from novacron.orchestration.watches import watch_events
 from novacron.pacing.rates import Bucket
+from novacron.pacing.retry import backoff_delay
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
@@ -421,8 +422,9 @@ class Sender:
             why = f"{exc.node}: {why}"
         why = why[:MAX_ERROR_CHARACTERS]
         ROUNDS.inc(site, "failed")
-        pause = min(MAX_RETRY_SECONDS, RETRY_SECONDS * 2 ** min(schedule.failures, 10))
-        schedule.not_before, schedule.failures = trio.current_time() + pause, schedule.failures + 1
+        schedule.failures += 1
+        pause = backoff_delay(schedule.failures, RETRY_SECONDS, MAX_RETRY_SECONDS)
+        schedule.not_before = trio.current_time() + pause
         if why != schedule.progress.error:
             log.warning("cannot copy VM to site %s: %s", site, why, extra={"vm": vm.name})
             if vm.id in self._vms:
