@@ -24,9 +24,11 @@ from novacron.network import Network
 from novacron.node.composition import component_classes
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, FeatureServices, Loads
+from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.peer_access import PeerAccess
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import CreateVm, Execute
+from novacron.orchestration.scheduler.planner import plan_vm
 from novacron.orchestration.sites.pairing.component import SitePairing
 from novacron.orchestration.storage.requests import OfTrashEntry, RestoreSnapshot, TakeSnapshot
 from novacron.security import Security
@@ -220,10 +222,23 @@ async def failure(parts, task):
     return done.error
 
 
+async def submit(parts, request):
+    """Queue a create on this node without the scheduler, which may not be loaded.
+
+    Unless the request says otherwise, the VM gets QEMU's own CPU model and no generation ID.
+    """
+    host = parts.node[Orchestration].host
+    reservations = Reservations(parts.context.hooks)
+    request = await reservations.with_default_network(request)
+    machine_type = (await host.hypervisor.capabilities()).qemu.machine_type
+    plan = await plan_vm(host, reservations, request, machine_type)
+    return await parts.provisioner.create(await parts.provisioner.admit(plan), "test")
+
+
 async def create(parts, name, **more):
     """A machine whose firmware finds nothing to boot: enough for all that QEMU alone decides."""
     wanted = CreateVm(**{"name": name, "memory_bytes": 64 * MIB, "disk_bytes": MIB, **more})
-    await ended(parts, await parts.vms.create(wanted, "test"))
+    await ended(parts, await submit(parts, wanted))
     return parts.inventory.find_vm(name)
 
 

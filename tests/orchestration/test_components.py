@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -25,7 +26,7 @@ from novacron.security.access.policy import RULES
 from novacron.tasks.queue import TaskContext
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.pools import Pools
-from tests.orchestration.qemu_host import FEATURES, MIB, until
+from tests.orchestration.qemu_host import FEATURES, MIB, submit, until
 from tests.real_node import BootFailedError, replacing, running_node
 from tests.waiting import DEADLINE
 
@@ -74,9 +75,15 @@ async def finish(node, task):
     assert done.state == "done", done.error
 
 
+async def submit_on(node, request):
+    provisioner = (await node["vms"].use()).provisioner
+    parts = SimpleNamespace(node=node, context=node[Orchestration].context, provisioner=provisioner)
+    return await submit(parts, request)
+
+
 async def create(node, name, *, start=False):
     request = CreateVm(name=name, memory_bytes=64 * MIB, disk_bytes=MIB, start=start)
-    await finish(node, await (await node["vms"].use()).vms.create(request, "test"))
+    await finish(node, await submit_on(node, request))
 
 
 @pytest.fixture
@@ -357,7 +364,7 @@ async def test_a_task_that_fails_while_the_node_stops_does_not_hang_the_stop(roo
     async with running_node(root, SETTINGS) as node:
         monkeypatch.setattr(TaskContext, "commit", fail_once_closed)
         request = CreateVm(name="web", memory_bytes=64 * MIB, disk_bytes=MIB, start=False)
-        await (await node["vms"].use()).vms.create(request, "test")
+        await submit_on(node, request)
         await reached.wait()
         assert await node.stop() == 0
 

@@ -13,12 +13,13 @@ from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
 from novacron.orchestration.storage.requests import CloneVm
 from novacron.vm.cloud_init.seed import seed_files
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
+from novacron.vm.storage.images.names import content_reference
 from novacron.vm.versions import check_receiver
 from tests.orchestration.backups.conftest import members as members
 from tests.orchestration.backups.nodes import back_up, listed
 from tests.orchestration.images.conftest import imported
 from tests.orchestration.networks.reserving import add_network, add_vm
-from tests.orchestration.qemu_host import MIB, create, do, ended, until
+from tests.orchestration.qemu_host import MIB, create, do, ended, submit, until
 
 pytestmark = pytest.mark.slow
 
@@ -60,9 +61,11 @@ async def test_equal_content_is_a_separate_image_in_each_project(members):
     # Node b has the content already, but only as an image of another project.
     await until(lambda: len(b.image_locator.copies()) == 3)
     request = CreateVm(name="shop_web", kernel="shop_web", memory_bytes=64 * MIB, start=False)
-    request, [source] = await b.fetcher.locate(request)
+    [source] = (await b.fetcher.locate(request)).sources
     await b.fetcher.fetch(source, "test")
-    await do(b, b.vms.create, request)
+    await ended(
+        b, await submit(b, request.model_copy(update={"kernel": content_reference(source.image)}))
+    )
     await create(a, "blog_web", kernel="blog_web", start=False)
     await do(a, a.migration.migrate, MigrateVm(vm="blog_web", to="b"))
     assert image_names(b) == ["blog_web", "shop_web", "web"]

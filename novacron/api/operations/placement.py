@@ -25,7 +25,7 @@ class Placement(Group):
     @members(NEW_VM_FIELDS)
     async def plan_creation(self, caller: Caller, request: CreateVm) -> responses.Placement:
         """Show on which node a new VM would be created, and why. Creates nothing."""
-        return await (await self._use(Scheduling)).scheduler.plan_new(request, here=caller.here)
+        return await (await self._use(Scheduling)).vm_creation.placement(request, here=caller.here)
 
     @operation("vm.place", "GET /vms/{vm}/place", action="vm.read")
     @members("vm:vm")

@@ -97,8 +97,8 @@ class VmOperations(Group):
     async def create(self, caller: Caller, request: CreateVm) -> responses.TaskStarted:
         """Create and start a VM, on the best node unless one is given; the task's result is the VM.
         Refused at once if a name, image, port or size is unusable, or the host lacks memory."""
-        scheduler = (await self._use(Scheduling)).scheduler
-        return await scheduler.create(request, str(caller), caller.principal, here=caller.here)
+        creation = (await self._use(Scheduling)).vm_creation
+        return await creation.create(request, str(caller), caller.principal, here=caller.here)
 
     @operation("vm.import.plan", "POST /vms/import/plan", action="vm.create", dry_run="always")
     @members(f"{IMPORT_FIELDS} descriptor")

@@ -13,6 +13,7 @@ from collections.abc import (
     Collection,
     Iterable,
     Iterator,
+    Mapping,
     Sequence,
 )
 from typing import TYPE_CHECKING, Literal
@@ -53,7 +54,7 @@ from novacron.vm.qemu.allowances import guest_capacity_bytes
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import check_machine_type
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
@@ -98,6 +99,7 @@ class _AdmissionRequest(Record):
     saved_memory: bool
     before: Vm | None
     usable_pools: Collection[str] = ()
+    shared_images: Sequence[Image] = ()
 
     @property
     def error_summary(self) -> str:
@@ -153,15 +155,18 @@ class VmAdmission:
         before: Vm | None = None,
         trial: bool = False,
         usable_pools: Collection[str] = (),
+        shared_images: Sequence[Image] = (),
     ) -> None:
         """Raise VmError unless this node can accept *vm* as the operation would leave it.
 
         *runs*: the operation starts the VM. *saved_memory*: the guest resumes from saved or
         migrated memory. *before*: for an edit, the current VM. *trial*: it is in no project.
         *usable_pools*: those that have just passed for another VM of the same operation.
+        *shared_images*: those that the operation will add to the inventory.
         """
+        runs = runs or purpose is Purpose.START
         request = _AdmissionRequest(
-            vm, purpose, runs or purpose is Purpose.START, saved_memory, before, usable_pools
+            vm, purpose, runs, saved_memory, before, usable_pools, shared_images
         )
         if purpose is Purpose.START:
             await self._hooks.check_primary_site(vm)
@@ -314,6 +319,11 @@ class VmAdmission:
                         remedy="choose another node with --on, or change --away-from",
                     )
 
+    def _images_for(self, request: _AdmissionRequest) -> Mapping[str, Image]:
+        known = self._inventory.images
+        added = {image.id: image for image in request.shared_images}
+        return {**added, **known} if added else known
+
     async def _check_images_exist(self, request: _AdmissionRequest) -> None:
         vm = request.vm
         if request.purpose in _ARRIVING or not request.changes(lambda vm: (vm.kernel, vm.initrd)):
@@ -323,7 +333,7 @@ class VmAdmission:
             # Afterwards the backing file suffices: after a fail-over another node has its record.
             needed |= {f"disk {disk.name}": disk.image for disk in vm.disks}
         for use, image in needed.items():
-            if image is not None and image not in self._inventory.images:
+            if image is not None and image not in self._images_for(request):
                 raise VmNotFoundError(
                     request.error_summary,
                     why=f"the image for the VM's {use} was deleted",
@@ -342,7 +352,7 @@ class VmAdmission:
             policy_changes = request.changes(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
             added = _pools_used_by(vm) - _pools_used_by(request.before)
             if policy_changes or added - {pool.name for pool in pools if pool.shared}:
-                check_can_fail_over(vm, self._inventory.images, pools)
+                check_can_fail_over(vm, self._images_for(request), pools)
             elif added:
                 # An exposed VM, as after a restore, reaches a shared pool one disk at a time.
                 check_replicable(vm, pools)

@@ -60,8 +60,8 @@ class Reservations:
         return await (await self._hook.use()).plan(vm, request)
 
     @contextlib.asynccontextmanager
-    async def creating(self, vm: Vm, request: CreateVm) -> AsyncIterator[Vm]:
-        async with (await self._hook.use()).creating(vm, request) as reserved:
+    async def creating(self, vm: Vm, fixed_macs: Collection[str]) -> AsyncIterator[Vm]:
+        async with (await self._hook.use()).creating(vm, fixed_macs) as reserved:
             yield reserved
 
     @contextlib.asynccontextmanager

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import secrets
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, TypeVar
 
 import trio
 
@@ -41,6 +41,7 @@ IMAGE_FIELDS: Final = {"image": "disk", "iso": "iso", "kernel": "boot", "initrd"
 
 ImageKey = tuple[str, str]
 """An image's reference and kind."""
+_Request = TypeVar("_Request", bound=CreateVm)
 
 
 def _named_images(request: CreateVm) -> list[ImageKey]:
@@ -49,7 +50,7 @@ def _named_images(request: CreateVm) -> list[ImageKey]:
     return stored + [(one, "iso") for one in request.extra_isos]
 
 
-def with_references(request: CreateVm, new: Mapping[ImageKey, str]) -> CreateVm:
+def with_references(request: _Request, new: Mapping[ImageKey, str]) -> _Request:
     """Return *request* with a *new* reference for each of its images."""
     changes: dict[str, object] = {
         field: new[old, kind]
@@ -80,6 +81,17 @@ class Source(Record):
 
     node: Node
     image: HeldImage
+
+
+class LocatedImages(Record):
+    """Where this node gets the images of a VM."""
+
+    references: Mapping[ImageKey, str]
+    """An image's id if it is here or in a shared pool, and otherwise its content reference."""
+    shared_images: Sequence[Image]
+    """Those in shared pools, which need :meth:`ImageFetcher.register` but no copy."""
+    sources: Sequence[Source]
+    """Those that need :meth:`ImageFetcher.fetch`."""
 
 
 class ImageFetcher:
@@ -158,23 +170,40 @@ class ImageFetcher:
     def _image_copies_of_kind(self, kind: str, listed: Listed | None = None) -> list[Copy]:
         return [copy for copy in self._locator.copies(listed) if copy.image.kind == kind]
 
-    async def locate(self, request: CreateVm) -> tuple[CreateVm, Sequence[Source]]:
-        """Resolve a new VM's images to local ids, or to hashes with the sources to fetch from.
+    async def locate(self, request: CreateVm) -> LocatedImages:
+        """Find the images of a new VM, and change nothing.
 
         Raises VmError if an image is unknown, ambiguous, being deleted or unreachable.
         """
-        found = {key: await self.locate_image(*key, request.pool) for key in _named_images(request)}
-        request = with_references(request, {key: one for key, (one, _) in found.items()})
-        return request, [source for _, source in found.values() if source is not None]
+        return await self._locate(_named_images(request), request.pool)
 
     async def locate_image(self, reference: str, kind: str, pool: str) -> tuple[str, Source | None]:
-        """Resolve one image for a VM in *pool*, as :meth:`locate` does."""
-        copies = await self._find_image_copies(reference, kind)
-        if image := await self._best_local_copy(copies, pool):
-            return image.id, None
-        return content_reference(copies[0].image), await self._find_node_with_image(copies[0].image)
+        """Find one image for a VM in *pool* as :meth:`locate` does, and register it if shared."""
+        located = await self._locate([(reference, kind)], pool)
+        await self.register(located.shared_images)
+        return located.references[reference, kind], next(iter(located.sources), None)
 
-    async def _best_local_copy(self, copies: Sequence[Copy], pool: str) -> Image | None:
+    async def register(self, shared_images: Iterable[Image]) -> None:
+        """Add images that were located in shared pools to this node's inventory."""
+        for image in shared_images:
+            await self._reconciler.use_in_place(image.sha256, image.id)
+
+    async def _locate(self, keys: Iterable[ImageKey], pool: str) -> LocatedImages:
+        references: dict[ImageKey, str] = {}
+        shared: dict[str, Image] = {}
+        sources: dict[ImageKey, Source] = {}
+        for key in keys:
+            copies = await self._find_image_copies(*key)
+            shared |= {image.id: image for image in await self._unregistered_copies(copies)}
+            if image := self._best_local_copy(copies, shared, pool):
+                references[key] = image.id
+            else:
+                references[key] = content_reference(copies[0].image)
+                sources[key] = await self._find_node_with_image(copies[0].image)
+        return LocatedImages(references, (*shared.values(),), (*sources.values(),))
+
+    async def _unregistered_copies(self, copies: Sequence[Copy]) -> list[Image]:
+        """Return the *copies* that this node lacks, but can use in a shared pool."""
         meant, known = copies[0].image, self._inventory.images
         ids = {copy.image.id for copy in copies}
         if any(self._locator.is_held_for_deletion(copy.image) for copy in copies):
@@ -183,12 +212,20 @@ class ImageFetcher:
                 why="the image is being deleted",
                 remedy="choose another image from `novacron image list`",
             )
-        if ids.isdisjoint(known) or any(copy.shared for copy in copies):
-            for id in ids - known.keys():
-                await self._reconciler.use_in_place(meant.sha256, id)
+        if not (ids.isdisjoint(known) or any(copy.shared for copy in copies)):
+            return []
+        found = [
+            await self._reconciler.find_in_place(meant.sha256, id) for id in ids - known.keys()
+        ]
+        return [image for image in found if image is not None]
+
+    def _best_local_copy(
+        self, copies: Sequence[Copy], shared: Mapping[str, Image], pool: str
+    ) -> Image | None:
+        meant, ids = copies[0].image, {copy.image.id for copy in copies}
         same = [
             image
-            for image in known.values()
+            for image in (*self._inventory.images.values(), *shared.values())
             if (content_reference(image), image.kind) == (content_reference(meant), meant.kind)
         ]
         absent = {one.id for one in same if self._pools.absence_error([one.pool])}

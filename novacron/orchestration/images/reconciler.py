@@ -26,6 +26,7 @@ from novacron.orchestration.images.records import (
     NodePools,
 )
 from novacron.orchestration.images.uses import ImageUses
+from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.images import store
 from novacron.vm.storage.pool import Pool
@@ -120,40 +121,56 @@ class ImageReconciler:
             else:
                 del files[id]
 
+    async def find_in_place(self, sha256: str, id: str) -> Image | None:
+        """Return the record that :meth:`use_in_place` would save, if any."""
+        file = await self._unregistered_file(sha256, id)
+        pool = file and await self._pool_holding(file)
+        return self._local_record(file, pool) if file and pool else None
+
     async def use_in_place(self, sha256: str, id: str) -> None:
         """Adopt another node's image without copying it, if this node shares its pool."""
+        if file := await self._unregistered_file(sha256, id):
+            await self._adopt_shared_image(file)
+
+    async def _unregistered_file(self, sha256: str, id: str) -> ImageFile | None:
         if id in self._inventory.images or not any(pool.shared for pool in self._pools.all()):
-            return
+            return None
         content = self._locator.cluster.view(IMAGES).get(sha256) or ImageContent()
         if id not in content.files:
             with contextlib.suppress(StateError):
                 content = await self._locator.read(sha256)
-        if (file := content.files.get(id)) and file.state != "deleting":
-            await self._adopt_shared_image(file)
+        file = content.files.get(id)
+        return file if file and file.state != "deleting" else None
 
     async def _adopt_shared_image(self, file: ImageFile) -> None:
         """Register locally an image that another node stored in a shared pool mounted here."""
         id, arriving = file.image.id, self._locator.arriving
-        if not file.pool_id or id in self._inventory.images:
-            return
-        pool = await self._find_mounted_pool(file.pool_id)
-        if pool is None or not await driver_for(self._pools, pool.name).exists(
-            store.image_file(file.image)
-        ):
+        if id in self._inventory.images or (pool := await self._pool_holding(file)) is None:
             return
         with trio.CancelScope(shield=True):
             async with self._adopting:
                 if id in self._inventory.images or id in arriving:
                     return
-                name = file.image.name
-                known = (*self._inventory.images.values(), *arriving.values())
-                if any(one.name.lower() == name.lower() for one in known):
-                    name = f"{name[:54]}-{id[:8]}"
-                arriving[id] = file.image.model_copy(update={"name": name, "pool": pool.name})
+                arriving[id] = self._local_record(file, pool)
                 try:
                     await self._inventory.save_image(arriving[id])
                 finally:
                     del arriving[id]
+
+    async def _pool_holding(self, file: ImageFile) -> Pool | None:
+        """Return this node's shared pool that has *file*, if any."""
+        if not file.pool_id or (pool := await self._find_mounted_pool(file.pool_id)) is None:
+            return None
+        exists = await driver_for(self._pools, pool.name).exists(store.image_file(file.image))
+        return pool if exists else None
+
+    def _local_record(self, file: ImageFile, pool: Pool) -> Image:
+        """Return the image of *file* with this node's name for its pool, and a free name."""
+        id, name = file.image.id, file.image.name
+        known = (*self._inventory.images.values(), *self._locator.arriving.values())
+        if any(one.name.lower() == name.lower() and one.id != id for one in known):
+            name = f"{name[:54]}-{id[:8]}"
+        return file.image.model_copy(update={"name": name, "pool": pool.name})
 
     async def _find_mounted_pool(self, pool_id: str) -> Pool | None:
         for pool in self._pools.all():

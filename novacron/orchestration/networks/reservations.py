@@ -143,11 +143,13 @@ class NicReservations:
         return vm
 
     @contextlib.asynccontextmanager
-    async def creating(self, vm: Vm, request: CreateVm) -> AsyncIterator[Vm]:
-        """Reserve the NICs of a planned VM for the block, which must queue its task."""
-        fixed = {one.network.lower() for one in request.nics if one.mac}
+    async def creating(self, vm: Vm, fixed_macs: Collection[str]) -> AsyncIterator[Vm]:
+        """Reserve the NICs of a planned VM for the block, which must queue its task.
+
+        A MAC that is taken is replaced, except in the networks *fixed_macs*.
+        """
         drafts = [
-            _Draft(nic, (nic.network or nic.kind) in fixed, fixed_addresses=True)
+            _Draft(nic, (nic.network or nic.kind) in fixed_macs, fixed_addresses=True)
             for nic in vm.nics
             if nic.kind != "user"
         ]

@@ -9,6 +9,7 @@ from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature, Loads
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
     from novacron.orchestration.scheduler.wiring import SchedulerServices
@@ -19,14 +20,19 @@ class Scheduling(Feature["SchedulerServices"]):
     loads: ClassVar[Loads] = Loads.AFTER_READY
 
     def __init__(
-        self, orchestration: Orchestration, nodes: Nodes, images: VmImages, ml: Ml | None
+        self, orchestration: Orchestration, vms: Vms, nodes: Nodes, images: VmImages, ml: Ml | None
     ) -> None:
-        super().__init__(orchestration, nodes, images)
+        super().__init__(orchestration, vms, nodes, images)
         self._ml = ml
 
     def build(self) -> SchedulerServices:
         from novacron.orchestration.scheduler.wiring import SchedulerServices
 
         return SchedulerServices(
-            self.host, self.context, self._services_of(Nodes), self._services_of(VmImages), self._ml
+            self.host,
+            self.context,
+            self._services_of(Vms),
+            self._services_of(Nodes),
+            self._services_of(VmImages),
+            self._ml,
         )

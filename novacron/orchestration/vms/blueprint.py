@@ -33,22 +33,36 @@ if TYPE_CHECKING:
     from novacron.orchestration.requests import CreateVm, EditVm
 
 
-def build_vm(request: CreateVm, inventory: Inventory, machine_type: str, id: str = "") -> Vm:
-    """Build the VM record for a create request. Raises VmNotFoundError, VmInvalidError."""
+def build_vm(
+    request: CreateVm,
+    inventory: Inventory,
+    machine_type: str,
+    id: str = "",
+    shared_images: Sequence[Image] = (),
+) -> Vm:
+    """Build the VM record for a create request. Raises VmNotFoundError, VmInvalidError.
+
+    The request may name *shared_images* by id, although they are not in the inventory yet.
+    """
+    shared = {image.id: image for image in shared_images}
+
+    def find_image(reference: str, kind: str) -> Image:
+        return shared.get(reference) or inventory.image(reference, (kind,))
+
     id = id or new_id()
     disks: list[Disk] = []
-    image = inventory.image(request.image, ("disk",)) if request.image else None
+    image = find_image(request.image, "disk") if request.image else None
     if image is not None or request.disk_bytes is not None:
         disks.append(_build_root_disk(request, id, image))
-    kernel = inventory.image(request.kernel, ("boot",)) if request.kernel else None
-    initrd = inventory.image(request.initrd, ("boot",)) if request.initrd else None
+    kernel = find_image(request.kernel, "boot") if request.kernel else None
+    initrd = find_image(request.initrd, "boot") if request.initrd else None
     if kernel is None and (initrd is not None or request.append):
         raise VmInvalidError(
             f"cannot create {request.name}",
             why="an initrd or a kernel command line requires a kernel",
             remedy="specify a kernel with --kernel",
         )
-    isos = [inventory.image(one, ("iso",)) for one in (request.iso, *request.extra_isos) if one]
+    isos = [find_image(one, "iso") for one in (request.iso, *request.extra_isos) if one]
     for one in isos:
         disks.append(cdrom_disk(one, disks))
     iso = isos[0] if isos else None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
@@ -19,6 +19,7 @@ from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.orchestration.vms.trash.entries import DELETED, trash_entries_of_vm
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
+from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
@@ -26,7 +27,7 @@ from novacron.vm.cloud_init.conflicts import notes_on_user_data
 from novacron.vm.devices.registry import create_files, writable_disks
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.qemu.allowances import scaled_seconds
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.backup_chains import imported_disks
 from novacron.vm.storage.drivers import driver_for
 
@@ -34,6 +35,25 @@ if TYPE_CHECKING:
     from novacron import responses
 
 CREATE_DEADLINE_SECONDS = 600.0
+
+
+class CreatePlan(Record):
+    """All that a create will do on this node. No step after it reads the request."""
+
+    vm: Vm
+    start: bool
+    note: str = ""
+    """A warning for the task's result."""
+    fixed_macs: Collection[str] = ()
+    """The networks in which the request chose the MAC. Any other MAC is replaced if it is taken."""
+    shared_images: Sequence[Image] = ()
+    """Images in shared pools that this node must register before the task is queued."""
+
+
+class AdmittedPlan(Record):
+    """A plan that has passed :meth:`VmProvisioner.admit`, and so can be queued."""
+
+    plan: CreatePlan
 
 
 class CreateTask(TaskArguments):
@@ -73,14 +93,24 @@ class VmProvisioner:
         host.tasks.register(DeleteTask, self._run_delete_task, despite_rollback=True)
         host.tasks.register_undo(UndoCreate, self._undo_create)
 
-    async def create(self, vm: Vm, *, start: bool, caller: str, note: str = "") -> Task:
-        return await self._tasks.enqueue(
-            CreateTask(machine=vm, start=start, note=note),
-            vm.name,
-            caller=caller,
-            holds=[vm.id],
-            deadline_seconds=scaled_seconds(CREATE_DEADLINE_SECONDS, vm.memory_bytes),
+    async def admit(self, plan: CreatePlan) -> AdmittedPlan:
+        """Raise VmError unless this node can carry out *plan* now. Reserves nothing."""
+        await self._admission.admit(
+            plan.vm, Purpose.CREATE, runs=plan.start, shared_images=plan.shared_images
         )
+        return AdmittedPlan(plan)
+
+    async def create(self, admitted: AdmittedPlan, caller: str) -> Task:
+        """Reserve the VM's MACs, addresses and ports, and queue its task. Raises NovaCronError."""
+        plan = admitted.plan
+        async with self._reservations.creating(plan.vm, plan.fixed_macs) as vm:
+            return await self._tasks.enqueue(
+                CreateTask(machine=vm, start=plan.start, note=plan.note),
+                vm.name,
+                caller=caller,
+                holds=[vm.id],
+                deadline_seconds=scaled_seconds(CREATE_DEADLINE_SECONDS, vm.memory_bytes),
+            )
 
     async def delete(
         self,
@@ -102,7 +132,8 @@ class VmProvisioner:
 
     async def _run_create_task(self, context: TaskContext, arguments: CreateTask) -> None:
         vm = arguments.machine
-        await self._admission.admit(vm, Purpose.CREATE, runs=arguments.start)
+        # The task may have waited behind other creates, or through a restart of the node.
+        await self.admit(CreatePlan(vm, arguments.start))
         # Recorded from here on: the name is taken, and the VM is listed.
         async with self._admission.claiming(vm, Purpose.CREATE):
             with trio.CancelScope(shield=True):

@@ -16,12 +16,10 @@ from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.vms.blueprint import apply_edit, build_vm, needs_restart, outline_vm
+from novacron.orchestration.vms.blueprint import apply_edit, needs_restart
 from novacron.orchestration.vms.cpu_model import CpuWarnings, checked_cpu_model
 from novacron.orchestration.vms.device_models import (
-    check_boot_disk,
     check_same_models,
-    with_checked_boot_order,
 )
 from novacron.orchestration.vms.growth import VmGrowth
 from novacron.orchestration.vms.power_commands import VmPowerCommands
@@ -39,19 +37,17 @@ from novacron.pacing import stalls
 from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
-from novacron.vm.devices.nic import check_queues_apply
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import hot_plug
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.images.names import is_catalog_name, stored_name
 from novacron.vm.storage.pools import TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
+    from novacron.orchestration.requests import DeleteVm, EditVm, OfVm
 
 
 class _ConcurrentEditError(Exception):
@@ -177,73 +173,6 @@ class VmService:
         if (fencing := self._fence.fencing_of(vm)) is not None:
             shown["fence"], shown["fence_seconds"] = fencing.kind, fencing.seconds
             shown["fence_risk"] = fencing.risk
-
-    async def create(
-        self,
-        request: CreateVm,
-        caller: str,
-        machine_type: str = "",
-        note: str = "",
-        *,
-        by_member: bool = False,
-        id: str = "",
-    ) -> Task:
-        """Validate and queue a VM creation, or raise VmError.
-
-        *machine_type* defaults to the newest. *note* becomes a warning in the task's result.
-        """
-        self.check_new(request.name)
-        facts = await self._hypervisor.capabilities()
-        if request.cpu_model is not None:
-            model = await checked_cpu_model(self._hypervisor, request.cpu_model)
-            request = request.model_copy(update={"cpu_model": model})
-        request = await self._reservations.with_default_network(request)
-        vm = build_vm(request, self._inventory, machine_type or facts.qemu.machine_type, id)
-        vm = await self._admission.projects.without_implied_nic(vm, request)
-        vm = with_checked_boot_order(await self._reservations.plan(vm, request))
-        if by_member:
-            # Imported lazily to keep boot fast.
-            from novacron.orchestration.host.device_limits import created_by_member
-
-            vm = created_by_member(vm)
-        devices = [one.id for one in vm.nics]
-        vm = vm.with_manager(request.managed_by, vm.id, *devices)
-        check_boot_disk(vm)
-        check_queues_apply(vm)
-        await self._admission.admit(vm, Purpose.CREATE, runs=request.start)
-        async with self._reservations.creating(vm, request) as vm:
-            return await self._provisioner.create(vm, start=request.start, caller=caller, note=note)
-
-    async def check_project(self, request: CreateVm, image_bytes: int) -> None:
-        """Raise what the project would say to :meth:`create`, also while images are elsewhere.
-
-        Call after :meth:`resolve_networks`. *image_bytes* is the size of the disk in its image.
-        """
-        projects = self._admission.projects
-        if not await projects.applies_to(request.name):
-            return
-        if request.image and is_catalog_name(request.image):
-            await projects.check_image(stored_name(request.image), request.pool, downloads=True)
-        vm = await projects.without_implied_nic(outline_vm(request, image_bytes), request)
-        await projects.check(await self._reservations.plan(vm, request), f"cannot create {vm.name}")
-
-    async def resolve_networks(self, request: CreateVm) -> CreateVm:
-        """Return *request* with the default network, if any. Raises VmError for an invalid NIC."""
-        request = await self._reservations.with_default_network(request)
-        await self._reservations.check_request(request)
-        return request
-
-    def publishes_on_gateway(self, request: CreateVm) -> bool:
-        """Return whether a private network's gateway, not the VM's host, publishes its ports."""
-        return self._reservations.has_private_network(request)
-
-    async def check_name(self, name: str) -> None:
-        """Raise VmConflictError if a VM on any node has this name."""
-        await self._admission.names.check(name)
-
-    def check_new(self, name: str) -> None:
-        """Raise VmConflictError if the node is cordoned or the VM name is taken."""
-        self._admission.check_new(name)
 
     async def delete(self, request: DeleteVm, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)

@@ -14,7 +14,7 @@ from novacron.units import GIB, MIB
 from novacron.vm.storage.drivers import driver_for
 from tests.model.disk_bytes import BLOCK_BYTES, Content, content_of, write_command
 from tests.orchestration.lvm.nodes import POOL
-from tests.orchestration.qemu_host import bring, create, do, until
+from tests.orchestration.qemu_host import bring, create, do, submit, until
 
 State = dict[str, Any]
 """The content of each disk and state file by its place, and the size of the pool."""
@@ -78,7 +78,7 @@ def _create(**more) -> Step:
     request = CreateVm(
         name="new", pool=POOL, memory_bytes=64 * MIB, disk_bytes=DISK_BYTES, start=False, **more
     )
-    return lambda parts: parts.vms.create(request, "test")
+    return lambda parts: submit(parts, request)
 
 
 def _snapshot(parts):

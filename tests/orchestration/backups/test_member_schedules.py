@@ -19,7 +19,7 @@ from tests.orchestration.backups.nodes import back_up, listed
 from tests.orchestration.backups.test_runner import calendar as calendar
 from tests.orchestration.backups.test_runner import count, run_once, set_schedule
 from tests.orchestration.projects.shop import add_project, edit_project, new_vm
-from tests.orchestration.qemu_host import do, ended, failure, until
+from tests.orchestration.qemu_host import do, ended, failure, submit, until
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +29,7 @@ DELETING = (*NETWORK, "delete-backups")
 
 
 async def add_vm(parts, name):
-    await do(parts, parts.vms.create, new_vm(name))
+    await ended(parts, await submit(parts, new_vm(name)))
     return parts.inventory.find_vm(name)
 
 

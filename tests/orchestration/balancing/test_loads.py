@@ -97,11 +97,11 @@ async def test_new_vms_and_drains_avoid_a_busy_host(cluster):
     async with cluster.node("a") as a, cluster.node("b") as b, cluster.node("c") as c:
         await create(c, "web")
         request = CreateVm(name="new", memory_bytes=64 * MIB, disk_bytes=MIB, away_from=("web",))
-        assert (await c.scheduler.plan_new(request))["node"] == "a"
+        assert (await c.vm_creation.placement(request))["node"] == "a"
         await measure(a, other=0.8)
         await measure(b, other=0.1)
         await measure(c, web=0.3)
-        placement = await c.scheduler.plan_new(request)
+        placement = await c.vm_creation.placement(request)
         assert (placement["node"], placement["decided_by"]) == ("b", "load")
         assert [one["cpu_load"] for one in placement["candidates"]] == pytest.approx([0.6, 1.3])
         assert [move["node"] for move in (await c.drains.plan(DrainNode()))["moves"]] == ["b"]

@@ -17,7 +17,7 @@ from novacron.orchestration.storage.requests import CloneVm, RestoreTrashEntry
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Vm
 from tests.cluster.collections.test_service import state_in
-from tests.orchestration.qemu_host import MIB, Host, create, ended, failure, until
+from tests.orchestration.qemu_host import MIB, Host, create, ended, failure, submit, until
 from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.orchestration.sharing import NEEDS_WHOLE_STATE, state_of
 from tests.orchestration.twins import Switchboard
@@ -128,7 +128,7 @@ async def test_every_way_to_give_a_name_is_refused_and_a_freed_name_is_usable_at
         await recorded(b, web="a", db="b")
         [entry] = b.trash_store.entries()
         for attempt in (
-            lambda: b.scheduler.create(stopped("Web"), "ann", ANN, here=True),
+            lambda: b.vm_creation.create(stopped("Web"), "ann", ANN, here=True),
             lambda: b.clones.clone(CloneVm(vm="db", name="web"), "test"),
             lambda: b.vms.edit(EditVm(vm="db", name="web")),
             lambda: b.imports.receive("web", 0, "test", None),
@@ -153,10 +153,10 @@ async def test_a_create_that_fails_is_cancelled_or_killed_releases_its_name(clus
     async with cluster.node("b") as b:
         async with cluster.node("a") as a:
             a.provisioner.create_vm_files = fail
-            await failure(a, await a.vms.create(stopped("failed"), "test"))
+            await failure(a, await submit(a, stopped("failed")))
             a.provisioner.create_vm_files = lambda vm, **_: trio.Event().wait()
-            task = await a.vms.create(stopped("cancelled"), "test")
-            await a.vms.create(stopped("killed"), "test")
+            task = await submit(a, stopped("cancelled"))
+            await submit(a, stopped("killed"))
             await recorded(b, cancelled="a", killed="a")
             await a.tasks.cancel(task.id)
             await a.names.reserve("reserved", "a VM that is not on record yet")
@@ -178,7 +178,7 @@ async def test_a_lost_nodes_vm_keeps_its_name_until_that_is_released(cluster):
             with pytest.raises(VmConflictError, match="node is up"):
                 await b.names.release("web")
         with pytest.raises(VmConflictError, match=r"on a, .*unreachable") as caught:
-            await b.vms.create(stopped("web"), "test")
+            await submit(b, stopped("web"))
         assert "novacron vm release-name web" in caught.value.remedy
         with pytest.raises(VmNotFoundError):
             await c.names.release("shop")
@@ -202,14 +202,14 @@ async def test_a_lost_nodes_vm_keeps_its_name_until_that_is_released(cluster):
             )
             await b.collections.commit((), [VMS.put("unknown", record)])
             with pytest.raises(VmConflictError, match="a has lost"):
-                await b.vms.create(stopped("shop"), "test")
+                await submit(b, stopped("shop"))
 
 
 async def test_duplicates_move_in_are_named_with_their_node_and_block_nothing(cluster):
     async with cluster.node("a", shares=False) as a, cluster.node("b", shares=False) as b:
         first = await create(a, "web", start=False)
         with pytest.raises(VmConflictError, match=r"is on a[.,]"):
-            await b.scheduler.create(stopped("web"), "ann", ANN, here=True)
+            await b.vm_creation.create(stopped("web"), "ann", ANN, here=True)
         second = await put(b, "Web")
     async with cluster.node("a") as a, cluster.node("b") as b:
         await recorded(a, web="ab")

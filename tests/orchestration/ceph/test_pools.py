@@ -48,6 +48,7 @@ from tests.orchestration.qemu_host import (
     empty_trash,
     failure,
     state,
+    submit,
     until,
 )
 from tests.orchestration.replicas import write
@@ -293,7 +294,7 @@ async def test_the_data_pool_counts_for_space(pair, ceph, tmp_path):
     await trio.to_thread.run_sync(ceph.set_full, True, data)
     assert data in str(await failure(a, await a.commands.start(OfVm(vm="db"), "test")))
     refused = CreateVm(name="refused", memory_bytes=64 * MIB, disk_bytes=MIB, pool="fast")
-    assert (await failure(a, await a.vms.create(refused, "test")))["code"] == "vm.capacity"
+    assert (await failure(a, await submit(a, refused)))["code"] == "vm.capacity"
     assert (await check_pool(a.pools, pool, None, 0, None)).code == "pool.full"
     await delete_all(a)
     assert ceph.images() == set()

@@ -34,7 +34,16 @@ from novacron.vm.storage import pool_identity
 from novacron.vm.storage.volumes import directory_of
 from tests.orchestration.grown import MAXIMA, Size, grow, real_size
 from tests.orchestration.projects.shop import edit_project, new_vm, refused
-from tests.orchestration.qemu_host import FEATURES, Host, create, disk_path, do, state, until
+from tests.orchestration.qemu_host import (
+    FEATURES,
+    Host,
+    create,
+    disk_path,
+    do,
+    state,
+    submit,
+    until,
+)
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.sharing import NEEDS_WHOLE_STATE, following, state_of
 from tests.orchestration.twins import Switchboard
@@ -189,7 +198,7 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         limits = {"vms": 0, "cpus": 0, "memory_bytes": 0, "disk_bytes": 0}
         await edit_project(*(node.parts for node in nodes), name="default", **limits)
         for node in others:
-            assert "0 VMs" in await refused(node.parts, node.parts.vms.create(new_vm("new"), ""))
+            assert "0 VMs" in await refused(node.parts, submit(node.parts, new_vm("new")))
         # Only its restart policy can repeat a first start that fails.
         start, failures = holder.parts.power.start, [VmUnavailableError("the lease has lapsed")]
 

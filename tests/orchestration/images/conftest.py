@@ -125,7 +125,7 @@ async def imported(parts, name, content=b"1", **more):
 
 async def created(parts, name, **more):
     wanted = CreateVm(name=name, memory_bytes=64 * MIB, disk_bytes=MIB, start=False, **more)
-    task = (await parts.scheduler.create(wanted, "ann", ANN, here=True))["task"]
+    task = (await parts.vm_creation.create(wanted, "ann", ANN, here=True))["task"]
     await ended(parts, SimpleNamespace(id=task["id"]))
     return parts.inventory.find_vm(name)
 

@@ -24,12 +24,12 @@ async def test_a_cluster_verifies_an_image_and_downloads_it_once(open_site, tmp_
                 await created(a, "web", image="debian/3")
             assert "debian/13" in unknown.value.remedy
             wanted = CreateVm(name="web", image="debian/13", start=False)
-            await a.scheduler.plan_new(wanted)
+            await a.vm_creation.placement(wanted)
             assert not served.requests
 
             [path] = [path for path in served.files if "debian-13" in path]
             served.files[path] = image + b"\0"
-            task = (await a.scheduler.create(wanted, "ann", ANN, here=True))["task"]
+            task = (await a.vm_creation.create(wanted, "ann", ANN, here=True))["task"]
             assert "SHA-512 mismatch" in str((await a.tasks.wait_ended(task["id"])).error)
             assert (a.inventory.vms, a.inventory.images) == ({}, {})
 

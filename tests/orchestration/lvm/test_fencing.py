@@ -16,7 +16,7 @@ from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.storage.lvm import hosts
 from novacron.vm.storage.lvm.service.reservation_messages import ArrayClient
 from tests.orchestration.lvm.nodes import add_pool, has_pool, san_cluster
-from tests.orchestration.qemu_host import create, do, state, until
+from tests.orchestration.qemu_host import create, do, state, submit, until
 from tests.vm.storage.lvm.service.scsi_array import target_of
 
 pytestmark = pytest.mark.slow
@@ -166,7 +166,7 @@ async def test_a_pool_without_reservations_refuses_fail_over_and_recovers_only_o
         await has_pool(b)
         wanted = CreateVm(name="db", pool="san", disk_bytes=MIB, on_node_loss="restart")
         with pytest.raises(VmConflictError, match="refuses fail-over: the array has no SCSI-3"):
-            await a.parts.vms.create(wanted, "test")
+            await submit(a.parts, wanted)
         db = await create(a.parts, "db", pool="san", start=False)
         await b.is_indexed(db)
         with pytest.raises(VmConflictError, match="a is up"):

@@ -21,7 +21,7 @@ async def test_a_new_vm_gets_a_type_with_which_it_migrates_live(hosts):
     async with hosts[0].running() as a, hosts[1].running(qemu=older_qemu(hosts[1].root)) as b:
         await b.hypervisor.capabilities()
         wanted = CreateVm(name="web", memory_bytes=64 * MIB, disk_bytes=MIB)
-        task = (await a.scheduler.create(wanted, "ann", ANN, here=True))["task"]
+        task = (await a.vm_creation.create(wanted, "ann", ANN, here=True))["task"]
         await a.tasks.wait_ended(task["id"])
         assert a.inventory.find_vm("web").machine_type == newest_types()[1]
         await move(a, "b")

@@ -24,6 +24,7 @@ from tests.orchestration.qemu_host import (
     layers,
     shell,
     state,
+    submit,
     until,
 )
 from tests.sampling import share
@@ -331,7 +332,7 @@ async def test_a_drained_node_gets_its_machines_back(hosts):
         assert result == {"moved": ["web", "db"]}
         assert nothing_is_left(a)
         with pytest.raises(VmConflictError, match="new disks"):
-            await a.vms.create(CreateVm(name="new", disk_bytes=MIB), "test")
+            await submit(a, CreateVm(name="new", disk_bytes=MIB))
         result = await ended(a, await a.drains.undrain("test"))
         assert result == {"returned": ["db", "web"], "stayed": []}
         assert {vm["name"]: vm["state"] for vm in a.vms.list()}.keys() == {"web", "db"}

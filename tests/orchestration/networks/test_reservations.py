@@ -27,7 +27,7 @@ from tests.orchestration.networks.reserving import (
     reserved,
     until_reserved,
 )
-from tests.orchestration.qemu_host import ended, failure, restore, take, until
+from tests.orchestration.qemu_host import ended, failure, restore, submit, take, until
 
 
 def new_nic(member, name, *ips, network="backend", **more):
@@ -189,11 +189,11 @@ async def test_a_create_that_does_not_finish_releases_its_address(
             raise VmCapacityError("the pool is full")
 
         monkeypatch.setattr(a.parts.provisioner, "create_vm_files", fail)
-        await failure(a.parts, await a.parts.vms.create(request, "test"))
+        await failure(a.parts, await submit(a.parts, request))
         await until_reserved(a, {})
 
         a.parts.tasks.close()
-        waiting = await a.parts.vms.create(request, "test")
+        waiting = await submit(a.parts, request)
         await a.parts.reservations.publisher.settle()
         assert list(reserved(a)) == ["web"]
         await a.parts.tasks.cancel(waiting.id)

@@ -75,7 +75,7 @@ async def test_vms_go_where_their_network_is(new_data_directory, tmp_path):
             (True, ""),
         ]
         request = CreateVm(name="web", disk_bytes=2**20, start=False)
-        plan = await a.parts.scheduler.plan_new(request)
+        plan = await a.parts.vm_creation.placement(request)
         assert (plan["node"], plan["excluded"][0]["why"]) == ("b", "the node lacks network lan")
         assert not a.records.nics
         with pytest.raises(VmUnavailableError, match="no bridge br0"):

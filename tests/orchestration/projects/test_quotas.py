@@ -48,7 +48,7 @@ from tests.orchestration.projects.shop import (
     settled,
     used,
 )
-from tests.orchestration.qemu_host import MIB, bring, create, do, ended, until
+from tests.orchestration.qemu_host import MIB, bring, create, do, ended, submit, until
 from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.orchestration.storage.test_trash import write
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
@@ -81,7 +81,7 @@ async def test_every_way_of_growing_is_limited(a, b, tmp_path):
     await do(a, a.disks.add, AddDisk(vm="shop_web", name="data", size_bytes=MIB))
     await settled(a, b, vms=2, cpus=3, memory_bytes=128 * MIB, disk_bytes=5 * MIB)
 
-    assert await refused(a, a.vms.create(new_vm("shop_more"), "test")) == (
+    assert await refused(a, submit(a, new_vm("shop_more"))) == (
         "project shop would exceed its quota of 2 VMs: 2 in use, 1 more requested; "
         "and of 3 vCPUs: 3 in use, 1 more requested; "
         "and of 5 MiB of disk: 5 MiB in use, 1 MiB more requested"
@@ -120,7 +120,7 @@ async def test_every_way_of_growing_is_limited(a, b, tmp_path):
     await edit_project(a, b, vms=2, cpus=2, memory_bytes=-1, disk_bytes=0)
     await until(lambda: b.context.cluster.view(PROJECTS)["shop"].quota.disk_bytes == 0)
     request = new_vm("shop_tiny", kernel="shop_kernel", disk_bytes=None)
-    started = await b.scheduler.create(request, "test", ANN, here=True)
+    started = await b.vm_creation.create(request, "test", ANN, here=True)
     assert (await b.tasks.wait_ended(started["task"]["id"])).error is None
     await settled(a, b, vms=2, disk_bytes=MIB + 4096)
     await edit_project(a, b, cpus=7)
@@ -152,7 +152,7 @@ async def test_the_trash_and_uploads_take_their_share(a, b):
     await until(
         lambda: [len(one.spec["disks"]) for one in b.context.cluster.view(VMS).values()] == [1]
     )
-    assert "2 MiB in use" in await refused(b, b.vms.create(new_vm("shop_db"), "test"))
+    assert "2 MiB in use" in await refused(b, submit(b, new_vm("shop_db")))
     await do(a, a.trash.restore, RestoreTrashEntry(entry=disk["id"]))
     await settled(a, b, disk_bytes=2 * MIB)
 
@@ -221,7 +221,7 @@ async def test_a_reservation_lasts_as_long_as_nothing_else_shows_the_use(members
     await add_project(a, b, vms=1, memory_bytes=128 * MIB)
     vm = Vm(name="shop_first", memory_bytes=MIB)
     async with a.admission.claiming(vm, Purpose.CREATE):
-        assert "1 in use" in await refused(b, b.vms.create(new_vm("shop_second"), "test"))
+        assert "1 in use" in await refused(b, submit(b, new_vm("shop_second")))
         assert "under way on shop_first" in await refused(
             b, b.projects.delete("shop"), "vm.conflict"
         )
@@ -230,7 +230,7 @@ async def test_a_reservation_lasts_as_long_as_nothing_else_shows_the_use(members
     # While the catalog lacks the VM.
     a.stop_work("publish VM records")
     await create(a, "shop_web", start=False, memory_bytes=128 * MIB)
-    assert "1 in use" in await refused(b, b.vms.create(new_vm("shop_second"), "test"))
+    assert "1 in use" in await refused(b, submit(b, new_vm("shop_second")))
     assert reserved(b) == ["shop_web"]
     await members[0].stop()
     await members[0].boot()
@@ -278,7 +278,7 @@ async def test_only_growth_under_a_quota_needs_a_quorum(members, a, monkeypatch)
 
     members[0].has_quorum = True
     await edit_project(a, name="default", vms=1)
-    assert "project default" in await refused(a, a.vms.create(new_vm("db"), "test"))
+    assert "project default" in await refused(a, submit(a, new_vm("db")))
     await edit_project(a, name="default", vms=-1)
     assert "default" not in a.context.cluster.view(PROJECTS)
 
@@ -319,7 +319,7 @@ async def test_only_an_empty_project_is_deleted(members, a, b, tmp_path):
         nursery.cancel_scope.cancel()
     await settled(a, b, name="lab")
     await a.projects.delete("lab")
-    call = b.vms.create(new_vm("lab_web"), "test")
+    call = submit(b, new_vm("lab_web"))
     assert "project lab not found" in await refused(b, call, "vm.not_found")
     assert "not found" in await refused(
         a, add_network(members[0], "lab_net", "10.9.0.0/24"), "vm.not_found"

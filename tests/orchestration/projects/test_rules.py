@@ -37,7 +37,7 @@ from novacron.vm.versions import PROJECTS_SPEC_VERSION
 from tests.orchestration.imports.test_archives import parts_of
 from tests.orchestration.networks.reserving import add_network
 from tests.orchestration.projects.shop import add_project, edit_project, new_vm, refused
-from tests.orchestration.qemu_host import MIB, bring, create, do, until
+from tests.orchestration.qemu_host import MIB, bring, create, do, submit, until
 from tests.orchestration.replicas import next_round
 
 NOT_ALLOWED = "project.not_allowed"
@@ -147,8 +147,8 @@ async def test_every_way_in_is_checked_for_what_is_new(members, a):
     assert not a.network_topology.may_reach_hosts("lab_web")
     assert a.network_topology.may_reach_hosts("web")
     await edit_project(a, name="lab", vms=1)
-    assert "1 VM" in await refused(a, a.scheduler.plan_new(new_vm("lab_db")))
-    request = await a.vms.resolve_networks(new_vm("shop_web"))
+    assert "1 VM" in await refused(a, a.vm_creation.placement(new_vm("lab_db")))
+    request = await a.request_resolver.for_this_node(new_vm("shop_web"), is_placed=True)
     assert [one.network for one in request.nics] == ["office"]
     await create(a, "shop_web", start=False, pool="team")
     await create(a, "plain", start=False, pool="team")
@@ -157,12 +157,15 @@ async def test_every_way_in_is_checked_for_what_is_new(members, a):
     url = "http://127.0.0.1:9/disk.qcow2"
 
     def create_with(**settings):
-        return a.vms.create(new_vm("shop_db", pool="team", **settings), "test")
+        return submit(a, new_vm("shop_db", pool="team", **settings))
 
     for call, subject in (
-        (a.vms.create(new_vm("shop_db"), "test"), "the pool local"),
-        (a.scheduler.plan_new(new_vm("shop_db")), "the pool local"),
-        (a.scheduler.plan_new(new_vm("shop_db", nics=[{"network": "backend"}])), "network backend"),
+        (submit(a, new_vm("shop_db")), "the pool local"),
+        (a.vm_creation.placement(new_vm("shop_db")), "the pool local"),
+        (
+            a.vm_creation.placement(new_vm("shop_db", nics=[{"network": "backend"}])),
+            "network backend",
+        ),
         (create_with(bridge="br0"), "the host bridge br0"),
         (create_with(nics=[{"network": "user"}], host_loopback=True), "the host's loopback"),
         (create_with(pci_devices=["gpu"]), "the PCI device gpu"),

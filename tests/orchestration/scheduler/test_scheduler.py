@@ -26,7 +26,7 @@ from novacron.placement.processors import BASE, LEVELS, highest_model
 from novacron.security import Principal, Role
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.spec import Disk, Vm
-from tests.orchestration.qemu_host import MIB, Host, bring, create, ended, state, until
+from tests.orchestration.qemu_host import MIB, Host, bring, create, ended, state, submit, until
 from tests.orchestration.twins import Switchboard
 from tests.waiting import DEADLINE
 
@@ -59,8 +59,8 @@ async def pair(new_data_directory):
 async def made(parts, name, **more):
     """Make a machine that does nothing, from the host *parts*, and wait for it."""
     wanted = CreateVm(**{"name": name, "memory_bytes": 64 * MIB, "disk_bytes": MIB, **more})
-    scheduler, forwarder = parts.scheduler, parts.forwarder
-    task = (await scheduler.create(wanted, "ann", ANN, here=False))["task"]
+    forwarder = parts.forwarder
+    task = (await parts.vm_creation.create(wanted, "ann", ANN, here=False))["task"]
     watch = WatchTask(task=task["id"], wait=20)
     owner = await forwarder.find_owner(watch, ANN)
     if owner is None:
@@ -98,6 +98,20 @@ async def test_a_machine_and_its_image_go_where_there_is_room(pair, disk):
     assert [task["kind"] for task in b.tasks.list()].count("vm.fetch") == 1
 
 
+@pytest.mark.parametrize("node", ["a", "b"])
+async def test_each_node_resolves_a_request_once(pair, monkeypatch, node):
+    a, b = pair
+    await {"a": b, "b": a}[node].admission.cordon.set("")
+    await a.neighbours.query_changes()
+    checks = []
+    for parts in pair:
+        reservations = parts.context.hooks.nic_claims.loaded
+        checks.append(AsyncMock(wraps=reservations.check_request))
+        monkeypatch.setattr(reservations, "check_request", checks[-1])
+    assert (await made(a, "db", start=False))["vm"]["name"] in names({"a": a, "b": b}[node])
+    assert [check.await_count for check in checks] == [1, node == "b"]
+
+
 async def test_machines_keep_together_and_apart(pair):
     a, b = pair
     await create(b, "web")
@@ -110,7 +124,7 @@ async def test_machines_keep_together_and_apart(pair):
     [unfit] = placement["excluded"]
     assert unfit["why"] == "web-2 on this node has an anti-affinity rule against web"
     with pytest.raises(VmConflictError, match=r"anti-affinity .*web"):
-        await b.vms.create(CreateVm(name="x", disk_bytes=MIB, away_from=("web",)), "ann")
+        await submit(b, CreateVm(name="x", disk_bytes=MIB, away_from=("web",)))
 
 
 async def test_a_vm_joins_the_one_that_it_starts_after_and_is_refused_elsewhere(pair):
@@ -120,7 +134,7 @@ async def test_a_vm_joins_the_one_that_it_starts_after_and_is_refused_elsewhere(
     assert (names(a), names(b)) == ([], ["app", "db"])
     request = CreateVm(name="web", disk_bytes=MIB, after=("db",), start=False)
     with pytest.raises(VmNotFoundError, match="db is not on the node of web"):
-        await a.scheduler.create(request, "ann", ANN, here=True)
+        await a.vm_creation.create(request, "ann", ANN, here=True)
     await create(a, "web", start=False)
     with pytest.raises(VmNotFoundError, match="db is not on the node of web"):
         await a.scheduler.edit(EditVm(vm="web", after=("db",)))
@@ -154,11 +168,11 @@ async def test_what_is_bound_to_a_host_stays_there(pair):
     a, _ = pair
     await a.admission.cordon.set("")
     port = {"host_port": 8080, "guest_port": 80}
-    plan = await a.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB, publish=(port,)))
+    plan = await a.vm_creation.placement(CreateVm(name="x", disk_bytes=MIB, publish=(port,)))
     assert "tied to another node" in plan["excluded"][1]["why"]
     everywhere = port | {"host_address": "0.0.0.0"}
     wanted = CreateVm(name="x", disk_bytes=MIB, publish=(everywhere,))
-    assert (await a.scheduler.plan_new(wanted))["node"] == "b"
+    assert (await a.vm_creation.placement(wanted))["node"] == "b"
 
 
 async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
@@ -167,11 +181,11 @@ async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
     old = await create(b, "db")
     await b.inventory.save(old.model_copy(update={"created_at": old.created_at - 90 * 86400}))
     wanted = CreateVm(name="x", disk_bytes=MIB, memory_bytes=64 * MIB)
-    assert (await a.scheduler.plan_new(wanted))["node"] == "a"
+    assert (await a.vm_creation.placement(wanted))["node"] == "a"
 
     a.predictor.ml = Ml(DataDirectory(tmp_path), SimpleNamespace(warn=pytest.fail), None)
     a.predictor.ml.available = True
-    plan = await a.scheduler.plan_new(wanted)
+    plan = await a.vm_creation.placement(wanted)
     assert (plan["node"], plan["decided_by"]) == ("b", "lifetime")
     assert (await a.drains.plan(DrainNode()))["moves"][0]["node"] == "b"
 
@@ -182,7 +196,7 @@ async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
 
 async def test_a_host_that_refuses_is_not_the_last_word(pair):
     a, b = pair
-    plan = await a.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
+    plan = await a.vm_creation.placement(CreateVm(name="x", disk_bytes=MIB))
     assert (plan["node"], plan["decided_by"]) == ("a", "order")
     # Nobody knows that before it is asked.
     a.admission.cpu_limit = 0
@@ -192,10 +206,10 @@ async def test_a_host_that_refuses_is_not_the_last_word(pair):
 
 async def test_no_second_host_is_asked_after_an_incident_on_the_first(pair, monkeypatch):
     a, b = pair
-    plan = await a.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
+    plan = await a.vm_creation.placement(CreateVm(name="x", disk_bytes=MIB))
     assert plan["node"] == "a"
     incident = AsyncMock(side_effect=RemoteProtocolError("an unexpected error"))
-    monkeypatch.setattr(a.scheduler, "_create_vm_on_this_node", incident)
+    monkeypatch.setattr(a.vm_creation, "_create_here", incident)
     with pytest.raises(RemoteProtocolError):
         await made(a, "x")
     assert names(b) == []
@@ -290,7 +304,7 @@ async def test_a_machine_for_a_named_node_sees_the_common_processor_too(pair, mo
         monkeypatch.setattr(parts.own_host, "status", AsyncMock(return_value=status))
     wanted = CreateVm(name="db", disk_bytes=MIB, start=False)
     await a.tasks.wait_ended(
-        (await a.scheduler.create(wanted, "ann", ANN, here=True))["task"]["id"]
+        (await a.vm_creation.create(wanted, "ann", ANN, here=True))["task"]["id"]
     )
     assert a.inventory.find_vm("db").cpu_model == highest_model([set(LEVELS[1])])
 

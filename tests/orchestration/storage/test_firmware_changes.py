@@ -20,7 +20,16 @@ from novacron.vm.uefi.variable_store import read_variables
 from tests.orchestration.backups.nodes import migrate
 from tests.orchestration.disk_contents import assert_clean
 from tests.orchestration.imports.test_archives import idle, parts_of
-from tests.orchestration.qemu_host import MIB, create, do, empty_trash, ended, failure, vm_directory
+from tests.orchestration.qemu_host import (
+    MIB,
+    create,
+    do,
+    empty_trash,
+    ended,
+    failure,
+    submit,
+    vm_directory,
+)
 from tests.orchestration.replicas import next_round
 from tests.vm.uefi.stores import BOOT_ENTRY, OF_2011, OF_2023, changed, install_old_package
 
@@ -67,7 +76,7 @@ async def test_old_keys_are_reported_until_they_are_renewed(host, add_template):
     async with host.running() as parts:
         assert await doctor(parts) == ("skipped", "secure_boot.unused")
         request = CreateVm(name="db", disk_bytes=MIB, secure_boot=True, start=False)
-        warning = (await do(parts, parts.vms.create, request))["warning"]
+        warning = (await ended(parts, await submit(parts, request)))["warning"]
         assert "Windows UEFI CA 2023" in warning
         assert "local.fd" in warning
         view = await parts.vms.view("db")

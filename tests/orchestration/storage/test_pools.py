@@ -10,6 +10,7 @@ import trio
 from novacron.database.host_records import Put
 from novacron.orchestration.images.requests import ImportImage
 from novacron.orchestration.requests import OfVm
+from novacron.orchestration.vms.provisioner import AdmittedPlan, CreatePlan
 from novacron.tasks.record import Task
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage import qemu_img
@@ -93,7 +94,7 @@ async def test_an_image_that_a_queued_create_needs_is_not_deleted(host, tmp_path
         vm = await create(parts, "web", start=False)
         parts.tasks.close()  # Tasks wait from now on.
         queued = vm.model_copy(update={"id": str(uuid.uuid4()), "name": "db", "kernel": id})
-        task = await parts.provisioner.create(queued, start=False, caller="test")
+        task = await parts.provisioner.create(AdmittedPlan(CreatePlan(queued, start=False)), "test")
         with pytest.raises(VmConflictError):
             await parts.images.delete("debian")
         await parts.tasks.cancel(task.id)

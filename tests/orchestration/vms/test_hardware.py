@@ -162,7 +162,7 @@ async def test_isos_change_from_any_pool_or_node_and_follow_the_vm(hosts, tmp_pa
         wanted = CreateVm(
             name="web", memory_bytes=64 * MIB, iso="a", extra_isos=("d",), vmgenid=False
         )
-        task = (await a.scheduler.create(wanted, "test", ANN, here=True))["task"]
+        task = (await a.vm_creation.create(wanted, "test", ANN, here=True))["task"]
         await a.tasks.wait_ended(task["id"])
         vm = a.inventory.find_vm("web")
         assert (await inserted(a), required_version(vm)) == ("ad", 4)

@@ -9,7 +9,7 @@ from novacron.orchestration.host.hooks import PeerRelease
 from novacron.orchestration.imports.requests import SendVm
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, RestartVm
-from novacron.orchestration.scheduler.service import _for_release
+from novacron.orchestration.scheduler.creation import _for_release
 from novacron.orchestration.sites.pairing.component import SitePairing
 from novacron.orchestration.sites.pairing.partner_releases import PartnerReleases
 from novacron.orchestration.spec_versions import SPEC_VERSION_CALL, SpecVersion
@@ -205,7 +205,7 @@ async def test_no_vm_is_kept_from_an_older_release_unasked(host, monkeypatch):
             request = CreateVm(
                 name=name, memory_bytes=64 * MIB, disk_bytes=MIB, start=False, **more
             )
-            started = await parts.scheduler.create(request, "test", ANN, here=True)
+            started = await parts.vm_creation.create(request, "test", ANN, here=True)
             task = await parts.tasks.wait_ended(started["task"]["id"])
             if "warning" in task.result:
                 warnings[name] = task.result["warning"]

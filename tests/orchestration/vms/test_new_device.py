@@ -11,7 +11,7 @@ from novacron.vm.devices import registry
 from novacron.vm.errors import VmUnavailableError
 from tests.architecture.tree import ROOT
 from tests.orchestration.disk_contents import assert_clean
-from tests.orchestration.qemu_host import create, ended, until, vm_directory
+from tests.orchestration.qemu_host import create, ended, submit, until, vm_directory
 from tests.orchestration.vms.boot_counter import BootCounter
 
 # In a process of its own, because the models are built from the settings when they are imported.
@@ -63,11 +63,11 @@ async def use_the_device(host):
         assert registry.settings_implied_by(["boot_counter-state.bin"]) == {"boot_counter": True}
 
         request = CreateVm(name="web", disk_bytes=2**20, boot_counter=True)
-        assert "counter-tools" not in str(await parts.scheduler.plan_new(request))
+        assert "counter-tools" not in str(await parts.vm_creation.placement(request))
         BootCounter.program = "not-installed"
-        assert "counter-tools" in str(await parts.scheduler.plan_new(request))
+        assert "counter-tools" in str(await parts.vm_creation.placement(request))
         with pytest.raises(VmUnavailableError):
-            await parts.vms.create(request, "test")
+            await submit(parts, request)
 
 
 @pytest.mark.slow

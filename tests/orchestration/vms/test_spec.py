@@ -18,6 +18,7 @@ from novacron.orchestration.scheduler.candidates import (
 )
 from novacron.orchestration.spec_versions import check_spec_supported, serve_spec_version
 from novacron.orchestration.storage.requests import AddDisk, RemoveDisk
+from novacron.orchestration.vms.provisioner import AdmittedPlan, CreatePlan
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
@@ -27,7 +28,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.spec import Nic, Publish, Vm
 from novacron.vm.versions import SPEC_VERSION
-from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, state
+from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, state, submit
 from tests.orchestration.twins import Switchboard
 
 
@@ -124,7 +125,9 @@ def pool(host):
 async def test_a_creation_is_checked_again_when_its_task_runs(host):
     async with host.running() as parts:
         await parts.admission.cordon.set("")
-        task = await parts.provisioner.create(record("web"), start=False, caller="t")
+        task = await parts.provisioner.create(
+            AdmittedPlan(CreatePlan(record("web"), start=False)), "t"
+        )
         assert (await failure(parts, task))["code"] == "vm.conflict"
         assert not parts.vms.has("web")
 
@@ -136,7 +139,7 @@ async def test_a_vm_on_a_bridge_publishes_no_port(host):
     async with host.running(bridges=("lo",)) as parts:
         request = CreateVm(name="new", disk_bytes=MIB, bridge="lo", publish=[port])
         with pytest.raises(VmInvalidError, match="cannot publish"):
-            await parts.vms.create(request, "t")
+            await submit(parts, request)
         await parts.inventory.save(record("old", nics=(nic,)))
         assert (await parts.vms.edit(EditVm(vm="old", cpus=2)))["publish"] == []
         with pytest.raises(VmInvalidError, match="cannot publish"):

@@ -30,6 +30,7 @@ from tests.orchestration.qemu_host import (
     do,
     ended,
     shell,
+    submit,
     until,
     vm_directory,
 )
@@ -131,11 +132,11 @@ async def test_a_host_without_the_package_takes_no_such_vm(
 ):
     request = CreateVm(name="db", disk_bytes=2**20, **settings)
     async with host.running() as parts:
-        assert "lacks" not in str(await parts.scheduler.plan_new(request))
+        assert "lacks" not in str(await parts.vm_creation.placement(request))
         monkeypatch.setattr(*missing)
-        assert f"lacks the package {package}" in str(await parts.scheduler.plan_new(request))
+        assert f"lacks the package {package}" in str(await parts.vm_creation.placement(request))
         with pytest.raises(VmUnavailableError, match=package):
-            await parts.vms.create(request, "test")
+            await submit(parts, request)
 
 
 @pytest.mark.parametrize(("setting", "named"), [("tpm", "a TPM"), ("secure_boot", "Secure Boot")])

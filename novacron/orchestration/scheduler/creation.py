@@ -1,0 +1,234 @@
+"""The path of a create: resolve the request, choose a node, plan the VM, admit it, and queue it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated, Final, cast
+
+from novacron.errors import NovaCronError, RemoteProtocolError
+from novacron.files.stored import OMITTED_IF_EMPTY, Stored
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
+from novacron.orchestration.nodes.status import HeldImage
+from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.peers import Node
+from novacron.orchestration.requests import CreateVm
+from novacron.orchestration.scheduler.candidates import (
+    decision_to_json,
+)
+from novacron.orchestration.scheduler.planner import CreatePlanner, FetchPlan
+from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
+from novacron.orchestration.scheduler.service import Ranking, Scheduler
+from novacron.orchestration.storage.costs import task_started
+from novacron.orchestration.vms.provisioner import CreatePlan, VmProvisioner
+from novacron.security.access.resources import is_member
+from novacron.tasks.children import run_child
+from novacron.tasks.kinds import future_vm_id
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import TaskArguments, check_done
+from novacron.vm.errors import (
+    ProjectQuotaError,
+    ProjectRuleError,
+    VmCapacityError,
+    VmUnresponsiveError,
+)
+from novacron.vm.storage.images.names import is_catalog_name
+from novacron.vm.versions import IDENTITY_SPEC_VERSION
+
+if TYPE_CHECKING:
+    from novacron import responses
+    from novacron.placement.core import PlacementDecision
+    from novacron.security import Principal
+
+log = logging.getLogger("novacron.orchestration")
+
+MAX_CANDIDATES: Final = 5
+"""Hosts to try in turn, since their reported capacity may be slightly stale."""
+MAX_LOGGED_HOSTS: Final = 8
+
+
+class _SourceNode(Stored):
+    id: str
+    name: str
+
+
+class _SourceImage(Stored):
+    id: str
+    name: str
+    kind: str
+    sha256: str
+    file_bytes: int
+
+
+class FetchAndCreate(TaskArguments):
+    """Fetch images from other nodes or the catalog, then create a VM from them."""
+
+    KIND = "vm.fetch"
+    wanted: CreateVm
+    sources: tuple[tuple[_SourceNode, _SourceImage], ...]
+    by_member: Annotated[bool, OMITTED_IF_EMPTY] = False
+
+
+class VmCreation:
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        nodes: NodeServices,
+        fetcher: ImageFetcher,
+        resolver: RequestResolver,
+        scheduler: Scheduler,
+        planner: CreatePlanner,
+        provisioner: VmProvisioner,
+    ) -> None:
+        self._host = host
+        self._tasks = host.tasks
+        self._peers = context.peers
+        self._neighbours = nodes.neighbours
+        self._forwarder = nodes.forwarder
+        self._fetcher = fetcher
+        self._resolver = resolver
+        self._scheduler = scheduler
+        self._planner = planner
+        self._provisioner = provisioner
+        host.tasks.register(FetchAndCreate, self._fetch_images_and_create_vm, idle=True)
+
+    async def create(
+        self, request: CreateVm, caller: str, principal: Principal, *, here: bool
+    ) -> responses.TaskStarted:
+        """Create a VM on the best node, or *here*; return its task. A refusal has no effect."""
+        if here or not self._peers.all_nodes():
+            resolved = await self._resolver.for_this_node(request, is_placed=here)
+            return await self._create_here(resolved, caller, principal)
+        refusals: dict[str, NovaCronError] = {}
+        ranking = await self._scheduler.rank_by_reports(request)
+        if ranking and (started := await self._try_hosts(ranking, 1, caller, principal, refusals)):
+            return started
+        ranking = await self._scheduler.rank_all(request)
+        if started := await self._try_hosts(ranking, MAX_CANDIDATES, caller, principal, refusals):
+            return started
+        first_refusal = next(iter(refusals.values()), None)
+        raise first_refusal or self._no_capacity_error(request.name, ranking.decision)
+
+    async def placement(self, request: CreateVm, *, here: bool = False) -> responses.Placement:
+        """Return where :meth:`create` would place a new VM. Raises its project's refusal."""
+        ranking = await self._scheduler.rank_all(request, here=here)
+        resolved = ranking.request
+        image_bytes = 0 if resolved.disk_bytes else await self._fetcher.root_disk_bytes(resolved)
+        await self._planner.check_outline(resolved, image_bytes)
+        return decision_to_json(resolved.name, ranking.decision, self._scheduler.node_names())
+
+    async def _try_hosts(
+        self,
+        ranking: Ranking,
+        count: int,
+        caller: str,
+        principal: Principal,
+        refusals: dict[str, NovaCronError],
+    ) -> responses.TaskStarted | None:
+        """Create the VM on the first of *count* hosts that accepts it, adding to *refusals*."""
+        request, decision = ranking.request, ranking.decision
+        self._log_placement_decision(request.name, decision)
+        for candidate in decision.candidates[:count]:
+            node = Node(candidate.host.id, candidate.host.name)
+            if node.id in refusals:
+                continue
+            try:
+                if node.id == self._neighbours.own.id:
+                    return await self._create_here(request, caller, principal)
+                sent = _for_release(request, candidate.host.spec_version)
+                started = await self._forwarder.forward(node, "vm.create", sent, principal)
+                return cast("responses.TaskStarted", started)
+            except (VmUnresponsiveError, RemoteProtocolError):
+                # After a timeout or an internal error, the VM may have been created there anyway.
+                raise
+            except (ProjectQuotaError, ProjectRuleError):
+                raise  # Every node would say the same.
+            except NovaCronError as exc:
+                refusals[node.id] = exc
+        return None
+
+    async def _create_here(
+        self, request: ResolvedRequest, caller: str, principal: Principal
+    ) -> responses.TaskStarted:
+        by_member = is_member(principal.resources)
+        plan = await self._planner.plan(request, by_member=by_member)
+        if isinstance(plan, FetchPlan):
+            return task_started(self._host, await self._enqueue_fetch(plan, caller, by_member))
+        return task_started(self._host, await self._submit(plan, caller))
+
+    async def _submit(self, plan: CreatePlan, caller: str) -> Task:
+        admitted = await self._provisioner.admit(plan)
+        await self._fetcher.register(plan.shared_images)
+        return await self._provisioner.create(admitted, caller)
+
+    async def _enqueue_fetch(self, plan: FetchPlan, caller: str, by_member: bool) -> Task:
+        await self._fetcher.register(plan.shared_images)
+        sources = tuple(
+            (_SourceNode(**source.node._asdict()), _SourceImage(**source.image._asdict()))
+            for source in plan.sources
+        )
+        arguments = FetchAndCreate(wanted=plan.request, sources=sources, by_member=by_member)
+        return await self._tasks.enqueue(arguments, plan.request.name, caller=caller)
+
+    async def _fetch_images_and_create_vm(
+        self, context: TaskContext, arguments: FetchAndCreate
+    ) -> None:
+        request, caller = arguments.wanted, context.task.caller
+        sources: Sequence[Source] = [
+            Source(Node(node.id, node.name), HeldImage(**image.model_dump()))
+            for node, image in arguments.sources
+        ]
+        if is_catalog_name(request.image):
+            request = await self._fetcher.download_published(request, caller, context.progress)
+            located = await self._fetcher.locate(request)
+            await self._fetcher.register(located.shared_images)
+            request, sources = with_references(request, located.references), located.sources
+        for source in sources:
+            await self._fetcher.fetch(source, caller, context.progress)
+        context.progress("creating the VM")
+        plan = await self._planner.complete(
+            await self._resolver.after_fetch(request),
+            by_member=arguments.by_member,
+            id=future_vm_id(context.task.id),
+        )
+        done = await run_child(self._tasks, await self._submit(plan, caller))
+        check_done(done)
+        await context.commit(result=done.result)
+
+    def _no_capacity_error(self, name: str, decision: PlacementDecision) -> NovaCronError:
+        names = self._scheduler.node_names()
+        remedy = "request fewer resources, or relax a constraint"
+        if all("lacks network" in why for why in decision.excluded.values()):
+            remedy = "find the cause with `novacron network show`"
+        return VmCapacityError(
+            f"no node can host {name}",
+            why="; ".join(f"{names.get(id, id)}: {why}" for id, why in decision.excluded.items()),
+            remedy=remedy,
+        )
+
+    def _log_placement_decision(self, name: str, decision: PlacementDecision) -> None:
+        names = self._scheduler.node_names()
+        log.info(
+            "placing %s: candidates (best first) %s, decided by %s; excluded %s",
+            name,
+            ", ".join(
+                f"{one.host.name} ({one.share:.0%} full)"
+                for one in decision.candidates[:MAX_LOGGED_HOSTS]
+            )
+            or "none",
+            decision.decided_by,
+            "; ".join(f"{names.get(id, id)}: {why}" for id, why in decision.excluded.items())
+            or "none",
+        )
+
+
+def _for_release(request: CreateVm, spec_version: int) -> CreateVm:
+    """An older node rejects ``vmgenid: false``, although it does just that."""
+    if request.vmgenid is not False or spec_version >= IDENTITY_SPEC_VERSION:
+        return request
+    request = request.model_copy(update={"vmgenid": None})
+    request.model_fields_set.discard("vmgenid")
+    return request

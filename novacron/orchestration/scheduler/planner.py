@@ -1,0 +1,128 @@
+"""Turns a resolved create request into the plan for this node. It changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.device_limits import created_by_member
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.mixed_releases import note_on_generation_id
+from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
+from novacron.orchestration.requests import CreateVm
+from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
+from novacron.orchestration.vms.blueprint import build_vm, outline_vm
+from novacron.orchestration.vms.cpu_model import checked_cpu_model
+from novacron.orchestration.vms.device_models import check_boot_disk, with_checked_boot_order
+from novacron.orchestration.vms.provisioner import CreatePlan
+from novacron.record import Record
+from novacron.vm.devices.nic import check_queues_apply
+from novacron.vm.spec import Image
+from novacron.vm.storage.images.names import is_catalog_name, stored_name
+from novacron.vm.versions import IDENTITY_SPEC_VERSION
+
+
+class FetchPlan(Record):
+    """The images that must reach this node before a VM's record can be built from them."""
+
+    request: CreateVm
+    """It names a missing image by its content, or by its name in the catalog."""
+    sources: Sequence[Source]
+    shared_images: Sequence[Image]
+    """As in :class:`CreatePlan`."""
+
+
+class CreatePlanner:
+    """Each method raises VmError for a request that this node cannot carry out."""
+
+    def __init__(
+        self,
+        host: Host,
+        reservations: Reservations,
+        resolver: RequestResolver,
+        fetcher: ImageFetcher,
+    ) -> None:
+        self._host = host
+        self._admission = host.admission
+        self._reservations = reservations
+        self._resolver = resolver
+        self._fetcher = fetcher
+
+    async def plan(self, request: ResolvedRequest, *, by_member: bool) -> CreatePlan | FetchPlan:
+        """Return the complete plan, or what must be fetched before :meth:`complete` can make it."""
+        located = await self._fetcher.locate(request)
+        request = with_references(request, located.references)
+        if not located.sources and not is_catalog_name(request.image):
+            return await self.complete(
+                request, by_member=by_member, shared_images=located.shared_images
+            )
+        # No image should travel for a VM that is sure to be refused. Its size counts later.
+        self._admission.check_new(request.name)
+        await self.check_outline(request, 0)
+        return FetchPlan(request, located.sources, located.shared_images)
+
+    async def complete(
+        self,
+        request: ResolvedRequest,
+        *,
+        by_member: bool,
+        id: str = "",
+        shared_images: Sequence[Image] = (),
+    ) -> CreatePlan:
+        """Plan a VM whose images are here, with the hardware that all nodes support."""
+        note = ""
+        if request.vmgenid is None:
+            is_supported = await self._admission.releases.all_support(IDENTITY_SPEC_VERSION)
+            request = request.model_copy(update={"vmgenid": bool(is_supported)})
+            note = note_on_generation_id(request.name) if is_supported is None else ""
+        plan = await plan_vm(
+            self._host,
+            self._reservations,
+            request,
+            await self._resolver.machine_type(),
+            by_member=by_member,
+            id=id,
+            shared_images=shared_images,
+        )
+        return plan._replace(note=note)
+
+    async def check_outline(self, request: ResolvedRequest, image_bytes: int) -> None:
+        """Raise what its project would say to a VM whose images may be on other nodes.
+
+        *image_bytes* is the size of the disk in its image.
+        """
+        projects = self._admission.projects
+        if not await projects.applies_to(request.name):
+            return
+        if request.image and is_catalog_name(request.image):
+            await projects.check_image(stored_name(request.image), request.pool, downloads=True)
+        vm = await projects.without_implied_nic(outline_vm(request, image_bytes), request)
+        await projects.check(await self._reservations.plan(vm, request), f"cannot create {vm.name}")
+
+
+async def plan_vm(
+    host: Host,
+    reservations: Reservations,
+    request: ResolvedRequest,
+    machine_type: str,
+    *,
+    by_member: bool = False,
+    id: str = "",
+    shared_images: Sequence[Image] = (),
+) -> CreatePlan:
+    """Build the VM's record with its disks and NICs, and check that they fit together."""
+    # A cordoned node says so, rather than probe its CPU and find fault with the request.
+    host.admission.check_new(request.name)
+    if request.cpu_model is not None:
+        model = await checked_cpu_model(host.hypervisor, request.cpu_model)
+        request = request.model_copy(update={"cpu_model": model})
+    vm = build_vm(request, host.inventory, machine_type, id, shared_images)
+    vm = await host.admission.projects.without_implied_nic(vm, request)
+    vm = with_checked_boot_order(await reservations.plan(vm, request))
+    if by_member:
+        vm = created_by_member(vm)
+    vm = vm.with_manager(request.managed_by, vm.id, *(nic.id for nic in vm.nics))
+    check_boot_disk(vm)
+    check_queues_apply(vm)
+    fixed_macs = frozenset(nic.network.lower() for nic in request.nics if nic.mac)
+    return CreatePlan(vm, request.start, fixed_macs=fixed_macs, shared_images=shared_images)
