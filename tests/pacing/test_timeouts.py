@@ -25,6 +25,7 @@ SAFETY_MODULES = (
     "novacron.network.liveness",
     "novacron.orchestration.fence.engine",
     "novacron.orchestration.fence.prolonging",
+    "novacron.orchestration.fence.publisher",
     "novacron.orchestration.host.fence",
     "novacron.orchestration.networks.gateway_lease",
     "novacron.orchestration.nodes.departures",

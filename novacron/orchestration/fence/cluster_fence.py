@@ -139,7 +139,7 @@ class ClusterFence:
             if self.engine is None:
                 self.deadline(vm.id, vm.name)
             else:
-                await self.engine.wait_published(vm.id, vm.name)
+                await self.engine.publisher.wait_published(vm.id, vm.name)
 
     def exposed(self, vm: Vm) -> str:
         """Return why *vm* could not fail over now despite its policy, or an empty string."""

@@ -1,13 +1,14 @@
-"""The fail-over engine: publishes this node's VMs and takes over those of lost nodes.
+"""The fail-over engine: holds this node's lease on its VMs, and sets their watchdog deadlines.
 
 A VM runs here only while this node's heartbeats are confirmed, whatever the cluster state says: the
-launcher freezes it when the lease expires, even if the node has died.
+launcher freezes it when the lease expires, even if the node has died. The engine also runs the
+parts that depend on that lease: the publisher of this node's VMs, and the takeover of lost nodes' VMs.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from typing import Final, TypeVar
 
@@ -23,8 +24,7 @@ from novacron.cluster.fence.core import (
 from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat, boot_time
 from novacron.cluster.fence.known_owners import KnownOwners
 from novacron.cluster.fence.owners import ResourceOwners
-from novacron.cluster.state.errors import StateError
-from novacron.cluster.state.store import Delete, Put, Revision, StateStore
+from novacron.cluster.state.store import Delete, Entry, Put, Revision, StateStore
 from novacron.errors import NovaCronError
 from novacron.observe import Counter
 from novacron.orchestration.catalog.records import TAKEOVERS, takeover_key
@@ -32,13 +32,13 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import Loop, loop_pass
 from novacron.orchestration.fence.arrivals import Arrivals
 from novacron.orchestration.fence.contract import LocalVms
-from novacron.orchestration.fence.core import LEAVE_TIMEOUT_SECONDS, VmView, next_step
+from novacron.orchestration.fence.core import LEAVE_TIMEOUT_SECONDS
 from novacron.orchestration.fence.keys import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
 from novacron.orchestration.fence.lost_vms import LostVms
 from novacron.orchestration.fence.prolonging import LeaseProlonger
+from novacron.orchestration.fence.publisher import Publisher
 from novacron.orchestration.fence.reclaim import VmReclaimer
 from novacron.orchestration.fence.surrenders import Surrenders
-from novacron.orchestration.fence.taken_vms import drop_taken_vms
 from novacron.vm.errors import VmUnavailableError
 
 log = logging.getLogger("novacron.failover")
@@ -50,8 +50,6 @@ RENEWAL_FAILURES: Final = Counter(
 )
 OWNER_POLL_SECONDS: Final = 10.0
 """Interval between reads of the owner records while no node is lost, unless a watch follows them."""
-RECONCILE_SECONDS: Final = HEARTBEAT_SECONDS
-"""Interval between passes over all VMs: changes of voters or owners raise no event."""
 RETRY_SECONDS: Final = 0.5
 
 
@@ -104,13 +102,12 @@ class Failover:
         self._arrivals = Arrivals(self, hosted, self.lost_vms, *shared)
         ownership = self._owners, self._heart, self._arrivals
         self.surrenders = Surrenders(self, hosted, ownership, *shared)
+        parts = self._owners, self._known, self._arrivals, self.surrenders
+        self.publisher = Publisher(self, node, hosted, parts, *shared)
         self._watchdog_lock = trio.Lock()
         """Serialises watchdog updates, because the last one wins."""
         self._settled = trio.Event()
-        self._wakeup = trio.Event()
         self._pause = trio.CancelScope()
-        self._changed: set[str] = set()
-        self._reconciled = trio.lowlevel.ParkingLot()
         self._owners_read_at = float("-inf")
         self._nursery: trio.Nursery | None = None
 
@@ -129,7 +126,7 @@ class Failover:
         return self.is_stopping or self._now() < self._extend_until
 
     def _lease_expiry(self) -> float:
-        """Return a deadline that is safe without the watchdog's lock, whatever heartbeat follows."""
+        """Return the end of the short lease. No later heartbeat makes that deadline unsafe."""
         now = self._now()
         return now + self._heart.lease.short_seconds_left(now)
 
@@ -161,23 +158,6 @@ class Failover:
         while id in self._hosted.marked_ids() and not (self.has_lease() and id in self._owned):
             await self._settled.wait()
 
-    def is_spec_unpublished(self, id: str) -> bool:
-        published = self._published.get(id, b"")
-        return id in self._hosted.marked_ids() and published != self._hosted.encode_spec(id)
-
-    async def wait_published(self, id: str, name: str) -> None:
-        """Wait until a quorum has stored the VM's current spec, or raise VmUnavailableError."""
-        self.notify_changed([id])
-        with trio.move_on_after(LEASE_SECONDS):
-            while self.is_spec_unpublished(id):
-                await self._reconciled.park()
-            return
-        raise VmUnavailableError(
-            f"the change to {name} is saved only on this node and would be lost in a fail-over",
-            why="this node cannot reach a quorum",
-            remedy=f"wait until `novacron cluster status` shows a leader, then check `novacron vm show {name}`",
-        )
-
     async def renew_lease(self) -> None:
         """Send a heartbeat to renew the lease. Raises StateError if no quorum confirms it."""
         due = trio.current_time() + HEARTBEAT_SECONDS
@@ -208,7 +188,7 @@ class Failover:
         return None if self._has_left else LEASE_SECONDS
 
     def _awaits_long_lease(self) -> bool:
-        """Return whether the node stops, but could not ask for the long lease, as soon after a boot."""
+        """Return whether the node is stopping without the long lease, as it may soon after its boot."""
         if self._unconfirmed and float("-inf") < self._watchdog_expiry <= self._now():
             return False  # Its VMs are frozen, and had better fail over.
         return self.is_stopping and not self._has_left and bool(self._hosted.marked_ids())
@@ -268,7 +248,7 @@ class Failover:
             await self._read_vm_owners()
             self._prolonger.note_listed()
             claimed = self._owned.keys() | self._known.others.keys()
-            await drop_taken_vms(self._store, self._hosted, taken.entries, self._owned)
+            await self._drop_taken_vms(taken.entries)
             for id in set(self._hosted.marked_ids()) - claimed:
                 # The node was interrupted between marking the VM and claiming it.
                 await self._disarm_watchdog(id)
@@ -276,6 +256,28 @@ class Failover:
             self._unconfirmed = False
         # Already here: the caller first waits for a heartbeat in flight.
         await self._renew_watchdog()
+
+    async def _drop_taken_vms(self, notices: Iterable[Entry]) -> None:
+        """Drop the VMs that other nodes took while this one had no lease, and delete the *notices*.
+
+        All are handled at once. Raises the first NovaCronError.
+        """
+        failures: list[NovaCronError] = []
+
+        async def drop(key: str) -> None:
+            id = key.rpartition("/")[2]
+            try:
+                if id in self._hosted.marked_ids() and id not in self._owned:
+                    await self._hosted.drop(id)
+                await self._store.delete(key)
+            except NovaCronError as exc:
+                failures.append(exc)
+
+        async with trio.open_nursery() as nursery:
+            for notice in notices:
+                nursery.start_soon(drop, notice.key)
+        if failures:
+            raise failures[0]
 
     async def _read_vm_owners(self) -> None:
         await self._known.read_all(self._prolonger.note_progress)
@@ -303,9 +305,7 @@ class Failover:
             self._nursery = nursery
             nursery.start_soon(Loop("watch for lost nodes", self._monitor_peers).run)
             nursery.start_soon(Loop("follow the owners of VMs", self._known.follow).run)
-            nursery.start_soon(
-                Loop("publish fail-over VMs", self._reconcile_changed_vms_forever).run
-            )
+            nursery.start_soon(Loop("publish fail-over VMs", self.publisher.run).run)
             logged: set[str] = set()  # Without their reasons, which name one voter after another.
             while True:
                 began = trio.current_time()
@@ -324,31 +324,6 @@ class Failover:
                 await trio.sleep_until(began + RETRY_SECONDS)
                 with trio.CancelScope() as self._pause:
                     await trio.sleep_until(began + pause)
-
-    def notify_changed(self, ids: Collection[str] | None = None) -> None:
-        """Schedule the changed local VMs for reconciliation; None means all of them."""
-        self._changed.update(self._hosted.vm_ids() if ids is None else ids)
-        self._wakeup.set()
-
-    async def _reconcile_changed_vms_forever(self) -> None:
-        all_at = trio.current_time()
-        while True:
-            self._wakeup = trio.Event()
-            ids, self._changed = self._changed, set()
-            if self.has_lease():
-                if trio.current_time() >= all_at:
-                    all_at = trio.current_time() + RECONCILE_SECONDS
-                    ids.update(self._hosted.vm_ids(), self._owned)
-                with loop_pass():
-                    await self.reconcile(ids)
-                self._reconciled.unpark_all()
-            else:
-                all_at = trio.current_time()
-            left = all_at - trio.current_time()
-            with trio.move_on_after(left if left > 0 else HEARTBEAT_SECONDS):
-                await self._wakeup.wait()
-                # Changes come in bursts.
-                await trio.sleep(RETRY_SECONDS / 5)
 
     async def leave(self) -> None:
         """Extend the lease before a planned shutdown, so that the VMs keep running. Idempotent."""
@@ -395,45 +370,8 @@ class Failover:
         is_changing = self._owner_lock.locked() and not self._arrivals.is_adopting
         return is_changing or (self._unconfirmed and bool(self._hosted.marked_ids()))
 
-    async def reconcile(self, ids: Collection[str]) -> None:
-        """Publish changes to local VMs, and drop the VMs that other nodes own."""
-        for id in ids:
-            try:
-                await self._reconcile_vm(id)
-            except StateError as exc:
-                log.debug("cannot publish VM specs for fail-over: %s", exc)
-                return
-            except NovaCronError as exc:
-                log.warning("cannot publish VM spec for fail-over: %s", exc, extra={"vm": id})
-            except Exception:
-                log.exception("cannot publish VM spec for fail-over", extra={"vm": id})
-
-    async def _reconcile_vm(self, id: str) -> None:
-        described, owner = self._hosted.encode_spec(id), self._known.others.get(id)
-        if described is None and owner is None and id not in self._owned:
-            return
-        if self.why_unavailable():
-            described = None
-        seen = VmView(
-            self._node if id in self._owned else None if owner is None else owner.node,
-            here=id in self._hosted.vm_ids(),
-            busy=self._hosted.is_busy(id) or id in self.surrenders.under_way,
-            protected=described is not None,
-            described=self._published.get(id) == described,
-        )
-        match next_step(self._node, seen, ()):
-            case "claim" if described is not None:
-                await self._claim_vm_ownership(id, described)
-            case "describe" if described is not None:
-                await self._publish_vm_spec(id, described)
-            case "release":
-                await self.release_vm(id, id)
-            case "adopt":
-                await self._arrivals.readopt(id)
-            case "yield":
-                await self._yield_to_owner(id)
-
-    async def _claim_vm_ownership(self, id: str, described: bytes) -> None:
+    async def claim_vm(self, id: str, described: bytes) -> None:
+        """Become the recorded owner of a local VM and publish its spec, if that is safe now."""
         if await self._hosted.has_left(id):
             return
         async with self._owner_lock:
@@ -462,24 +400,6 @@ class Failover:
             if token is not None:
                 self._owned[id], self._published[id] = token, described
                 self._notify_settled()
-
-    async def _publish_vm_spec(self, id: str, described: bytes) -> None:
-        async with self._owner_lock:
-            token = self._owned.get(id)
-            # If the write gets no response, either version may be stored.
-            self._published.pop(id, None)
-            description = Put(SPEC_PREFIX + id, described)
-            if token is not None and await self.apply_change(
-                partial(self._owners.commit_as_owner, id, token, description)
-            ):
-                self._published[id] = described
-
-    async def _yield_to_owner(self, id: str) -> None:
-        """Drop a VM that another node owns, e.g. after a restore of the local records."""
-        async with self._owner_lock:
-            owner = await self._known.read(id)
-            if owner is not None and owner.node != self._node and not self._hosted.is_busy(id):
-                await self._hosted.drop(id)
 
     async def release_vm(self, id: str, name: str) -> None:
         """Withdraw the VM from fail-over, so that no other node takes it over. Idempotent.
@@ -565,7 +485,7 @@ class Failover:
                 await self._arrivals.take(await self.lost_vms.choose(lost))
 
     async def _reread_owned_vms(self) -> None:
-        """Read the owners on which the watch disagrees. It lags, so it grants and revokes nothing."""
+        """Read the owners that differ from the watch's. The watch lags, so only this read counts."""
         followed = {(id, one.token) for id, one in self._known.own.items()}
         for id in {id for id, _ in followed ^ self._owned.items()}:
             async with self._owner_lock:

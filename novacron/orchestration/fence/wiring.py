@@ -130,7 +130,7 @@ class FenceServices(FeatureServices):
             while True:
                 position = events.number - 1
                 await events.read(position, 60.0, "vm")
-                engine.notify_changed(events.subjects_since(position, "vm"))
+                engine.publisher.notify_changed(events.subjects_since(position, "vm"))
 
     async def leave(self) -> None:
         """Suspend fail-over of this node's VMs for a planned shutdown."""
@@ -164,8 +164,8 @@ class FenceServices(FeatureServices):
                     await self._release_for_task(id, task.subject)
                 elif vm is not None and not vm.replicate_seconds:
                     # A node that takes it over must know that its volumes are changing.
-                    await self.fence.engine.reconcile([id])
-                    if self.fence.engine.is_spec_unpublished(id):
+                    await self.fence.engine.publisher.reconcile([id])
+                    if self.fence.engine.publisher.is_spec_unpublished(id):
                         await self._release_for_task(id, task.subject)
 
     async def _release_for_task(self, id: str, name: str) -> None:

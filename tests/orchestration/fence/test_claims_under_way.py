@@ -46,7 +46,7 @@ def test_shared_volumes_change_only_once_the_claim_has_succeeded(monkeypatch, is
     async def story(nursery):
         fence = fence_of(node.failover)
         await node.failover.release_vm(VM.id, VM.name)
-        node.failover.notify_changed()
+        node.failover.publisher.notify_changed()
         await until(lambda: VM.id in node.marks)
         with pytest.raises(VmUnavailableError):
             fence.deadline(VM.id, VM.name)

@@ -291,7 +291,7 @@ def test_a_vm_that_comes_just_as_the_quorum_ends_keeps_running(how):
         id = "new" if how == "arrives" else "vm-2"
         last.records[id] = b"description"
         last.let_run(id, last.failover.deadline(id, id))
-        last.failover.notify_changed([id])
+        last.failover.publisher.notify_changed([id])
         if how == "arrives":
             await trio.sleep(5)
             assert id not in last.marks

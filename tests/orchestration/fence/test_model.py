@@ -90,7 +90,7 @@ def test_a_vm_starts_although_it_is_released_from_failover_right_after_its_takeo
     async def start_during_release(id):
         second.start_if_desired, second.unmark_for_failover = start, unmark_after_the_start
         world.waits.add(id)
-        second.failover.notify_changed()
+        second.failover.publisher.notify_changed()
         if is_cut_off:
             second.messages = 0
         while id in second.failover._owned:
@@ -123,7 +123,7 @@ def test_a_node_that_is_back_learns_of_a_machine_that_was_taken_and_let_go_of_si
         assert world.where("vm-0") == [second.id]
         # From now on no other node may have it, and no record says whose it is.
         world.waits.add("vm-0")
-        second.failover.notify_changed()
+        second.failover.publisher.notify_changed()
         await trio.sleep(5)
         assert not second.marks
         nursery.start_soon(first.boot)

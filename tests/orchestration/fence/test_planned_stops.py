@@ -29,7 +29,7 @@ async def run_task(node, scope):
     """A backup's task takes the VM out of fail-over, and the node claims it again afterwards."""
     with scope, contextlib.suppress(VmUnavailableError, StateError):
         await node.failover.release_vm("vm-0", "vm-0")
-    node.failover.notify_changed(["vm-0"])
+    node.failover.publisher.notify_changed(["vm-0"])
 
 
 async def stop_and_return(world, nursery, drain_seconds=0.1):
