@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.api.projects.fields import kinds_of
+from novacron.orchestration.backups.core import may_be_backup_id
 from novacron.parsing.project_names import name_beside, short_name
 from novacron.security.access.policy import RULES
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, as_name, may_be_id
@@ -117,8 +118,6 @@ def _is_name_of_result(action: str, subject: str, facts: Mapping[str, Any]) -> b
     if " " in subject:
         return False
     if action == "backup.restore":
-        from novacron.orchestration.backups.core import may_be_backup_id
-
         name = short_name(subject)
         return name != short_name(facts.get("backup", subject)) or not may_be_backup_id(name)
     return action == "vm.recover" or (action == "image.import" and not _looks_like_id(subject))

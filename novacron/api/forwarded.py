@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
+from pydantic import ValidationError
 
 from novacron.api.errors import ForbiddenError, StreamInvalidError
 from novacron.api.operations.caller import Caller, refusal_error
@@ -251,8 +252,6 @@ def _parse_request(
     rows: dict[str, Any], node: str, body: ForwardedRequest
 ) -> tuple[Any, Caller, Any]:
     """Parse a forwarded request into operation, caller and record, or raise StreamInvalidError."""
-    from pydantic import ValidationError
-
     try:
         row = rows[body.name.removeprefix(IF_MATCH).removeprefix(OF_MEMBER)]
         # The node that has the client filters and pages a list.

@@ -26,6 +26,7 @@ from novacron.api.errors import (
     UpgradeRequiredError,
 )
 from novacron.api.operations.caller import Caller, refusal_error
+from novacron.api.operations.conditional import read_if_match
 from novacron.api.operations.operation import (
     Services,
     add_node_prefix,
@@ -50,6 +51,8 @@ from novacron.api.rest.call import (
 )
 from novacron.api.rest.problems import http_status_of, incident_problem, problem_of
 from novacron.api.rest.router import Router
+from novacron.api.web.files import serve_file
+from novacron.api.web.sessions import BrowserSessions
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError, RateLimitedError
 from novacron.http.asgi import (
@@ -74,7 +77,6 @@ from novacron.security.access.resources import is_member
 from novacron.security.access.token_policy import LOGIN_PREFIX, MEMBER_PREFIX, STATE_PREFIX
 
 if TYPE_CHECKING:
-    from novacron.api.web.sessions import BrowserSessions
     from novacron.api.websocket.streams import Streams
     from novacron.cluster.tokens.state_tokens import ClusterStateTokens
 
@@ -126,7 +128,6 @@ class ApiGate:
     @cached_property
     def streams(self) -> Streams:
         """The handlers of WebSocket streams, uploads and downloads."""
-        # Imported lazily to keep boot fast.
         from novacron.api.websocket.streams import Streams
 
         return Streams(self._services)
@@ -134,8 +135,6 @@ class ApiGate:
     @cached_property
     def _browser_sessions(self) -> BrowserSessions:
         """The store of the web page's cookie-based login sessions."""
-        from novacron.api.web.sessions import BrowserSessions
-
         return BrowserSessions(self._services, self.router)
 
     @cached_property
@@ -173,8 +172,6 @@ class ApiGate:
         if call.method == "GET" and path == SESSION_PATH:
             await self._browser_sessions.send_status(call.scope, call.send)
         elif call.method == "GET" and (path == "/" or path.startswith("/web/")):
-            from novacron.api.web.files import serve_file
-
             await serve_file(call.scope, call.send)
         elif call.method == "GET" and (path == "/manual" or path.startswith("/manual/")):
             from novacron.api.web.manual_pages import serve_manual
@@ -261,8 +258,6 @@ class ApiGate:
         caller.person, caller.credential, caller.source = call.person, call.credential, call.source
         call.scope["state"]["caller"] = caller
         if find_header(call.scope["headers"], b"if-match") is not None:
-            from novacron.api.operations.conditional import read_if_match
-
             operation = next((one for one in self.router.operations if one.name == call.name), None)
             caller.if_match = read_if_match(operation, call.scope["headers"])
         if stream or call.scope["state"].get("lasts"):

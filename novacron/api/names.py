@@ -13,8 +13,11 @@ from typing import TYPE_CHECKING, Final, Protocol
 from novacron.api.audit_facts import note_request
 from novacron.api.operations.operation import Group
 from novacron.api.projects.fields import Request, rewritten
+from novacron.orchestration.identity.census import away_vms
 from novacron.orchestration.images.component import VmImages
+from novacron.orchestration.images.locator import resolve
 from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.nodes.neighbours import ambiguous_name
 from novacron.orchestration.replication.component import VmReplication
 from novacron.orchestration.vms.component import Vms
 from novacron.parsing.project_names import SEPARATOR, project_of
@@ -130,8 +133,6 @@ class CallNames(Group):
         return found
 
     def _at_other_site(self, reference: str) -> AwayVm | None:
-        from novacron.orchestration.identity.census import away_vms
-
         vms = away_vms(self._orchestration.context.cluster).values()
         return next((vm for vm in vms if is_name(reference, vm.name)), None)
 
@@ -176,8 +177,6 @@ class CallNames(Group):
         """The handlers search only one node's images, those of one kind, or the published ones."""
         if not may_be_prefix(key := reference.partition("@")[0]):
             return reference
-        from novacron.orchestration.images.locator import resolve
-
         locator = (await self._use(VmImages)).locator
         await locator.load()
         known = [*self._host.inventory.images.values(), *(one.image for one in locator.copies())]
@@ -192,8 +191,6 @@ class CallNames(Group):
         return _by_id(key, resolve(reference, named)[0].image.id)
 
     async def _note_image(self, reference: str) -> None:
-        from novacron.orchestration.images.locator import resolve
-
         with suppress(VmError):
             if self._operation in _ON_ONE_NODES_IMAGES:
                 image = self._host.inventory.image(reference)
@@ -216,8 +213,6 @@ def _named(reference: str, found: list[FoundVm]) -> list[FoundVm]:
 
 def _only(named: list[FoundVm]) -> FoundVm:
     if len(named) > 1:
-        from novacron.orchestration.nodes.neighbours import ambiguous_name
-
         raise ambiguous_name(named[0].name, [(vm.id, vm.name, vm.node.name) for vm in named])
     return named[0]
 

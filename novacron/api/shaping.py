@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from novacron.api.list_selection import select
+from novacron.api.typed_tasks import with_typed_tasks
+
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Operation, Response
@@ -24,13 +27,9 @@ async def shaped(
     """Return the response of *perform*, which gets *request* without the parameters of lists."""
     # Imported lazily: a list of VMs without parameters needs neither.
     if operation.method == "GET" and type(request) is not operation.handler_record():
-        from novacron.api.list_selection import select
-
         response = await select(operation, caller, request, perform)
     else:
         response = await perform(request)
     if operation.answer not in WITH_TASKS:
         return response
-    from novacron.api.typed_tasks import with_typed_tasks
-
     return with_typed_tasks(response)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import calendar
 import time
 import zlib
 from pathlib import Path
@@ -175,8 +176,6 @@ def _format_file_timestamp(epoch: float) -> str:
 
 def _next_stamp(stamp: str) -> str | None:
     """Return the timestamp 1 ms after *stamp* (given without its Z), or None if invalid."""
-    import calendar
-
     try:
         seconds, _, milliseconds = stamp.partition(".")
         epoch = calendar.timegm(time.strptime(seconds, _STAMP_FORMAT))

@@ -9,14 +9,11 @@ import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, TextIO
+from typing import Final, TextIO
 
 from novacron.boot import events, summary
+from novacron.boot.live import LiveView
 from novacron.boot.summary import Style, sanitize
-
-if TYPE_CHECKING:
-    from novacron.boot.live import LiveView
-
 
 _log = logging.getLogger("novacron.boot")
 
@@ -94,8 +91,6 @@ class TerminalView(View):
             and self._live_enabled
             and self._stream is not None
         ):
-            from novacron.boot.live import LiveView
-
             self._live = LiveView(self._stream, self.style, self._delay)
             self._live.start()
         if self._live is not None:

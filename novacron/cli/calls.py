@@ -10,6 +10,7 @@ from argparse import Namespace
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from urllib.parse import quote, urlencode
 
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
@@ -40,8 +41,6 @@ class Request:
 
     def prepare(self, args: Namespace) -> tuple[list[Callable[[NodeClient], Any]], bool]:
         """Return a function that sends each request, and whether the route names a list."""
-        from urllib.parse import urlencode
-
         method, path = self.route.split(" /")
         body = self.body(args) if self.body else None
         query = (self.query(args) if self.query else None) or {}
@@ -177,8 +176,6 @@ def try_each(items: Iterable[Item], call: Callable[[Item], Response]) -> list[Re
 
 def quote_segment(text: str) -> str:
     """Percent-encode *text* as one URL path segment; the node validates it."""
-    from urllib.parse import quote
-
     return quote(text, safe="") or "-"
 
 

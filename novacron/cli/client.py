@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
 
 from novacron.cli.client_errors import (
     GatewayError,
@@ -177,8 +178,6 @@ class NodeClient(ApiEndpoint):
         """Return the HTTP request target for the API path *path*."""
         if not self.node or path.startswith("nodes/"):
             return f"{self.prefix}/api/v1/{path}"
-        from urllib.parse import quote
-
         return f"{self.prefix}/api/v1/nodes/{quote(self.node, safe='')}/{path}"
 
     def headers(self) -> dict[str, str]:
@@ -187,8 +186,6 @@ class NodeClient(ApiEndpoint):
         if self.project:
             headers["Novacron-Project"] = self.project
         if self.user:
-            from urllib.parse import quote
-
             headers["NovaCron-User"] = quote(self.user, safe=" ()@", errors="replace")
         return headers
 

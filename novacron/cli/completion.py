@@ -9,9 +9,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from novacron.cli.command import CONNECTED_NODE, NO_NODE, Command
+from novacron.cli.context_file import LOCAL, ContextError, Contexts
 from novacron.cli.current_project import shortener
 from novacron.cli.manual import Parser, command_list
 from novacron.cli.options import argument, together
+from novacron.cli.parser import build_parser
+from novacron.errors import NovaCronError
 
 if TYPE_CHECKING:
     from argcomplete.completers import BaseCompleter
@@ -84,8 +87,6 @@ def complete() -> None:
 
 def parser_for(typed: list[str]) -> argparse.ArgumentParser:
     """Return the argument parser for the partly typed command line *typed*."""
-    from novacron.cli.parser import build_parser
-
     if typed[:1] == ["boot"]:
         from novacron.node.arguments import parser
 
@@ -115,8 +116,6 @@ def _complete_argument(
 
             found += FilesCompleter()(prefix)
         elif kind == "CONTEXT":
-            from novacron.cli.context_file import LOCAL, ContextError, Contexts
-
             with suppress(ContextError):
                 found += [LOCAL, *Contexts().known]
         elif kind == "SOURCE:VM":
@@ -146,7 +145,6 @@ def _complete_source_vm(typed: list[str], prefix: str) -> list[str]:
 def fetch_names(typed: list[str], path: str, member: str) -> list[str]:
     """Fetch completion candidates from the node; return none on error."""
     from novacron.cli.client import ResourceMissingError, client_for
-    from novacron.errors import NovaCronError
 
     options = argparse.ArgumentParser(add_help=False, exit_on_error=False)
     together(*CONNECTED_NODE.after)(options)

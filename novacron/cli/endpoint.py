@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import json
 import os
 from pathlib import Path
@@ -247,8 +248,6 @@ class ApiEndpoint:
         if self._offers_alpn or getattr(exc, "verify_code", 0) not in _UNKNOWN_ISSUER:
             self._offers_alpn = False  # The next call tries both again.
             return False
-        import ipaddress
-
         try:
             ipaddress.ip_address(split_address(self.address)[0])
         except ValueError:

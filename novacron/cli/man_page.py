@@ -15,6 +15,7 @@ from novacron.cli.manual import (
 )
 from novacron.cli.parser import build_parser
 from novacron.cli.reference import COMMON_OPTIONS_NOTE, common_options, walk_parsers
+from novacron.node.arguments import parser
 
 _BOOT_COMMAND = "novacron boot"
 
@@ -46,8 +47,6 @@ def _troff_command_section(parser: argparse.ArgumentParser) -> Iterator[str]:
 
 def _boot_parser() -> argparse.ArgumentParser:
     """Return the node's own parser, to which ``novacron boot`` passes its options."""
-    from novacron.node.arguments import parser
-
     found = parser()
     found.prog, found.epilog = _BOOT_COMMAND, None
     return found

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from novacron.cli.client_errors import NodeUnreachableError, ResourceMissingError
 from novacron.cli.known_nodes import KnownNodes
+from novacron.cli.node_search import NodeSearch
 from novacron.cli.output.tables import cell
 from novacron.errors import ApiError
 from novacron.pacing.timeouts import hang_timeout
@@ -94,8 +95,6 @@ class NodeRoute:
     def _search(
         self, endpoint: ApiEndpoint, again: list[tuple[str, float]], error: ApiError
     ) -> tuple[str, HTTPConnection]:
-        from novacron.cli.node_search import NodeSearch
-
         others, search = self._others(), NodeSearch(endpoint)
         if found := search.run([*again, *((one, OTHER_NODE_SECONDS) for one in others)]):
             return found

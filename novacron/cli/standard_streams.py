@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
+import select
 import stat
+import termios
 
 import trio
 
@@ -27,9 +30,6 @@ async def read_input(descriptor: int) -> bytes:
 
 def has_input(descriptor: int) -> bool:
     """Return whether a pipe, socket or file has unread bytes, without consuming them."""
-    import fcntl
-    import termios
-
     try:
         status = os.fstat(descriptor)
         if stat.S_ISREG(status.st_mode):
@@ -54,6 +54,4 @@ def _write_all_bytes_blocking(descriptor: int, data: bytes) -> None:
         try:
             left = left[os.write(descriptor, left) :]
         except BlockingIOError:  # Another process made it non-blocking.
-            import select
-
             select.select([], [descriptor], [])

@@ -8,7 +8,9 @@ import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, BinaryIO
 
+from novacron.config.options import load_for_command
 from novacron.errors import DeniedError, InvalidError, NotFoundError, SecurityError
+from novacron.parsing.text import parse_duration as seconds_of
 from novacron.system import rights
 
 if TYPE_CHECKING:
@@ -50,7 +52,6 @@ class StoredNode:
           WrongUserError: The directory is unreadable or, with *change*, owned by another user.
         """
         from novacron.config import data_directory_for
-        from novacron.config.options import load_for_command
 
         self.settings: Settings = load_for_command(args).settings
         self.directory: DataDirectory = data_directory_for(self.settings)
@@ -143,8 +144,6 @@ class StoredNode:
 
 def parse_duration(text: str) -> float:
     """Parse ``90s``, ``30m``, ``12h``, ``30d`` or a bare number into seconds."""
-    from novacron.parsing.text import parse_duration as seconds_of
-
     try:
         seconds = seconds_of(text) or float(text)
     except ValueError:

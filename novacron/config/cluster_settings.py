@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from novacron.config.errors import ConfigProblem
 from novacron.system import rights
 
 if TYPE_CHECKING:
@@ -39,8 +40,6 @@ def exists(path: Path) -> bool:
 
 def add_lowest_layer(layers: Layers, path: Path) -> None:
     """Add the file *path* as the lowest of *layers*. Raises ConfigUnreadableError."""
-    from novacron.config.errors import ConfigProblem
-
     with rights.as_reader(path):
         layers.add_file(path)
     layer = layers.stack.pop()

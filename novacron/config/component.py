@@ -15,6 +15,7 @@ import trio
 from pydantic import BaseModel
 
 from novacron.component import Component, Criticality, Health, HealthDepth, HealthState, Phase
+from novacron.config.errors import ConfigUnreadableError
 from novacron.config.loaded import LoadedConfiguration, digest_of
 from novacron.config.loading import load
 from novacron.config.options import default_files
@@ -195,7 +196,6 @@ class Configuration(Component):
             return await trio.to_thread.run_sync(
                 load, files, inputs.overrides, inputs.environ, abandon_on_cancel=True
             )
-        from novacron.config.errors import ConfigUnreadableError
 
         raise ConfigUnreadableError(
             "cannot read the configuration files",
@@ -250,7 +250,6 @@ class Configuration(Component):
         return await trio.to_thread.run_sync(self._find_changed_config_files)
 
     def _find_changed_config_files(self) -> Mapping[str, str]:
-        from novacron.config.errors import ConfigUnreadableError
         from novacron.config.files import digest_of_file
 
         found = {}

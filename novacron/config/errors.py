@@ -73,7 +73,7 @@ class ConfigUnreadableError(ConfigError, InvalidError):
 
 def closest_match(word: str, known: Iterable[str]) -> str:
     """Return the entry of *known* that is most similar to *word*, or ""."""
-    import difflib  # Imported only on errors.
+    import difflib
 
     found = difflib.get_close_matches(word, list(known), n=1, cutoff=0.6)
     return found[0] if found else ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from collections.abc import Callable
 from itertools import combinations
@@ -201,8 +202,6 @@ def _check_proxy_settings(api: ApiSettings, report: ReportViolation) -> None:
 
 def _why_proxy_cidr_invalid(entry: str) -> str:
     """Return why an api.trusted_proxies entry is not a valid address range, or ""."""
-    import ipaddress  # Imported lazily: most nodes have no proxy.
-
     try:
         network = ipaddress.ip_network(entry, strict=False)
     except ValueError:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import os
 import re
 from collections.abc import Mapping
@@ -141,8 +142,6 @@ def matches_no_proxy(host: str, no_proxy: str) -> bool:
     entries = no_proxy.replace(",", " ").lower().split()
     if not entries:
         return False
-    import ipaddress
-
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:

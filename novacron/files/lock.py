@@ -6,6 +6,7 @@ import errno
 import fcntl
 import json
 import os
+import pwd
 import stat
 from pathlib import Path
 
@@ -196,8 +197,6 @@ def permission_remedy(root: Path) -> str:
 
 
 def _user_name_for_message(number: int) -> str:
-    import pwd  # Only needed after a failure.
-
     try:
         return f"user {pwd.getpwuid(number).pw_name}"
     except KeyError:

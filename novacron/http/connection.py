@@ -18,6 +18,7 @@ import h11
 import trio
 
 from novacron.http.asgi import AsgiApp, Message, Server, problem_document
+from novacron.http.client_hello import read_client_hello
 
 if TYPE_CHECKING:
     import ssl
@@ -292,8 +293,6 @@ class HttpConnection:
         try:
             with trio.fail_after(self._server.limits.handshake_timeout):
                 if self._choose_tls is not None:
-                    from novacron.http.client_hello import read_client_hello
-
                     hello, transport = await read_client_hello(transport)
                     context = self._choose_tls(hello) or context
                 stream = trio.SSLStream(transport, context, server_side=True, https_compatible=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 
 MASK = "[redacted]"
 
@@ -87,6 +88,4 @@ def mask(text: str) -> str:
 
 
 def _mask_tokens(text: str, prefix: str) -> str:
-    import re  # Compiled once by its cache; only a line that holds a token pays.
-
     return re.sub(rf"{prefix}[A-Za-z0-9_\-]{{8,}}", f"{prefix}{MASK}", text)

@@ -169,7 +169,6 @@ class Network(ObservableComponent, ReloadableComponent):
     def paths(self) -> Paths:
         """The paths to the peers, once the component has started."""
         if self._paths is None:
-            # Imported late: a node with one address does not need it.
             from novacron.network.paths import Paths
 
             bound = host_of(self.address or "")
@@ -516,7 +515,6 @@ class Network(ObservableComponent, ReloadableComponent):
 
     def _load_liveness(self) -> Liveness:
         if self._liveness is None:
-            # Imported late: a standalone node does not need it.
             from novacron.network.liveness import Liveness
 
             self._liveness = Liveness(

@@ -34,6 +34,7 @@ from novacron.protocol.session import LocalParty
 from novacron.protocol.states import Role
 from novacron.security import Security
 from novacron.security.errors import PeerRejectedError, ReplacedAuthorityError, RevokedError
+from novacron.security.pki.joined_material import REJOIN_REMEDY
 from novacron.security.pki.material import LATE_RENEWAL_PREAMBLE
 
 logger: Final = logging.getLogger("novacron.network")
@@ -262,8 +263,6 @@ class Handshakes:
 
     def _rejoin_instructions(self) -> str:
         """Return the text that tells an operator how to rejoin this revoked node to the cluster."""
-        from novacron.security.pki.joined_material import REJOIN_REMEDY  # keeps it out of the boot
-
         return REJOIN_REMEDY.format(node_id=self._local.node_id)
 
 

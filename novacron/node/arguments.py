@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 
+from novacron.config.options import add_configuration_options
+
 EPILOG = """\
 exit status:
   0   stopped cleanly (or: --exit-when-ready, and everything is healthy)
@@ -33,8 +35,6 @@ files:
 
 def parser() -> argparse.ArgumentParser:
     """Build the argument parser of ``python -m novacron.boot``."""
-    from novacron.config.options import add_configuration_options
-
     result = argparse.ArgumentParser(
         prog="python -m novacron.boot",
         usage="%(prog)s [OPTION ...]",

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
+from novacron.boot import analysis
 from novacron.boot.plan import as_text, plan
 from novacron.boot.registry import ComponentDefinition
 from novacron.boot.report_store import ReportStore
@@ -142,8 +143,6 @@ def _last_boot_durations(data: DataDirectory, loaded: LoadedConfiguration) -> di
 
 
 def analyze_earlier_boot(args: argparse.Namespace) -> int:
-    from novacron.boot import analysis
-
     try:
         loaded = load_for_command(args)
     except ConfigError as exc:

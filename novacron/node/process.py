@@ -21,6 +21,8 @@ from novacron.boot.events import Event
 from novacron.boot.module_finder import BOOT_FINDER
 from novacron.boot.notify import SystemdNotifier
 from novacron.boot.process_start import ProcessStart, span
+from novacron.boot.report import BootReport
+from novacron.boot.report_store import ReportStore
 from novacron.boot.undo import JournalledUndoLog
 from novacron.boot.view import log_event, open_view
 from novacron.component import JsonObject, NodeState, NodeView, Progress, UndoLog
@@ -38,6 +40,7 @@ from novacron.node.composition import boot_engine_options, resolve
 from novacron.node.failures import early_report, new_view, save_early_failure, write_report
 from novacron.node.process_state import ProcessState
 from novacron.node.ready.signal import ReadyFile
+from novacron.node.reload import Outcome, reload
 from novacron.system import exits
 
 _log = logging.getLogger("novacron.boot")
@@ -165,8 +168,6 @@ class NodeProcess:
                     await self._process_state.record_stopping()
 
     async def _reload_configuration(self) -> None:
-        from novacron.node.reload import Outcome, reload
-
         if self._node.stage is NodeState.READY:
             self._notifier.reloading()
             outcome = await reload(self._engine, self._state)
@@ -214,10 +215,6 @@ class NodeProcess:
         """Save the report of this node's startup and return the stored file's path."""
         if self._args.report:
             write_report(Path(self._args.report), report)
-        # Imported here, after READY.
-        from novacron.boot.report import BootReport
-        from novacron.boot.report_store import ReportStore
-
         return str(
             ReportStore(self._data, self._loaded.settings.boot.keep_reports).write(
                 BootReport(report)

@@ -38,7 +38,7 @@ class ProcessState:
 
     async def _write_state_file(self, **changes: Any) -> None:
         """Merge *changes* into the node process's state file in the run directory."""
-        import trio  # Commands that only read the file avoid this import.
+        import trio
 
         self._state |= changes
         content = json.dumps(self._state).encode() + b"\n"

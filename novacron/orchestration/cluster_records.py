@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from novacron.cluster.state.errors import StateUnavailableError
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
@@ -123,8 +124,6 @@ class ClusterRecords:
     async def loaded(self, within: float) -> Collections:
         """Like :meth:`load`, for a caller that needs them. Raises StateUnavailableError."""
         if (collections := await self.load(within)) is None:
-            from novacron.cluster.state.errors import StateUnavailableError
-
             raise StateUnavailableError(
                 "cannot read the cluster's records",
                 why="this node has not loaded them yet",

@@ -126,7 +126,6 @@ class Orchestration(Announcer, ObservableComponent):
         self.warn(await open_host(self.host, self.context.own.id))
 
     def _data_network(self) -> str:
-        # Imported late: only a node that sends data needs it.
         from novacron.orchestration.data_network import named_network
 
         return named_network(self.context.cluster)

@@ -8,6 +8,7 @@ from pydantic import IPvAnyNetwork
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.tasks import conditions
 
 
 class DataNetwork(SharedRecord):
@@ -26,8 +27,6 @@ def named_network(cluster: ClusterRecords) -> str:
 
 async def name_network(cluster: ClusterRecords, subnet: str) -> None:
     """Store *subnet* as the data network, or none if it is empty. Raises StateError."""
-    from novacron.tasks import conditions  # Here, to keep boot fast.
-
     record = DataNetwork.model_validate({"subnet": subnet}) if subnet else None
 
     def replace(old: DataNetwork | None) -> DataNetwork | None:

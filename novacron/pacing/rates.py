@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from collections import OrderedDict
 
 MAX_BUCKETS = 10_000
@@ -78,8 +79,6 @@ def address_key(host: str) -> str:
     """Return the rate-limit key for a client address. An IPv6 /64 counts as one client."""
     if ":" not in host:
         return f"address {host}"
-    import ipaddress
-
     address = ipaddress.IPv6Address(host.partition("%")[0])
     if address.ipv4_mapped is not None:
         return f"address {address.ipv4_mapped}"

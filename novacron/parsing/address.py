@@ -5,6 +5,8 @@ A *host* is a name or an IP address, without brackets. Nothing here resolves a n
 
 from __future__ import annotations
 
+import ipaddress
+
 _LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
@@ -66,8 +68,6 @@ def is_loopback(host: str) -> bool:
     """Return whether *host* is a loopback address or ``localhost``; no other name counts."""
     if host in ("127.0.0.1", "::1", "localhost"):
         return True
-    import ipaddress  # late: most commands never get here
-
     try:
         address = ipaddress.ip_address(host.partition("%")[0] if ":" in host else host)
     except ValueError:
@@ -77,8 +77,6 @@ def is_loopback(host: str) -> bool:
 
 def parse_host_address(text: str) -> str:
     """Return an IP address that a host can have, in canonical form. Raises ValueError."""
-    import ipaddress  # late: most commands never get here
-
     try:
         address = ipaddress.ip_address(text.strip().removeprefix("[").removesuffix("]"))
     except ValueError:

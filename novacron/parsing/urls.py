@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+from base64 import b64encode
+from posixpath import normpath
+from urllib.parse import quote, unquote_to_bytes
 
 from novacron.parsing.address import join_address, partition_address, split_address
 from novacron.record import Record
@@ -42,8 +45,6 @@ class Url(Record):
         """The path as a prefix: escaped, without dot segments or a trailing slash."""
         if not self.path.strip("/"):
             return ""
-        from posixpath import normpath
-
         return escape(normpath("/" + self.path.lstrip("/"))).rstrip("/")
 
 
@@ -72,8 +73,6 @@ def parse(text: str) -> Url:
 
 def escape(target: str) -> str:
     """Percent-encode a path and query, keeping existing escapes."""
-    from urllib.parse import quote
-
     return quote(target, safe="/?%:@!$&'()*+,;=~[]", errors="surrogateescape")
 
 
@@ -92,8 +91,5 @@ def host_header(host: str, port: int, scheme: str = "") -> str:
 
 def basic_authorization(userinfo: str) -> str:
     """Return the Authorization header for a URL's ``USER:PASSWORD``."""
-    from base64 import b64encode
-    from urllib.parse import unquote_to_bytes
-
     login = userinfo if ":" in userinfo else f"{userinfo}:"
     return "Basic " + b64encode(unquote_to_bytes(login.encode(errors="surrogateescape"))).decode()

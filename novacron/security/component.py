@@ -169,7 +169,7 @@ class Security(ObservableComponent, ReloadableComponent):
     @cached_property
     def join_tokens(self) -> JoinTokens:
         """The store of this node's join tokens, created on first use."""
-        from novacron.security.pki.join_tokens import JoinTokens  # not needed during boot
+        from novacron.security.pki.join_tokens import JoinTokens
 
         return JoinTokens(self._directory, now=self.now)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 from pathlib import Path
 
 SERVICE_USER = "novacron"
@@ -41,8 +42,6 @@ def owner_of(root: Path) -> int | None:
     except OSError:
         if not is_service_directory(root):
             return None
-    import pwd
-
     try:
         return pwd.getpwnam(SERVICE_USER).pw_uid
     except KeyError:

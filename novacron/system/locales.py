@@ -9,6 +9,7 @@ The locale still decides about text that people type, and about what a terminal 
 from __future__ import annotations
 
 import codecs
+import locale
 import os
 import sys
 from io import TextIOWrapper
@@ -21,8 +22,6 @@ typed_encoding = "utf-8"  # of the caller's locale; the admin service sets it fo
 def ensure_utf8_mode() -> None:
     """Re-execute in Python's UTF-8 mode unless the locale is UTF-8. Call first in a process."""
     if "utf8" in sys._xoptions:
-        import locale
-
         set_up_output(locale.getencoding())
     elif sys.getfilesystemencoding() != "utf-8":
         os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])
@@ -46,8 +45,6 @@ def existing_path(path: str) -> str:
     """Return *path*, or its locale-encoded form from earlier releases if only that exists."""
     if path.isascii() or os.path.lexists(path):
         return path
-    import locale
-
     try:
         spelled = path.encode(locale.getencoding(), "surrogateescape")
     except UnicodeError:

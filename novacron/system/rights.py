@@ -11,6 +11,7 @@ meanwhile.
 from __future__ import annotations
 
 import os
+import pwd
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
@@ -44,8 +45,6 @@ def current_user() -> User:
 
 def user_by_uid(uid: int, fallback_gid: int) -> User:
     """Return user *uid* with its login groups, or *fallback_gid* if it has no account."""
-    import pwd
-
     try:
         account = pwd.getpwuid(uid)
     except KeyError:
@@ -60,8 +59,6 @@ def caller_uid() -> int:
 
 def caller_name() -> str:
     """Return the caller's name for the audit log, including the user who invoked sudo."""
-    import pwd
-
     try:
         name = pwd.getpwuid(caller_uid()).pw_name
     except KeyError:

@@ -47,7 +47,7 @@ def punch_hole(descriptor: int, offset: int, length: int) -> None:
 
 
 def _call_libc(function: str, *arguments: int | bytes) -> int:
-    import ctypes  # most builds never need it, and it would slow every command's start
+    import ctypes
 
     call = getattr(ctypes.CDLL(None, use_errno=True), function)
     # syscall() reads each argument as a long.

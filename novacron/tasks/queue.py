@@ -22,7 +22,7 @@ from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.log import spans
 from novacron.pacing.retry import backoff_delay
-from novacron.tasks import failures
+from novacron.tasks import conditions, failures
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
 from novacron.tasks.kinds import holding_of, traits_of
@@ -189,8 +189,6 @@ class Tasks:
         deadline_seconds: float | None = None,
     ) -> Task:
         """Store a new task and start it once its resources are free. Raises DatabaseError."""
-        from novacron.tasks import conditions  # Here, to keep boot fast.
-
         task = Task(
             kind=arguments.KIND,
             subject=subject,

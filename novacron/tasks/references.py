@@ -103,7 +103,7 @@ def find(
         )
     if matching:
         raise ambiguous_prefix_error(reference, len(matching))
-    import difflib  # Imported only on errors.
+    import difflib
 
     names = {
         short_name(name).lower(): name

@@ -25,18 +25,14 @@ BOOT_LIBRARIES = {
 }
 NOT_AT_BOOT = (
     *("asyncio", "difflib", "http.client", "multiprocessing", "tarfile", "xml", "novacron.cli"),
-    *("importlib.metadata", "novacron.vm.qemu.agent_responses", "novacron.dwcp.pba"),
+    *("importlib.metadata", "novacron.dwcp.pba"),
     *("novacron.api.operations.requests", "novacron.orchestration.requests"),
     *("novacron.vm.backups", "novacron.vm.foreign", "novacron.vm.storage.rbd.client"),
     *("novacron.vm.storage.directory.driver", "novacron.vm.storage.transfer"),
-    *("novacron.vm.networks.description", "novacron.vm.qemu.forward"),
-    *("novacron.vm.storage.qcow2", "novacron.vm.storage.images.sums"),
-    *("novacron.orchestration.hardware_requests", "novacron.orchestration.vms.lifetimes"),
-    *("novacron.dwcp.amst.transfers.attempt", "novacron.dwcp.amst.transfers.reception"),
     *("novacron.api.logins", "novacron.api.operations.login_requests"),
     *("novacron.api.grpc", "novacron.api.websocket", "novacron.cluster.state.etcd"),
     *("novacron._native.pages", "novacron.dwcp.guest_memory", "novacron.dwcp.amst.links.v1"),
-    *("novacron.security.pki.api_certificate", "novacron.http.client_hello"),
+    "novacron.security.pki.api_certificate",
 )
 FEATURES_AT_BOOT = {"host", "metrics", "vms"}
 """Of all other packages of orchestration, a single node imports only the component."""

@@ -29,6 +29,7 @@ from novacron.errors import NetworkError, NovaCronError, RateLimitedError
 from novacron.network.errors import RequestFailedError
 from novacron.network.session import STATUS_STARTING, STATUS_UNKNOWN_METHOD
 from novacron.orchestration.nodes.calls import IF_MATCH
+from novacron.orchestration.nodes.forwarder import error_from_problem
 from novacron.orchestration.peer_calls import PeerMessage
 from novacron.orchestration.peers import MAX_SILENT_PINGS
 from novacron.pacing.rates import address_key
@@ -241,8 +242,6 @@ def _unanswered_error(voter: str, why: str) -> StateUnknownError:
 
 def _error_from(response: RelayedResponse) -> NovaCronError:
     """Return the error that the voter's problem document describes."""
-    from novacron.orchestration.nodes.forwarder import error_from_problem
-
     what, _, why = str(response.body.get("detail")).partition(": ")
     code, remedy, key = (str(response.body.get(name) or "") for name in ("code", "remedy", "key"))
     if response.status == 401:

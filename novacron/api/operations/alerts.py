@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
 from novacron.api.operations.operation import Group, closed, members, operation
+from novacron.orchestration.cluster_records import ClusterRecords
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -70,9 +71,7 @@ class Alerts(Group):
 
     def _receiver_store(self) -> ReceiverStore:
         """Return the cluster's receivers, which a node with disabled alerts can change too."""
-        # Imported lazily to keep boot fast.
         from novacron.monitoring.alerts.receiver_store import ReceiverStore
-        from novacron.orchestration.cluster_records import ClusterRecords
 
         return ReceiverStore(ClusterRecords(self._services.state))
 

@@ -6,6 +6,9 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
 from novacron.api.errors import ForbiddenError
+from novacron.security.access.policy import decide
+from novacron.security.access.scope import ProjectScope
+from novacron.security.access.wording import refusal
 
 if TYPE_CHECKING:
     from novacron.api.lists.page import WantedPage
@@ -13,7 +16,6 @@ if TYPE_CHECKING:
     from novacron.errors import NovaCronError
     from novacron.security import Principal
     from novacron.security.access.policy import Decision
-    from novacron.security.access.scope import ProjectScope
 
 
 class Caller:
@@ -61,9 +63,6 @@ class Caller:
     def scope(self) -> ProjectScope:
         """The projects of the call, for handlers that leave others out before they cost time."""
         if self._scope is None:
-            # Imported lazily to keep boot fast.
-            from novacron.security.access.scope import ProjectScope
-
             self._scope = ProjectScope.of(self.principal)
         return self._scope
 
@@ -90,8 +89,6 @@ class Caller:
 
         The role was checked earlier. *doing* names the call more exactly than its action does. A denial is audited.
         """
-        from novacron.security.access.policy import decide
-
         decision = decide(self.principal, action, resources)
         if not decision.allowed:
             error = refusal_error(self.principal, decision)
@@ -102,8 +99,5 @@ class Caller:
 
 def refusal_error(principal: Principal, decision: Decision, operation: str = "") -> ForbiddenError:
     """Return the error for a *decision* that refuses *principal* the named *operation*."""
-    # Imported lazily to keep boot fast.
-    from novacron.security.access.wording import refusal
-
     what, why, remedy = refusal(principal, decision, operation)
     return ForbiddenError(what, why=why, remedy=remedy)

@@ -50,7 +50,6 @@ class Cluster(Group):
         if self._orchestration.context.is_standalone:
             if page is None:
                 return {"vms": list(vms.list(projects)), "elsewhere": [], "nodes": []}
-            # Imported lazily to keep boot fast.
             from novacron.api.operations.vm_pages import local_page
 
             return {"vms": local_page(page, vms, inventory, projects), "elsewhere": [], "nodes": []}
@@ -69,7 +68,6 @@ class Cluster(Group):
         except VmUnavailableError:
             failover = None
         stranded = await failover.stranded.list(neighbours, projects) if failover else []
-        # Imported lazily to keep boot fast.
         from novacron.api.operations import remote_vms
 
         neighbours = await self._without_deleted(neighbours)
@@ -100,7 +98,6 @@ class Cluster(Group):
     @members(shows="former_names")
     async def former_names(self, caller: Caller, request: Nothing) -> responses.FormerVmNames:
         """List the last eight names that each VM had before a rename, a move or a restore."""
-        # Imported lazily to keep boot fast.
         from novacron.orchestration.identity.census import take_census
 
         context = self._orchestration.context
@@ -195,7 +192,6 @@ class Cluster(Group):
 
         A node that does not respond has the status unknown; `outage` says what is known of it.
         """
-        # Imported lazily to keep boot fast.
         from novacron.api.operations.condition import PeerConditions, check_condition
         from novacron.api.operations.situation import SituationReader
 
@@ -289,14 +285,12 @@ class Cluster(Group):
         return {}
 
     async def _without_deleted(self, neighbours: Sequence[Neighbour]) -> Sequence[Neighbour]:
-        # Imported lazily to keep boot fast.
         from novacron.api.operations import node_vms
 
         self._deleted = self._deleted or node_vms.DeletedVms()
         return await self._deleted.drop_from(neighbours, self._orchestration.context.cluster)
 
     async def _locate_vms(self, asked: Sequence[Neighbour]) -> NodeVms:
-        # Imported lazily to keep boot fast.
         from novacron.api.operations.node_vms import NodeVms
         from novacron.api.operations.remote_vms import without_leftovers
         from novacron.orchestration.identity.census import take_census
@@ -321,7 +315,6 @@ class Cluster(Group):
         request is sent to a voter, otherwise after ten minutes. If it starts again with a valid
         certificate, it rejoins.
         """
-        # Imported lazily to keep boot fast.
         from novacron.orchestration.nodes.removal import remove_node
 
         nodes, network = await self._use(Nodes), self._services.network

@@ -65,7 +65,6 @@ class ClusterActivity(Group):
 
     async def _open_cluster_reader(self, caller: Caller, only: str | None) -> ClusterReader:
         """Return a reader of the events, alerts and audit logs of all nodes, or of the node *only*."""
-        # Imported lazily to keep boot fast.
         from novacron.api.operations.cluster_reader import ClusterReader
 
         return await ClusterReader.open(self._services, caller, only)

@@ -9,7 +9,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.api.errors import InvalidRequestError, PolicyError
+from novacron.api.operations.resource_tags import record_tag
 from novacron.errors import StaleETagError, VmConflictError
+from novacron.parsing.entity_tags import ANY, parse_if_match
+from novacron.tasks.conditions import Condition, require_match
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
@@ -85,8 +88,6 @@ def read_if_match(operation: Operation | None, headers: Headers) -> tuple[str, .
 
     *operation* is None for a stream.
     """
-    from novacron.parsing.entity_tags import parse_if_match
-
     if operation is None or not takes_if_match(operation):
         raise _cannot_check_error(operation.name if operation else "this call")
     lines = (value.decode("latin-1") for name, value in headers if name.lower() == b"if-match")
@@ -115,9 +116,6 @@ async def _run(
     caller: Caller,
     request: Any,
 ) -> Response:
-    # Imported lazily to keep the first list fast.
-    from novacron.tasks.conditions import Condition, require_match
-
     is_read = operation.method == "GET"
     tags = () if is_read else caller.if_match
     condition = Condition(operation.name, kind, tags, partial(_tag, services, kind))
@@ -148,8 +146,6 @@ def _check_may_force(vm: str, tags: tuple[str, ...], ahead: list[str]) -> None:
 
     It cuts a graceful shutdown short as soon as it is queued, before its turn and second check.
     """
-    from novacron.parsing.entity_tags import ANY
-
     shuts_down = any(kind in ("vm.stop", "vm.restart") for kind in ahead)
     changes = [kind for kind in ahead if kind not in ("vm.start", "vm.stop", "vm.restart")]
     if shuts_down and changes and ANY not in tags:
@@ -161,9 +157,6 @@ def _check_may_force(vm: str, tags: tuple[str, ...], ahead: list[str]) -> None:
 
 
 def _check_read(kind: Kind, caller: Caller) -> None:
-    from novacron.parsing.entity_tags import ANY
-    from novacron.tasks.conditions import require_match
-
     if not caller.etag and ANY not in caller.if_match:
         raise StaleETagError(
             f"the {kind} has no ETag now",
@@ -175,8 +168,6 @@ def _check_read(kind: Kind, caller: Caller) -> None:
 
 def _tag(services: Services, kind: Kind, record: Any) -> str:
     if kind != "VM":
-        from novacron.api.operations.resource_tags import record_tag
-
         return record_tag(kind, record)
     from novacron.orchestration.host.vm_tag import vm_tag
 

@@ -10,6 +10,9 @@ import trio
 
 from novacron.api.errors import NotHereError
 from novacron.api.operations.operation import Group, closed, operation
+from novacron.log.component import FILE_NAME
+from novacron.log.pages import read_page
+from novacron.log.records import LogFilter
 from novacron.orchestration.doctor.component import HostDoctor
 from novacron.orchestration.drains.component import Drains
 from novacron.orchestration.metrics.component import VmMetrics
@@ -95,11 +98,6 @@ class Node(Group):
 
         One call searches at most 4 MiB of the log, and returns at most 512 KiB of it.
         """
-        # Imported lazily to keep boot fast.
-        from novacron.log.component import FILE_NAME
-        from novacron.log.pages import read_page
-        from novacron.log.records import LogFilter
-
         if not self._services.configuration.loaded.settings.system.log_file:
             raise NotHereError(
                 "this node keeps no log file",

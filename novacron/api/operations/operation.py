@@ -253,7 +253,6 @@ class Operation(Record):
         """Return the Pydantic class of this operation's request, with the parameters of a list."""
         if self.method != "GET":
             return self.handler_record()
-        # Imported lazily to keep boot fast.
         from novacron.api.lists.parameters import with_list_parameters
 
         return with_list_parameters(self.handler_record(), self.answer)
@@ -363,7 +362,7 @@ class Group:
         return await self._orchestration.feature(kind).use()
 
     def _task_response(self, task: Task) -> responses.TaskStarted:
-        from novacron.orchestration.storage.costs import task_started  # Here, to keep boot fast.
+        from novacron.orchestration.storage.costs import task_started
 
         return task_started(self._host, task)
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from novacron.api.errors import NotHereError
 from novacron.api.operations.operation import Group, closed, operation
+from novacron.cluster.state.backup_file import backup_restore_error
 from novacron.orchestration.nodes.component import Nodes
 
 if TYPE_CHECKING:
@@ -62,7 +63,6 @@ class SharedState(Group):
     ) -> responses.ClusterBackupUpload:
         """Upload the next part of a backup file to restore. The file is limited to 64 MiB."""
         from novacron.cluster.state.backup import CHUNK_BYTES
-        from novacron.cluster.state.backup_file import backup_restore_error
 
         try:
             data = base64.b64decode(request.data, validate=True)
@@ -110,7 +110,6 @@ class SharedState(Group):
 def _restorable(
     saved: Mapping[str, bytes], live: Mapping[str, bytes]
 ) -> tuple[Mapping[str, bytes], list[str]]:
-    # Imported lazily to keep boot fast.
     from novacron.orchestration.networks.restored_networks import without_conflicts
     from novacron.orchestration.projects.namesakes import without_ended_rights
     from novacron.orchestration.sites.recovery.restored_records import without_outdated

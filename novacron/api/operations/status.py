@@ -12,7 +12,10 @@ import trio
 
 from novacron import __version__
 from novacron.api.errors import NotHereError
+from novacron.api.operations.api_addresses import list_api_addresses
 from novacron.api.operations.operation import Group, closed, members, operation
+from novacron.boot.report import BootReport
+from novacron.boot.report_store import ReportStore
 from novacron.component import (
     Component,
     ComponentState,
@@ -23,6 +26,8 @@ from novacron.component import (
     NodeView,
     ObservableComponent,
 )
+from novacron.environment.host_boot import host_boot_id, host_uptime_seconds
+from novacron.environment.host_files import HostFiles
 from novacron.orchestration.feature import Feature
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.vms.component import Vms
@@ -32,7 +37,6 @@ if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
-    from novacron.boot.report_store import ReportStore
     from novacron.network import Network
 
 
@@ -43,10 +47,6 @@ class Status(Group):
     @members(shows="status")
     async def status(self, caller: Caller, request: requests.Nothing) -> responses.NodeStatus:
         """Get the node's id, state, addresses, degraded components, warnings and VM counts."""
-        # Imported lazily to keep boot fast.
-        from novacron.environment.host_boot import host_boot_id, host_uptime_seconds
-        from novacron.environment.host_files import HostFiles
-
         found = node_status_to_json(self._services.node, self._services.identity.node_id)
         found["host_boot_id"] = host_boot_id(HostFiles())
         found["host_uptime_seconds"] = host_uptime_seconds(HostFiles())
@@ -62,7 +62,6 @@ class Status(Group):
     async def condition(self, caller: Caller, request: requests.Nothing) -> responses.NodeCondition:
         """Check whether anything is wrong with the node's storage, quorum, VMs, components or
         alerts. Get one verdict, its reasons, and the space of the data directory and each pool."""
-        # Imported lazily to keep boot fast.
         from novacron.api.operations.condition import check_condition
 
         return await check_condition(self._services)
@@ -132,8 +131,6 @@ class Status(Group):
     @closed()
     async def boot(self, caller: Caller, request: requests.Nothing) -> responses.BootReport:
         """Get this boot's report: phases, components, attempts, checkpoints and critical path."""
-        from novacron.boot.report import BootReport  # Imported lazily to keep boot fast.
-
         return BootReport(self._services.node.report()).view()
 
     @operation("boot.list", "GET /boot/reports", action="boot.read", gathered=True)
@@ -218,9 +215,6 @@ class Status(Group):
 
         A node that gets the call through `/nodes/{node}/` lists only itself.
         """
-        # Imported lazily to keep boot fast.
-        from novacron.api.operations.api_addresses import list_api_addresses
-
         rows = self._require_network_component("nodes").nodes()
         return {"nodes": await list_api_addresses(self._services, rows, caller, request)}
 
@@ -232,8 +226,6 @@ class Status(Group):
         return self._services.environment.mode_report()
 
     def _open_boot_reports(self) -> ReportStore:
-        from novacron.boot.report_store import ReportStore  # Imported lazily to keep boot fast.
-
         return ReportStore(self._services.directory)
 
     def _require_network_component(self, what: str) -> Network:

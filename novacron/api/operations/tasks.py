@@ -41,7 +41,6 @@ class Tasks(Group):
         """List the events after a given number; pass `next` as `after` to continue. With `wait`,
         block until an event occurs. `lost` means that some were discarded. With `kind=task` and a
         task id as `name`, follow that task on whichever node it runs."""
-        # Imported lazily to keep boot fast.
         from novacron.api.operations.task_events import TaskEvents
 
         if task := await TaskEvents.find(self._orchestration, caller, request):

@@ -13,6 +13,8 @@ from novacron.errors import UnavailableError
 from novacron.security.access.resources import check_patterns, projects_in
 from novacron.security.access.roles import Role
 from novacron.security.access.token_policy import CreatedToken
+from novacron.vm.errors import VmConflictError
+from novacron.vm.versions import MEMBER_TOKENS_SPEC_VERSION
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -34,7 +36,6 @@ MAX_AUDITED_IDS: Final = 50
 class _TokenGroup(Group):
     @cached_property
     def _stores(self) -> TokenStores:
-        # Imported lazily to keep boot fast.
         from novacron.api.operations.token_stores import TokenStores
 
         return TokenStores(self._services)
@@ -219,9 +220,6 @@ class OwnTokens(Group):
 
     async def _check_releases(self) -> None:
         """An earlier release would reject the token, and as a voter not record its end."""
-        from novacron.vm.errors import VmConflictError
-        from novacron.vm.versions import MEMBER_TOKENS_SPEC_VERSION
-
         orchestration = self._services.orchestration
         if not orchestration or not orchestration.available or orchestration.context.is_standalone:
             return

@@ -7,15 +7,19 @@ from typing import TYPE_CHECKING
 
 from novacron.api.errors import ForbiddenError, InvalidRequestError, NotHereError
 from novacron.api.operations.operation import Group, closed, operation
+from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, TransferOptions
+from novacron.dwcp.hde import choice
+from novacron.security import Role
+from novacron.security.access import resources
+from novacron.security.access.policy import decide
+from novacron.security.access.resources import is_restricted
 
 if TYPE_CHECKING:
     from novacron import responses
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.dwcp import Dwcp
-    from novacron.dwcp.amst.transfers.options import TransferOptions
     from novacron.dwcp.amst.transfers.transfer import Transfer
-    from novacron.security import Role
 
 
 class Transfers(Group):
@@ -32,8 +36,6 @@ class Transfers(Group):
     @closed()
     async def list_links(self, caller: Caller, request: requests.ListLinks) -> responses.LinkList:
         """List outgoing links with their current rate, 30 s forecast, predictor, flows and samples."""
-        from novacron.security.access.resources import is_restricted
-
         network = self._services.network
         names = {one["node_id"]: one["name"] for one in network.nodes()} if network else {}
         links = await self._required_dwcp_component.pba.view(request.history, names)
@@ -48,8 +50,6 @@ class Transfers(Group):
         self, caller: Caller, request: requests.ListTransfers
     ) -> responses.TransferList:
         """List the active and recent transfers that the caller may see, newest first."""
-        from novacron.security.access.policy import decide
-
         found = [
             transfer
             for transfer in self._required_dwcp_component.transfers.registry
@@ -75,9 +75,6 @@ class Transfers(Group):
         transfer returns that transfer. Local files outside dwcp.amst.directories require an admin
         token that is not restricted to directories.
         """
-        from novacron.security import Role
-        from novacron.security.access import resources
-
         transfers = self._required_dwcp_component.transfers
         tenant = request.tenant or transfers.context.blocks.settings.tenant
         options = _transfer_options(request, tenant)
@@ -157,8 +154,6 @@ class Transfers(Group):
 
     def _resources_of(self, transfer: Transfer) -> list[str]:
         """Return the directories and tenant of *transfer*, which determine who may access it."""
-        from novacron.security.access import resources
-
         local = transfer.options.paths if transfer.role == "sender" else [transfer.destination]
         absolute = self._required_dwcp_component.transfers.context.confinement.absolute
         found = [resources.directory(absolute(path)) for path in local if path]
@@ -168,8 +163,6 @@ class Transfers(Group):
 
 
 def _forbidden_transfer_path_error(path: str, role: Role) -> ForbiddenError:
-    from novacron.security import Role
-
     narrowed = role.allows(Role.ADMIN)
     return ForbiddenError(
         f"{path[:200]!r} cannot be transferred with "
@@ -184,9 +177,6 @@ def _forbidden_transfer_path_error(path: str, role: Role) -> ForbiddenError:
 
 def _transfer_options(request: requests.TransferRequest, tenant: str) -> TransferOptions:
     """Validate a transfer request and return its options, or raise InvalidRequestError."""
-    from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, TransferOptions
-    from novacron.dwcp.hde import choice
-
     sent = request.direction == "send"
     faults = []
     named = [(f"body.paths.{i}", path, sent) for i, path in enumerate(request.paths)]

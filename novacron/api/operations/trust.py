@@ -8,6 +8,7 @@ import trio
 
 from novacron.api.errors import ClearTextError, NotHereError
 from novacron.api.operations.operation import Group, closed, operation
+from novacron.api.operations.voter_addresses import other_voters, own_addresses
 from novacron.files import documents
 from novacron.parsing.address import is_wildcard, partition_address
 
@@ -68,7 +69,6 @@ class Trust(Group):
     ) -> responses.CreatedJoinToken:
         """Create a token that lets one host join the cluster. It is returned only once. Send the
         request to a node that holds the CA key: a voter, or the first node."""
-        from novacron.api.operations.voter_addresses import other_voters, own_addresses
         from novacron.cluster.trust.addressed_token import encode
 
         admission, name = await self._admission(), request.node_name or ""

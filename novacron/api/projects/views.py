@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from novacron.api.operations.single_items import only
 from novacron.orchestration.images.users import is_user_in
 from novacron.parsing.project_names import DEFAULT_PROJECT, SEPARATOR
 from novacron.security.access.resources import projects_in
@@ -288,8 +289,6 @@ def _as_in_list(
     """Return the filter of one item of the list *key*. What *view* would leave out is missing."""
 
     def filter_item(item: Json, scope: ProjectScope) -> Json:
-        from novacron.api.operations.single_items import only
-
         shown: list[Json] = view({key: [item]}, scope)[key]
         return only(shown, kind, item["name"], listing)
 

@@ -13,6 +13,7 @@ from novacron.api.errors import MethodError, NotHereError, PolicyError, RouteNot
 from novacron.api.json_text import encode_response
 from novacron.api.operations import Operation, build_table
 from novacron.api.operations.caller import Caller
+from novacron.api.operations.conditional import conditional
 from novacron.api.operations.forwarding import forwarder_for
 from novacron.api.operations.operation import (
     Handler,
@@ -25,6 +26,8 @@ from novacron.api.operations.operation import (
 )
 from novacron.api.rest.call import PREFIX
 from novacron.api.rest.problems import http_status_of, problem_of
+from novacron.api.rest.validation import parse_request
+from novacron.api.shaping import shaped
 from novacron.errors import NotFoundError, NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond_in_parts
 from novacron.orchestration.failover.component import VmFailover
@@ -68,7 +71,6 @@ class Router:
     @cached_property
     def repeats(self) -> Repeats:
         """What serves the requests that have an ``Idempotency-Key``."""
-        # Imported lazily to keep boot fast.
         from novacron.api.repeats.service import Repeats
 
         return Repeats(self._services)
@@ -103,9 +105,6 @@ class Router:
         send: Send,
     ) -> None:
         """Validate a request, run its operation and send the response. Internal errors propagate."""
-        # Imported lazily to keep boot fast.
-        from novacron.api.rest.validation import parse_request
-
         state = scope["state"]
         try:
             query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
@@ -128,8 +127,6 @@ class Router:
         self, operation: Operation, request: Any, node: str, state: dict[str, Any]
     ) -> Response:
         """Run an authorised operation on this node or its target node, and return the result."""
-        # Imported lazily to keep boot fast.
-        from novacron.api.shaping import shaped
 
         async def respond(request: Any) -> Response:
             work = partial(self._dispatch_and_recover, operation, request, node, state)
@@ -177,7 +174,6 @@ class Router:
             # A caller must see what it has just changed, on whichever node.
             await service.collections.refresh(ATTENTION_SECONDS)
         if operation.access.needs_guard(caller.principal, request):
-            # Imported lazily to keep boot fast.
             from novacron.api.projects.guard import CallGuard
 
             guard = CallGuard(self._services, caller, operation.action, operation.access)
@@ -191,8 +187,6 @@ class Router:
             )
             if relayed is not None:
                 return relayed
-        from novacron.api.operations.conditional import conditional
-
         handler = conditional(self._services, operation, handler)
         if operation.lasts:
             state["deadline"].deadline += getattr(request, operation.lasts)
@@ -217,7 +211,6 @@ class Router:
         if may_forward := operation.orchestrated or node:
             await wait_for_orchestration(self._services)
         if ":" in operation.access.fields or RULES[operation.action].changes:
-            # Imported lazily to keep boot and the first list fast.
             from novacron.api.names import CallNames
 
             names = CallNames(self._services, caller, operation)

@@ -80,7 +80,7 @@ def _validate(
     try:
         found = validate(record)
     except ValidationError as exc:
-        from novacron.api.rest.validation_messages import format_error  # Only errors need it.
+        from novacron.api.rest.validation_messages import format_error
 
         for error in exc.errors(include_url=False):
             first = str(error["loc"][0]) if error["loc"] else ""

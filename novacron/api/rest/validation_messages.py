@@ -5,13 +5,12 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from pydantic import BaseModel
 
 from novacron.parsing.project_names import PROJECT_PATTERN
 from novacron.vm.settings import FULL_NAME_PATTERN, NAME_PATTERN
-
-if TYPE_CHECKING:
-    from pydantic import BaseModel
 
 _UNITS = {"": 1, "K": 2**10, "M": 2**20, "G": 2**30, "T": 2**40}
 _SIZE = re.compile(r"\s*(\d{1,9}(?:\.\d{1,9})?)\s*([KMGT]?)(?:i?B)?\s*", re.IGNORECASE)
@@ -124,8 +123,6 @@ def closest_name(name: str, known: list[str]) -> str | None:
 
 def _parent_record(record: type[BaseModel], place: tuple[str | int, ...]) -> type[BaseModel]:
     """Return the record that contains, or would contain, the field at *place*."""
-    from pydantic import BaseModel
-
     holder = record
     for part in place[:-1]:
         field = holder.model_fields.get(str(part))

@@ -14,6 +14,7 @@ from novacron.api.websocket.upload import HttpUpload
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError, missing_of
 from novacron.http.websocket import MAX_MESSAGE_BYTES, StreamLostError, WebSocket
+from novacron.orchestration.nodes.forwarder import PeerUnansweredError, error_from_problem
 
 _TYPE_AND_LENGTH: Final = struct.Struct(">BI")
 ACCEPT: Final = 0
@@ -113,8 +114,6 @@ async def relay(
     on_text: Callable[[JsonObject], None],
 ) -> None:
     """Relay messages between a client and the *remote* *node* until either ends; raise its errors."""
-    from novacron.orchestration.nodes.forwarder import PeerUnansweredError, error_from_problem
-
     frames = LengthPrefixedFrames(remote)
     failure: NovaCronError | None = None
     uploaded = False

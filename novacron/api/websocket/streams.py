@@ -6,6 +6,7 @@ Data is binary. Text is JSON: ``{"end": true}`` ends a side's data; ``task`` and
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -16,7 +17,10 @@ from urllib.parse import parse_qsl
 
 import trio
 
+from novacron.api.audit_facts import note_response
 from novacron.api.errors import GuestUnreachableError, StreamInvalidError, UnauthenticatedError
+from novacron.api.names import CallNames
+from novacron.api.operations.conditional import conditional
 from novacron.api.operations.forwarding import forwarder_for
 from novacron.api.operations.operation import (
     Access,
@@ -31,11 +35,14 @@ from novacron.api.operations.operation import (
 )
 from novacron.api.operations.task_events import TaskEvents
 from novacron.api.operations.vms import IMPORT_FIELDS
+from novacron.api.projects.guard import CallGuard
 from novacron.api.rest.problems import http_status_of, problem_of
+from novacron.api.rest.validation import parse_query
 from novacron.api.typed_tasks import with_typed_tasks
 from novacron.api.websocket.consoles import SerialConsolesByVm
 from novacron.api.websocket.download import HttpDownload
 from novacron.api.websocket.feed import EventFeed
+from novacron.api.websocket.remote import relay
 from novacron.api.websocket.upload import HttpUpload
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, problem_document, wants_websocket
@@ -48,24 +55,23 @@ from novacron.http.websocket import (
     unwrap_group,
 )
 from novacron.orchestration.images.component import VmImages
+from novacron.orchestration.requests import ReadLog
 from novacron.orchestration.sources.component import Sources
 from novacron.orchestration.storage.component import Storage
 from novacron.orchestration.vms.component import Vms
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.record import Record
 from novacron.security.access import resources
+from novacron.vm.storage.images.file_streams import Upload
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-    from novacron.api.names import CallNames
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Operation, Response
-    from novacron.api.projects.guard import CallGuard
     from novacron.orchestration.images.requests import SendImage
     from novacron.orchestration.imports import requests as import_requests
-    from novacron.orchestration.requests import FollowEvents, OfVm, OpenConsole, OpenPort, ReadLog
-    from novacron.vm.storage.images.file_streams import Upload
+    from novacron.orchestration.requests import FollowEvents, OfVm, OpenConsole, OpenPort
 
 STOPPED = "the node is shutting down; reconnect once it is back"
 TOKEN_RECHECK_SECONDS = 5.0
@@ -205,8 +211,6 @@ class Streams(Group):
     async def export_vm(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:
         """Export a VM as an archive, followed by `{"end": true, "sha256": …}`. A plain GET returns
         the archive as its body."""
-        import hashlib
-
         exports = (await self._use(Storage)).exports
         found = hashlib.sha256()
         async with contextlib.aclosing(exports.send(request.vm, str(caller))) as chunks:
@@ -258,8 +262,6 @@ class Streams(Group):
         send: Send,
     ) -> None:
         """Serve an authorised stream request. Errors before and after it opens propagate."""
-        from novacron.api.rest.validation import parse_query
-
         uploaded = scope["method"] == "PUT"
         downloaded = row.downloads and not wants_websocket(scope["headers"])
         if not uploaded and not downloaded and (fault := handshake_problem(scope)):
@@ -329,8 +331,6 @@ class Streams(Group):
             if forwarder is None or owner is None:
                 await self.run(row, caller, request, stream)
                 return
-            from novacron.api.websocket.remote import relay
-
             async with await forwarder.open(
                 owner, row.name, request, caller.principal, caller.facts
             ) as remote:
@@ -342,20 +342,14 @@ class Streams(Group):
 
     def names(self, row: Operation | StreamOperation, caller: Caller) -> CallNames:
         """Return what resolves the names in a call."""
-        from novacron.api.names import CallNames
-
         return CallNames(self._services, caller, row)
 
     def handler(self, operation: Operation) -> Callable[[Caller, Any], Awaitable[Response]]:
         """Return the local handler of *operation*, with its ``If-Match`` and ``ETag``."""
-        from novacron.api.operations.conditional import conditional
-
         return conditional(self._services, operation, operation.handler)
 
     def note_response(self, caller: Caller, action: str, response: Response) -> None:
         """Have the audit log name the task that *response* announces, if any."""
-        from novacron.api.audit_facts import note_response
-
         note_response(self._services, caller, action, response)
 
     def guard(
@@ -364,8 +358,6 @@ class Streams(Group):
         """Return what confines a call to its caller's projects, unless those play no part."""
         if not row.access.needs_guard(caller.principal, request):
             return None
-        from novacron.api.projects.guard import CallGuard
-
         return CallGuard(self._services, caller, row.action, row.access)
 
     async def run(self, row: StreamOperation, caller: Caller, request: Any, stream: Any) -> None:
@@ -417,8 +409,6 @@ async def _send_error(stream: WebSocket, error: NovaCronError) -> None:
 
 
 def _uploaded_file(stream: WebSocket | HttpUpload, data_bytes: int | None) -> Upload:
-    from novacron.vm.storage.images.file_streams import Upload
-
     return Upload(_receive_upload(stream), data_bytes)
 
 
@@ -482,6 +472,4 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
 
 def _console_log_replay_request(request: OpenConsole) -> ReadLog:
     """Return the request for the recent console output that a newly attached client is shown."""
-    from novacron.orchestration.requests import ReadLog
-
     return ReadLog(vm=request.vm, bytes=request.replay)

@@ -22,6 +22,7 @@ from novacron.cli.output.tables import cell, table
 from novacron.cli.task_progress import EXIT_FAILED, SHORT_ID_LENGTH, TaskRunner
 from novacron.cli.times import format_time
 from novacron.errors import ApiError
+from novacron.vm.errors import ListingIncompleteError
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -80,8 +81,6 @@ def list_backups(args: argparse.Namespace) -> int:
 
 def _whole_listing(client: NodeClient, path: str) -> responses.VmBackupList:
     """Ask again for as long as the node gets further with a large target."""
-    from novacron.vm.errors import ListingIncompleteError
-
     while True:
         try:
             listing: responses.VmBackupList = client.get(

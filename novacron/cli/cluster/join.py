@@ -15,7 +15,7 @@ from novacron.cli.options import JSON, argument, flag, one_of, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError
-from novacron.config.options import add_configuration_options
+from novacron.config.options import add_configuration_options, load_for_command
 from novacron.parsing import urls
 from novacron.security.errors import JoinTokenError
 from novacron.system import installation, rights
@@ -33,7 +33,6 @@ def join_cluster_ca(args: argparse.Namespace) -> int:
     from novacron.cluster.trust.addressed_token import parse_join_token as parse
     from novacron.cluster.trust.join import join_any
     from novacron.config import data_directory_for
-    from novacron.config.options import load_for_command
     from novacron.files import documents
     from novacron.security.keys.references import register as hide
 

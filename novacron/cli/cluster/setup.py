@@ -15,14 +15,17 @@ from novacron.cli.cluster.join import format_config_options, join_warnings, read
 from novacron.cli.command import CONNECTED_NODE, DATA_DIRECTORY, Command
 from novacron.cli.context_file import LOCAL
 from novacron.cli.options import argument, flag, option
+from novacron.cli.output.failure import print_error
 from novacron.cli.output.result import print_note, print_result, print_warning
+from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError, parse_duration
 from novacron.config import cluster_settings, data_directory_for
 from novacron.config.loaded import LoadedConfiguration
 from novacron.config.options import load_from, running_configuration
 from novacron.config.schema import as_plain
+from novacron.durable import make_directory, remove_durably
 from novacron.errors import ConfigError, NovaCronError
-from novacron.parsing.address import host_of, is_loopback
+from novacron.parsing.address import host_of, is_loopback, split_address
 from novacron.system import installation
 
 if TYPE_CHECKING:
@@ -75,7 +78,6 @@ class LocalNode:
     @contextlib.contextmanager
     def apply_settings(self, values: Mapping[str, Any]) -> Iterator[LoadedConfiguration]:
         """Store *values* and yield the merged configuration; roll the file back on failure."""
-        from novacron.durable import make_directory, remove_durably
         from novacron.security.storage import disk_errors, read_file, write_file
 
         path = self.directory.cluster_settings
@@ -166,8 +168,6 @@ def create_cluster(args: argparse.Namespace) -> int:
 
 
 def create_join_token(args: argparse.Namespace) -> int:
-    from novacron.cli.output.tables import cell
-
     request = {"node_name": args.name.strip(), "with_addresses": True}
     request |= {"ttl": args.ttl} if args.ttl else {}
     response: responses.CreatedJoinToken = client_for(args).post("join-tokens", request)
@@ -234,7 +234,6 @@ def _join_cluster_via_voters(
     node: LocalNode, loaded: LoadedConfiguration, token: AddressedToken, *, force: bool
 ) -> Outcome:
     from novacron.cluster.trust.join import join_any
-    from novacron.parsing.address import split_address
 
     addresses = [split_address(address) for address in token.api_addresses]
     return join_any(node.directory, loaded.settings, addresses, token.token, force=force)
@@ -259,7 +258,6 @@ def _has_connected_peer(members: responses.NodeList) -> bool:
 
 def _recover_service(node: LocalNode) -> None:
     """Return the service to its previous state after a failed ``init`` or ``join``."""
-    from novacron.cli.output.failure import print_error
     from novacron.cli.systemd_service import ServiceError, systemctl
 
     try:

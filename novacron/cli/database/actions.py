@@ -16,6 +16,7 @@ from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.output.result import can_ask, confirmed, is_silent, print_result
 from novacron.cli.output.tables import cell, pairs, table
+from novacron.cli.security.certificate import read_certificate_file
 from novacron.cli.stored import ArgumentError, NoNodeError, StoredNode
 from novacron.config.options import load_for_command
 from novacron.database.copies.loader import check_revision
@@ -94,7 +95,6 @@ def cluster_ca_hashes(node: StoredNode) -> tuple[str, ...]:
 
     Raises CertificateError for an unreadable CA certificate, RootsError for a corrupt trust bundle.
     """
-    from novacron.cli.security.certificate import read_certificate_file
     from novacron.security.pki import inspection, trust_bundle
 
     outside = node.settings.security.ca_certificate

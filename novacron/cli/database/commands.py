@@ -17,7 +17,6 @@ _OVERWRITE = together(
 
 
 def _run_database_action(args: argparse.Namespace) -> int:
-    # Imported lazily: other commands build this parser too, and need no database code.
     from novacron.cli.database.actions import ACTIONS
 
     return ACTIONS[args.action](args)

@@ -9,7 +9,6 @@ from novacron.cli.options import QUIET, argument, flag, option
 
 
 def _run(args: argparse.Namespace) -> int:
-    # Help and completion must not load pydantic.
     from novacron.cli.declarative.command import apply_file
 
     return apply_file(args)

@@ -13,6 +13,9 @@ from novacron.cli.options import flag, one_of, option
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, pairs, table
+from novacron.cli.stored import StoredNode
+from novacron.config.options import load_for_command
+from novacron.durable import write_durably
 from novacron.system import rights
 
 if TYPE_CHECKING:
@@ -22,7 +25,6 @@ EXIT_FAILED = 1
 
 
 def show_codecs_and_dictionaries(args: argparse.Namespace) -> int:
-    from novacron.config.options import load_for_command
     from novacron.dwcp.hde.overview import overview
 
     found = overview(load_for_command(args).settings.dwcp.hde)
@@ -47,7 +49,6 @@ def _format_overview(found: dict[str, Any]) -> Iterator[str]:
 
 
 def train_compression_dictionary(args: argparse.Namespace) -> int:
-    from novacron.durable import write_durably
     from novacron.dwcp.hde.dictionary import serialize_dictionary
     from novacron.dwcp.hde.training import DEFAULT_BYTES, read_samples, train
 
@@ -80,7 +81,6 @@ def train_compression_dictionary(args: argparse.Namespace) -> int:
 
 def _recorded_messages_dir(args: argparse.Namespace) -> Path:
     """Return the directory of recorded messages. Raises TrainingError if there is none."""
-    from novacron.cli.stored import StoredNode
     from novacron.dwcp.hde.errors import TrainingError
 
     directory: Path = StoredNode(args, change=False).directory.root / "dwcp" / "messages"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import pwd
 import select
 import signal
 import time
@@ -127,8 +128,6 @@ def _node_of_other_user_error(data: DataDirectory, what: str) -> ForeignNodeErro
 
 
 def _user_name_for_uid(user: int) -> str:
-    import pwd
-
     try:
         return pwd.getpwuid(user).pw_name
     except KeyError:

@@ -6,13 +6,12 @@ import sys
 
 from novacron.cli.manual import printable
 from novacron.cli.output.manual_pages import see_lines
+from novacron.config.errors import ConfigInvalidError
 from novacron.errors import NovaCronError
 
 
 def format_error(error: NovaCronError) -> str:
     """Format an error with one line each for what failed, on which node, why, the remedy and the key."""
-    from novacron.config.errors import ConfigInvalidError
-
     if isinstance(error, ConfigInvalidError):
         return f"novacron: {error}"
     lines = [f"novacron: {printable(error.what)}"]

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from novacron.cli.command import DATA_DIRECTORY, Command, Group
+from novacron.cli.context_file import LOCAL
 from novacron.cli.options import argument, flag, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import pairs, table
@@ -136,7 +137,6 @@ def renew_with_copy(node: StoredNode) -> CertificateGrant:
 
 def _renew_joined_node_certificate(args: argparse.Namespace, node: StoredNode) -> Any:
     from novacron.cli.client import NodeNotRunningError, client_for
-    from novacron.cli.context_file import LOCAL
     from novacron.security.pki import key_files
 
     args.address = args.token_file = args.ca_file = None

@@ -9,6 +9,7 @@ from novacron.cli.options import flag, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import pairs, table
 from novacron.cli.stored import ArgumentError, StoredNode
+from novacron.config.options import load_for_command
 from novacron.security.keys.master import Pkcs11Options
 from novacron.security.keys.master_source import KeyReference
 
@@ -30,7 +31,6 @@ def show_keyring_status(args: argparse.Namespace) -> int:
 
 def create_master_key(args: argparse.Namespace) -> int:
     from novacron.config import data_directory_for
-    from novacron.config.options import load_for_command
 
     settings = load_for_command(args).settings
     directory = data_directory_for(settings)

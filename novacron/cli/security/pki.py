@@ -12,7 +12,10 @@ from novacron.cli.options import option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import pairs
 from novacron.cli.security import rotation
+from novacron.cli.security.certificate import read_certificate_file
 from novacron.cli.stored import ArgumentError, StoredNode
+from novacron.config.options import load_for_command
+from novacron.errors import SecurityError
 from novacron.files import documents
 
 if TYPE_CHECKING:
@@ -23,7 +26,6 @@ if TYPE_CHECKING:
 def create_ca_if_missing(args: argparse.Namespace) -> int:
     from novacron.cluster.trust.first_node import init_first_node
     from novacron.config import data_directory_for
-    from novacron.config.options import load_for_command
 
     settings = load_for_command(args).settings
     directory = data_directory_for(settings)
@@ -47,7 +49,6 @@ def show_trusted_ca(args: argparse.Namespace) -> int:
 
 
 def _describe_ca(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
-    from novacron.cli.security.certificate import read_certificate_file
     from novacron.security.pki import inspection, key_files, trust_bundle
     from novacron.security.pki.joined_material import read_joined
     from novacron.security.pki.ledger import Ledger
@@ -83,7 +84,6 @@ def _describe_ca(directory: DataDirectory, settings: Settings) -> dict[str, Any]
 
 
 def _read_crl_version_number(directory: DataDirectory, roots: Any) -> int:
-    from novacron.errors import SecurityError
     from novacron.security.pki.revocations import verify_crl
 
     try:

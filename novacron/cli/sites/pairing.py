@@ -185,7 +185,6 @@ def show_site(args: argparse.Namespace) -> int:
     site: responses.Site = client.get(f"sites/{args.site}")
     if not args.yaml:
         return print_result(args, site, lambda: _format_site(args, site))
-    # It loads pydantic, which other commands do without.
     from novacron.cli.declarative.site_export import format_site
 
     status: responses.SiteOverview = client.get(f"site-status?site={site['name']}")

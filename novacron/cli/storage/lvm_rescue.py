@@ -11,6 +11,7 @@ from novacron.cli.command import Command
 from novacron.cli.options import TASK, argument, flag, option
 from novacron.cli.output.result import print_result
 from novacron.cli.output.tables import cell, table
+from novacron.cli.task_progress import TaskRunner, with_notes
 from novacron.cli.times import format_time
 from novacron.cli.vm.arguments import parse_integer
 
@@ -60,8 +61,6 @@ def _format_restored(args: argparse.Namespace, done: responses.RestoredPool) -> 
 
 
 def adopt_vms(args: argparse.Namespace) -> int:
-    from novacron.cli.task_progress import TaskRunner, with_notes
-
     path = f"pools/{quote_segment(args.pool)}"
 
     def start(vm: str, client: NodeClient) -> responses.TaskStarted:

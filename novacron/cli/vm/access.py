@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import math
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -100,8 +101,6 @@ def attach_serial_console(args: argparse.Namespace) -> int:
 def _format_log(text: str) -> str:
     """Format a console log: unchanged to a pipe, without escape sequences to a terminal."""
     if sys.stdout.isatty():
-        import re
-
         text = re.sub(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)?|.)", "", text)
         text = "".join(
             one for one in text.replace("\r\n", "\n") if one.isprintable() or one in "\n\t"

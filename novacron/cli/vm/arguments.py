@@ -20,6 +20,7 @@ from novacron.parsing.text import parse_duration
 from novacron.system import rights
 from novacron.units import MIB
 from novacron.vm.cloud_init.text_files import read_text
+from novacron.vm.errors import VmInvalidError
 from novacron.vm.networks.trunks import normalize_trunk
 from novacron.vm.settings import (
     FULL_NAME_PATTERN,
@@ -228,8 +229,6 @@ def read_user_data(text: str) -> str:
 
 def _with_source(place: str, read: Callable[[], T]) -> T:
     """Call *read*, converting a validation error to an ArgumentError that names *place*."""
-    from novacron.vm.errors import VmInvalidError
-
     try:
         return read()
     except VmInvalidError as exc:

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 import trio
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.trust import authority_holders as holders
@@ -121,8 +122,6 @@ class CaKeyExchange:
         return "this node's etcd has no quorum"
 
     def _export_private_ca_keys(self) -> list[bytes]:
-        from cryptography.hazmat.primitives.serialization import Encoding
-
         authority = self._security.issuer().authority
         keys = map(authority.load_key, self._certificates.held_ca_keys())
         return [inspection.serialize_private_key(key, Encoding.DER) for key in keys]

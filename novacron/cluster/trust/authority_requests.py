@@ -35,6 +35,7 @@ from novacron.security import Security
 from novacron.security.errors import CertificateExpiredError, NotAuthorityError, RequestRefusedError
 from novacron.security.keys.references import register
 from novacron.security.pki.certificates import PeerIdentity
+from novacron.security.pki.rotation_status import NodeReport, RotationStatus
 from novacron.security.pki.trust_bundle import ISSUING, SETTLED
 from novacron.security.storage import read_file
 
@@ -308,8 +309,6 @@ class AuthorityRequests:
         return encode_trust_message(Signed(grant.certificate.encode(), list(grant.left_out)))
 
     def _save_rotation_report(self, report: Report) -> bytes:
-        from novacron.security.pki.rotation_status import NodeReport, RotationStatus
-
         peer, issuer = self._verify_sender(report), self._security.issuer()
         bundle = issuer.authority.bundle()
         if bundle is None or report.number > bundle.number:

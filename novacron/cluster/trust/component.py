@@ -41,6 +41,7 @@ from novacron.observe import Counter
 from novacron.pacing.retry import seconds_to_tick
 from novacron.security import Security
 from novacron.security.errors import NotAuthorityError, RevocationListError
+from novacron.security.pki.revocations import verify_crl
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -465,8 +466,6 @@ class ClusterTrust(ObservableComponent):
             done.set()
 
     def _import_missing_revocations(self, data: bytes) -> bool:
-        from novacron.security.pki.revocations import verify_crl
-
         issuer = self._security.issuer()
         return issuer.merge_crl(verify_crl(data, issuer.authority.certificates()))
 

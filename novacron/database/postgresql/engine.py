@@ -20,7 +20,9 @@ from novacron.database.engine import HEARTBEAT, DatabaseEngine, EngineDependenci
 from novacron.database.postgresql.connection import PgConnection
 from novacron.database.postgresql.dial import dial, identify
 from novacron.database.postgresql.errors import server_unavailable_error
+from novacron.database.postgresql.migrate import migrate_database
 from novacron.database.postgresql.schema import BOOT_QUERIES, check_authority, is_ready
+from novacron.database.postgresql.session import PgSession
 from novacron.database.postgresql.store import PostgresqlStore
 from novacron.database.postgresql.supervisor import reconnect_delays
 from novacron.database.postgresql.target import PgEndpoint, PgTarget
@@ -130,9 +132,6 @@ class PostgresqlEngine(DatabaseEngine[PostgresqlStore]):
 
     def _migrate(self, target: PgTarget, endpoint: PgEndpoint) -> str | None:
         """Migrate the schema on a blocking connection, as SQLAlchemy requires. Runs in a thread."""
-        from novacron.database.postgresql.migrate import migrate_database
-        from novacron.database.postgresql.session import PgSession
-
         with PgSession(target, endpoint, target.settings.connect_timeout) as session:
             return migrate_database(
                 session, self._authorities, self._report_thread_progress, LOCK_TIMEOUT_SECONDS

@@ -7,6 +7,7 @@ and ``~/.pgpass`` have no effect. Parameters: https://www.postgresql.org/docs/15
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -294,8 +295,6 @@ def conninfo(parameters: Mapping[str, str]) -> bytes:
 
 def _system_ca_file() -> str:
     """Return the system's CA bundle, which the driver's bundled TLS library would not find."""
-    import ssl
-
     default = ssl.get_default_verify_paths().cafile or ""
     for path in (default, "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/cert.pem"):
         if path and Path(path).is_file():

@@ -20,6 +20,7 @@ from novacron.dwcp.amst.links.negotiation import V1, V3
 from novacron.dwcp.amst.links.rdma import RdmaDevice
 from novacron.dwcp.amst.links.registry import LinkRegistry
 from novacron.dwcp.amst.links.supervisor import LinkSupervisor
+from novacron.dwcp.amst.site_transport import SiteLinks, SiteTransport
 from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.hde.messages import MessageCodec
@@ -33,7 +34,7 @@ from novacron.security import Security
 if TYPE_CHECKING:
     from novacron.dwcp.amst.links.steering import DataPaths
     from novacron.dwcp.amst.links.v1.connections import V1Connections
-    from novacron.dwcp.amst.site_transport import SiteTransport, StreamNamer
+    from novacron.dwcp.amst.site_transport import StreamNamer
     from novacron.network.session_source import SessionSource
 
 logger = logging.getLogger("novacron.dwcp")
@@ -169,8 +170,6 @@ class TransportService:
         self, sessions: SessionSource, name_stream: StreamNamer
     ) -> SiteTransport | None:
         """Return a transport over another site's *sessions*; None unless the engine is running."""
-        from novacron.dwcp.amst.site_transport import SiteLinks, SiteTransport
-
         if self._engine is None or not self.listening:
             return None
         links = SiteLinks(sessions, self._dwcp, self._node_id, self._engine, self._codecs())

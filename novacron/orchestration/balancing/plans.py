@@ -94,7 +94,7 @@ class Plan:
         self._hosts = fleet.hosts
 
         def start_planner() -> None:
-            from novacron.placement.planner import Planner  # It imports numpy.
+            from novacron.placement.planner import Planner
 
             indexes = {host.id: index for index, host in enumerate(fleet.hosts)}
             ids = {host.name: host.id for host in fleet.hosts}

@@ -9,6 +9,7 @@ from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.watches import watch_signal
 from novacron.pacing.retry import RetryPolicy
 from novacron.vm.storage.pools import Pools, PoolUnavailableError
+from novacron.vm.storage.rbd.blocklist import Blocklist
 from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
 
 POLL_INTERVAL_SECONDS = 10.0
@@ -36,9 +37,6 @@ class BlocklistRenewal:
         server = self._saved.servers.get(name)
         if server is None or self._pools.status(server.pool).state != "available":
             return None
-        # Here, to keep the boot of nodes without Ceph fast.
-        from novacron.vm.storage.rbd.blocklist import Blocklist
-
         soon = time.time() + EXPIRY_MARGIN_SECONDS
         is_due = any(one.expires_at < soon for one in await Blocklist(server).renew())
         return EXPIRY_POLL_INTERVAL_SECONDS if is_due else POLL_INTERVAL_SECONDS

@@ -13,7 +13,6 @@ from novacron.vm.storage.pools import Pools
 
 
 async def check_secure_boot(inventory: Inventory, pools: Pools) -> Finding:
-    # Here, to keep boot fast.
     from novacron.vm.devices import secure_boot_status as status
     from novacron.vm.uefi import templates
 

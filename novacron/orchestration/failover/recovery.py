@@ -32,6 +32,8 @@ from novacron.orchestration.fence.wiring import FenceServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.locks import locked_volume
+from novacron.orchestration.identity.census import away_vms
+from novacron.orchestration.identity.restore_notes import notes_on_name
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.overlays import Overlays
@@ -324,10 +326,6 @@ class VmRecovery:
         return vm, notes
 
     async def _run_recover_task(self, context: TaskContext, arguments: RecoverTask) -> None:
-        # Imported lazily to keep boot fast.
-        from novacron.orchestration.identity.census import away_vms
-        from novacron.orchestration.identity.restore_notes import notes_on_name
-
         notes: list[str] = []
         if arguments.id not in self._inventory.vms:
             context.progress("checking that no other node runs the VM")

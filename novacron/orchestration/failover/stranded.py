@@ -16,6 +16,8 @@ from novacron.orchestration.failover.forecast import FailoverForecast, FailoverO
 from novacron.orchestration.failover.takeovers import STOPPED_REPLICA
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.host import Host
+from novacron.orchestration.identity.census import away_vms
+from novacron.orchestration.nodes.headlines import AffectedVm
 from novacron.orchestration.nodes.neighbours import (
     QUERY_TIMEOUT_SECONDS,
     Neighbour,
@@ -31,7 +33,6 @@ from novacron.vm.errors import VmError, VmInvalidError, VmNotFoundError, VmUnres
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.nodes.headlines import AffectedVm
 
 AWAITING_LEASE: Final = "the VM fails over within 12 seconds, unless its node returns"
 BEING_TAKEN: Final = "another node is taking the VM over"
@@ -181,8 +182,6 @@ class StrandedVms:
 
     def _site_with(self, reference: str) -> str:
         """Return the other site that has a VM of this name, if any."""
-        from novacron.orchestration.identity.census import away_vms  # Here, to keep boot fast.
-
         vms = away_vms(self._catalog.cluster).values()
         return next((vm.site for vm in vms if is_name(reference, vm.name)), "")
 
@@ -262,9 +261,6 @@ class StrandedVms:
         self, neighbours: Sequence[Neighbour], projects: Collection[str] | None = None
     ) -> dict[str, AffectedVm]:
         """Return what becomes of the VMs that :meth:`list` shows, by id."""
-        # Imported lazily: only a cluster with an absent node needs it.
-        from novacron.orchestration.nodes.headlines import AffectedVm
-
         records = self._stranded_records(neighbours, projects)
         outlook = await self._recent_outlook(records, neighbours, projects)
         found = {}

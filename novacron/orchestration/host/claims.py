@@ -30,6 +30,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.pacing import stalls
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.live import bounded_views
 from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
@@ -161,8 +162,6 @@ class DiskClaims:
     async def _remove_filters(self, id: str) -> None:
         if (guest := await self._guest_with_filters(id)) is None:
             return
-        from novacron.vm.live import bounded_views  # Here, to keep boot fast.
-
         with stalls.move_on_after(RELEASE_SECONDS):
             await guest.wait_connected(RELEASE_SECONDS)
             await bounded_views.release(guest, "backup")

@@ -6,6 +6,7 @@ import time
 
 import trio
 
+from novacron.cluster.maintenance import CLAIM_PREFIX, is_foreign_claim
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.files.stored import Stored
 from novacron.tasks.stored_records import load_records
@@ -41,9 +42,6 @@ class NodeCordon:
 
     async def set(self, reason: str, until: float | None = None) -> None:
         """Cordon the node. Raises VmConflictError if two maintenance runs claim it."""
-        # Imported lazily to keep boot fast.
-        from novacron.cluster.maintenance import CLAIM_PREFIX, is_foreign_claim
-
         async with self._lock:
             old = self.active
             if old and reason.startswith(CLAIM_PREFIX) and is_foreign_claim(old.reason, reason):

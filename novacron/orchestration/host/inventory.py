@@ -11,6 +11,7 @@ import trio
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.database.store import DatabaseConflictError
+from novacron.orchestration.host.device_limits import remembering_removed
 from novacron.orchestration.host.project_index import ProjectIndex
 from novacron.orchestration.host.relations import with_current_names, without_dependency
 from novacron.parsing.project_names import short_name
@@ -198,9 +199,6 @@ class Inventory:
             before = self.find_vm(id)
             vm = change(before)
             if (vm.disks, vm.nics) != (before.disks, before.nics) and _has_limits(before):
-                # Imported lazily to keep boot fast.
-                from novacron.orchestration.host.device_limits import remembering_removed
-
                 vm = remembering_removed(before, vm)
             vm = await self._save_vm_and_referrers(vm, store or self._records.apply)
         if (vm.disks, vm.snapshots) != (before.disks, before.snapshots):

@@ -9,6 +9,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
 from novacron.orchestration.peers import Peers
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.registry import drive_of
@@ -50,8 +51,6 @@ class NodeEvidence:
         identities: list[str] = []
 
         async def query_pool_identity(node: str) -> None:
-            from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
-
             # A node that is down or runs an older release is no evidence either way.
             with contextlib.suppress(NovaCronError):
                 response = await POOL_IDENTITY.call(self._peers, node, IdentityRequest(pool=pool))

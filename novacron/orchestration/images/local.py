@@ -18,6 +18,7 @@ from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.images.requests import ImportImage, ListImages
 from novacron.orchestration.images.users import is_user_in
 from novacron.parsing.project_names import DEFAULT_PROJECT, full_name, project_of
+from novacron.tasks import conditions
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Resource, Traits
@@ -37,6 +38,7 @@ from novacron.vm.storage.images.names import (
     stored_name,
 )
 from novacron.vm.storage.images.sums import is_checksum_url, read_checksum
+from novacron.vm.storage.twins import is_spare_copy
 from novacron.vm.storage.volumes import Volume
 
 if TYPE_CHECKING:
@@ -169,8 +171,6 @@ class Images:
         return await publishers.find(name, self._catalog_file)
 
     def view(self, reference: str) -> responses.Image:
-        from novacron.tasks import conditions  # Here, to keep boot fast.
-
         image = self._inventory.image(reference)
         conditions.show("image", image)
         return self._image_as_json(image)
@@ -412,8 +412,6 @@ class Images:
             self._inventory.cache_image(image)
 
     async def _is_spare_copy(self, spare: Image, kept: Image) -> bool:
-        from novacron.vm.storage.twins import is_spare_copy  # Here, to keep boot fast.
-
         return await is_spare_copy(self._pools, _volume_of(spare), _volume_of(kept))
 
     async def _remove(self, step: RemoveImage) -> None:

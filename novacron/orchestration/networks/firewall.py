@@ -11,6 +11,10 @@ import trio
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.identity.core import Census
+from novacron.orchestration.networks.checkpoints import needs_checkpoints
+from novacron.orchestration.networks.effective_firewall import Directory
+from novacron.orchestration.networks.firewall_peers import name_peers
 from novacron.orchestration.networks.firewall_rules import (
     open_ports,
     parse_subnet,
@@ -20,22 +24,24 @@ from novacron.orchestration.networks.firewall_rules import (
     with_rules,
     without_rule,
 )
+from novacron.orchestration.networks.firewall_view import firewall_view
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.ledger import NicLedger
+from novacron.orchestration.networks.nic_index import NicIndex
+from novacron.orchestration.networks.peer_census import PeerCensus
 from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.requests import OfVm
 from novacron.parsing.project_names import full_name, project_of
+from novacron.tasks import conditions
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import managed_nics
 from novacron.vm.spec import Firewall, FirewallRule, Vm
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.networks.nic_index import NicIndex
-    from novacron.orchestration.networks.peer_census import PeerCensus
     from novacron.orchestration.networks.requests import (
         AddFirewallRule,
         EditFirewall,
@@ -71,14 +77,10 @@ class Firewalls:
 
     @cached_property
     def _nics(self) -> NicIndex:
-        from novacron.orchestration.networks.nic_index import NicIndex
-
         return NicIndex(self._topology)
 
     @cached_property
     def _census(self) -> PeerCensus:
-        from novacron.orchestration.networks.peer_census import PeerCensus
-
         return PeerCensus(self._topology.cluster, self._inventory)
 
     async def read(
@@ -259,12 +261,6 @@ class Firewalls:
         )
 
     def _view(self, vm: Vm, shows_vm: Callable[[str], bool] = bool) -> responses.VmFirewall:
-        from novacron.orchestration.identity.core import Census
-        from novacron.orchestration.networks.effective_firewall import Directory
-        from novacron.orchestration.networks.firewall_peers import name_peers
-        from novacron.orchestration.networks.firewall_view import firewall_view
-        from novacron.tasks import conditions
-
         conditions.show("VM", vm)
         topology = self._topology
         peers = {rule.peer_vm for rule in (vm.firewall or Firewall()).rules if rule.peer_vm}
@@ -287,8 +283,6 @@ class Firewalls:
         return view | {"notes": [*view["notes"], *notes, *self._why_not_enforced(vm)]}
 
     def _why_not_enforced(self, vm: Vm) -> Iterator[str]:
-        from novacron.orchestration.networks.checkpoints import needs_checkpoints
-
         for name, why in sorted(self._host.problems.items()):
             if any(nic.network == name for nic in vm.nics):
                 yield f"the rules may NOT be in effect, as this node cannot set up network {name}: {why}"
@@ -303,8 +297,6 @@ class Firewalls:
 
     def _gateways_lag(self, vm: Vm) -> bool:
         """Return whether another node's gateway reads a firewall that *vm* no longer has."""
-        from novacron.orchestration.networks.checkpoints import needs_checkpoints
-
         if all(one.node == self._topology.own_id for one in self._topology.gateways.values()):
             return False
         listed = self._vms.listed(vm.id)

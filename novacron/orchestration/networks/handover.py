@@ -24,10 +24,10 @@ from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
+from novacron.vm.networks.kernel.conntrack import Connection
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.vm.networks.kernel.conntrack import Connection
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -343,8 +343,6 @@ async def _despite_stalls(step: Callable[[], Awaitable[None]]) -> None:
 
 def _connection_model() -> type[Connection]:
     """Load the model of connections; both ends do so early, so that it does not widen the gap."""
-    from novacron.vm.networks.kernel.conntrack import Connection
-
     Connection.model_rebuild()
     return Connection
 

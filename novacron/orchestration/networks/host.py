@@ -14,6 +14,8 @@ from novacron.observe import Gauge
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.networks import underlay
+from novacron.orchestration.networks.host_description import describe_host
 from novacron.orchestration.networks.ledger import NicLedger
 from novacron.orchestration.networks.local_nics import LocalNic, LocalNics
 from novacron.orchestration.networks.records import (
@@ -26,9 +28,11 @@ from novacron.orchestration.networks.records import (
 )
 from novacron.orchestration.networks.survey import NodeSurvey, Surveyor
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.orchestration.networks.underlay import why_versions_clash
 from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmError, VmUnavailableError
+from novacron.vm.networks.description import overlay_mtu
 from novacron.vm.networks.host_service import NetworkService
 from novacron.vm.networks.messages import PortDescriptors, Status
 from novacron.vm.spec import Nic, Vm
@@ -300,8 +304,6 @@ class HostNetworks:
         return {id: nodes[id] for id in nodes if id != self.own.id and id not in gone}
 
     async def _find_underlay(self) -> Underlay:
-        from novacron.orchestration.networks import underlay
-
         await self.load_records()
         if self._state is None:
             return underlay.Underlay()
@@ -341,8 +343,6 @@ class HostNetworks:
             raise _records_missing_error()
 
     async def _send_description(self, nics: Collection[LocalNic], *, refresh: bool) -> None:
-        from novacron.orchestration.networks.host_description import describe_host
-
         if self._topology.networks and (refresh or self._status is None):
             self._status = await self.service.status()
         underlay = self._underlay
@@ -378,9 +378,6 @@ class HostNetworks:
     def _tunnel_problems(
         self, networks: Mapping[str, GuestNetwork], underlay: Underlay
     ) -> dict[str, str]:
-        from novacron.orchestration.networks.underlay import why_versions_clash
-        from novacron.vm.networks.description import overlay_mtu
-
         private = {name: one for name, one in networks.items() if one.kind == "private"}
         peers = {one.name: one.address for one in self.peer_records().values() if one.address}
         if why := underlay.problem or why_versions_clash(underlay.address or "", peers):

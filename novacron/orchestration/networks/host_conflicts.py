@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from novacron.orchestration.networks.host_fit import host_addresses
 from novacron.orchestration.networks.listeners import (
     HostPort,
     ports_of_others,
@@ -19,6 +20,7 @@ from novacron.orchestration.networks.listeners import (
 from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.orchestration.networks.underlay import find_overlap
 from novacron.vm.networks.messages import Obstacle
 
 MAX_NAMED_PORTS: Final = 3
@@ -57,10 +59,6 @@ def _listed(used: Sequence[HostPort], vms: Mapping[HostPort, str]) -> str:
 
 
 def _of_addresses(network: GuestNetwork) -> Iterator[Obstacle]:
-    # Imported late: a node without guest networks does not need them.
-    from novacron.orchestration.networks.host_fit import host_addresses
-    from novacron.orchestration.networks.underlay import find_overlap
-
     if overlap := find_overlap(network.subnets):
         yield Obstacle(
             "network.overlap",

@@ -22,6 +22,7 @@ from novacron.orchestration.networks.tunnel_probe import TunnelProbe
 from novacron.record import Record
 from novacron.vm.errors import VmError
 from novacron.vm.networks import tap
+from novacron.vm.networks.kernel.host_interfaces import read_sysctl
 from novacron.vm.networks.messages import HostReport, Obstacle, PathReport
 
 log = logging.getLogger("novacron.orchestration")
@@ -197,7 +198,5 @@ async def _obstacle_of(probe: Callable[[T], Awaitable[PathReport]], subject: T) 
 
 def _may_need_repair() -> bool:
     """Return whether a ``--bridge`` NIC runs here, or the first one would meet a forward chain."""
-    from novacron.vm.networks.kernel.host_interfaces import read_sysctl
-
     has_taps = any(name.startswith(tap.BRIDGE_TAP_PREFIX) for _, name in socket.if_nameindex())
     return has_taps or read_sysctl("bridge/bridge-nf-call-iptables") == "1"

@@ -21,6 +21,7 @@ from novacron.orchestration.networks.records import (
     NicRecord,
 )
 from novacron.orchestration.networks.topology import NetworkTopology
+from novacron.tasks import conditions
 
 DEADLINE_SECONDS: Final = 30.0
 _ALL_NETWORKS: Final = "networks"
@@ -36,8 +37,6 @@ async def change_network(
 
     *with_nics*: the decision depends on the network's NICs, so none may be reserved meanwhile.
     """
-    from novacron.tasks import conditions  # Here, to keep boot fast.
-
     collections = await topology.cluster.start()
     deadline = trio.current_time() + DEADLINE_SECONDS
     while trio.current_time() < deadline:

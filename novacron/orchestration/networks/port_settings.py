@@ -10,6 +10,7 @@ from novacron.orchestration.host.claim_rules import Use
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.host.record_size import check_record_growth
+from novacron.tasks import conditions
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -31,7 +32,6 @@ class PortSettings:
 
     async def change(self, reference: str, change: Callable[[Vm], Vm]) -> Vm:
         """Apply *change* to a VM's spec, its ports and its fail-over record. Raises VmError."""
-        from novacron.tasks import conditions  # Here, to keep boot fast.
 
         def unless_busy(vm: Vm) -> Vm:
             conditions.check("VM", vm)

@@ -14,6 +14,7 @@ from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.parsing.address import join_address
 from novacron.parsing.project_names import name_for
 from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_PORT
 from novacron.vm.spec import Nic, Publish, Vm
 
 NODE_PORTS: Final = range(7400, 7405)
@@ -97,8 +98,6 @@ def check_listen_address(port: Publish, network: GuestNetwork, what: str) -> Non
 
 def _user_of_port(port: Publish, vm: Vm, topology: NetworkTopology) -> str:
     """Return what, by the records, publishing *port* would cut off from its clients, if anything."""
-    from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_PORT
-
     tunnels = (VXLAN_PORT, WIREGUARD_PORT, *_DHCP_PORTS) if port.protocol == "udp" else ()
     if port.host_port in (*NODE_PORTS, *tunnels):
         return "the nodes themselves"

@@ -15,6 +15,8 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.orchestration.controller import WHOLE, Controller
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.networks.definition import check_new, new_id
+from novacron.orchestration.networks.network_store import change_network
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.watches import whole
@@ -88,8 +90,6 @@ class SavedNetworks:
 
     async def _restore_missing(self) -> None:
         for name in sorted(self._saved.keys() - self._topology.networks.keys()):
-            from novacron.orchestration.networks.network_store import change_network
-
             try:
                 await change_network(self._topology, name, partial(self._restored, name))
             except VmConflictError as exc:
@@ -100,8 +100,6 @@ class SavedNetworks:
     def _restored(
         self, name: str, networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]
     ) -> GuestNetwork | None:
-        from novacron.orchestration.networks.definition import check_new, new_id
-
         if name in networks or name not in self._needed():
             return networks.get(name)
         network, others = self._saved[name], networks.values()

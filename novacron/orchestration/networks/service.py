@@ -28,6 +28,7 @@ from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.views import port_view
 from novacron.parsing.address import host_of
 from novacron.parsing.project_names import project_of
+from novacron.tasks import conditions
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.networks.description import domain_of
 from novacron.vm.networks.trunks import format_trunk
@@ -170,8 +171,6 @@ class NetworkAdministration:
         return {"name": name}
 
     async def view(self, name: str) -> responses.GuestNetwork:
-        from novacron.tasks import conditions  # Here, to keep boot fast.
-
         network = await self._reservations.find_network(name)
         conditions.show("network", network)
         blocked = self._blocked_vlans(network)

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.networks.host_description import describe_lan
 from novacron.orchestration.networks.records import GuestNetwork
+from novacron.orchestration.networks.underlay import find_overlap
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.record import Record
@@ -100,10 +102,6 @@ class Surveyor:
         return NodeSurvey(node, True, **dict(findings))
 
     async def _examine_host(self, caller: str, candidate: GuestNetwork) -> _Findings:
-        # Imported late: a node without guest networks does not need them.
-        from novacron.orchestration.networks.host_description import describe_lan
-        from novacron.orchestration.networks.underlay import find_overlap
-
         try:
             status = await self._service.status()
             require_features(status, candidate)

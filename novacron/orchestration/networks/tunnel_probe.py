@@ -15,6 +15,7 @@ from novacron.orchestration.networks.topology import NetworkTopology
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers
 from novacron.vm.errors import VmUnresponsiveError
+from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_DEVICE, WIREGUARD_PORT
 from novacron.vm.networks.messages import Obstacle
 from novacron.vm.spec import Nic, Vm
 
@@ -53,8 +54,6 @@ class TunnelProbe:
 
     async def obstacle(self, network: GuestNetwork) -> Obstacle | None:
         """Return which tunnels lose frames, if any does."""
-        from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_DEVICE, WIREGUARD_PORT
-
         if not (failures := await self.failing_peers(network)):
             return None
         port = WIREGUARD_PORT if network.encrypted else VXLAN_PORT

@@ -47,10 +47,12 @@ from novacron.orchestration.nodes.missing import (
 from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbours
 from novacron.orchestration.peer_calls import Empty, PeerCall, ask_each
 from novacron.orchestration.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
+from novacron.orchestration.requests import WatchTask
 from novacron.pacing.timeouts import hang_timeout
 from novacron.security import Principal
 from novacron.security.access.resources import is_member
 from novacron.security.access.scope import ProjectScope
+from novacron.tasks import conditions
 from novacron.tasks.references import ID_LENGTH, as_name, matching_ids
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
@@ -252,8 +254,6 @@ class Forwarder:
         timeout_seconds: float,
         facts: JsonObject | None,
     ) -> JsonObject:
-        from novacron.tasks import conditions  # Here, to keep boot fast.
-
         if tags := conditions.take_for_peer(request.name.rpartition(":")[2]):
             request = request.model_copy(update={"name": IF_MATCH + request.name, "if_match": tags})
         try:
@@ -298,8 +298,6 @@ class Forwarder:
         if (known := self._tasks.get(reference)) and allows(known[1], known[2]):
             return known[0]
         # This node has restarted since, or the task was submitted through another node.
-        from novacron.orchestration.requests import WatchTask
-
         found, missing = await self.gather("task.read", WatchTask(task=reference), principal)
         for node, task in found:
             self._cache_task_owner(task, node)

@@ -24,6 +24,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.nodes.name_records import VM_NAMES, Holder, VmName
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours, ambiguous_name
+from novacron.orchestration.nodes.vm_absence import VmAbsence
 from novacron.orchestration.peers import Node, Peers
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
@@ -203,8 +204,6 @@ class VmNameRegistry:
 
     async def check_absent(self, reference: str, silent: Sequence[Neighbour]) -> None:
         """Raise VmUnresponsiveError if one of the *silent* nodes may have the VM *reference*."""
-        from novacron.orchestration.nodes.vm_absence import VmAbsence  # Only for errors.
-
         await VmAbsence(self._cluster, VM_NAMES, self._deleted, silent).check(reference)
 
     def recorded_holder(self, reference: str) -> str:

@@ -489,7 +489,7 @@ class Neighbours:
                 )
             if check_absent is not None:
                 await check_absent(mute)
-            from novacron.orchestration.nodes.vm_hints import raise_hint  # Only for errors.
+            from novacron.orchestration.nodes.vm_hints import raise_hint
 
             nodes = self.cached([project_of(reference)])
             known = ((vm["name"], one.node.name) for one in nodes for vm in one.vms)

@@ -15,6 +15,7 @@ from novacron.orchestration.nodes.names import VmNameRegistry
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.own import OwnHost
 from novacron.orchestration.nodes.renames import follow_renames
+from novacron.orchestration.nodes.reports import HostGossip
 from novacron.orchestration.nodes.scrubs import Scrubs
 from novacron.orchestration.nodes.vm_search import VmSearch
 from novacron.orchestration.spec_versions import serve_spec_version
@@ -91,9 +92,6 @@ class NodeServices(FeatureServices):
             return
         await self._wait_for_peer()
         await self._cluster.start()
-        # Imported late: a standalone node does not need it.
-        from novacron.orchestration.nodes.reports import HostGossip
-
         await self._cluster.run_with_service(
             lambda state: HostGossip(
                 state.store, self.neighbours, self._host.events, self.own.report

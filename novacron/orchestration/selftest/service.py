@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -14,6 +13,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.selftest import stages
 from novacron.orchestration.selftest.calls import PAUSE_SECONDS, Calls
 from novacron.orchestration.selftest.cleanup import Cleanup
 from novacron.orchestration.selftest.fsync import FsyncTimer
@@ -149,10 +149,6 @@ class ClusterTests:
         await self._require_no_other_test(project)
         allows = ("host-cpu", "spoofing", "user-network")
         await calls.call("project.create", name=project, description=record.mark, allows=allows)
-        # Only a node that runs a test loads the checks, and its event loop goes on meanwhile.
-        await trio.to_thread.run_sync(import_module, f"{__package__}.stages")
-        from novacron.orchestration.selftest import stages
-
         return await stages.run_stages(
             stages.Run(self._orchestration, project, calls, results), arguments.request, self._fsync
         )

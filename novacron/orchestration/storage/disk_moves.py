@@ -42,6 +42,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import allocation, block_nodes
 from novacron.vm.storage.drivers import driver_for, has_block_devices
+from novacron.vm.storage.twins import check_not_twins, is_spare_copy
 from novacron.vm.storage.volumes import Volume, new_name, owned_pools, volumes_of
 
 AnyHardware = TypeVar("AnyHardware", bound=Hardware)
@@ -122,8 +123,6 @@ class DiskMoves:
         )
 
     async def _plan(self, vm: Vm, disk: Disk, pool: str) -> Disk:
-        from novacron.vm.storage.twins import check_not_twins  # Here, to keep boot fast.
-
         check_writable(vm, disk, "move")
         what = f"cannot move disk {disk.name} of {vm.name}"
         self._claims.check(Use.MOVE, vm, what)
@@ -237,8 +236,6 @@ class DiskMoves:
 
     async def _has_disk_elsewhere(self, vm_id: str, disk_id: str, copies: list[Volume]) -> bool:
         """Return whether the disk outlives the deletion of the *copies* that it does not use."""
-        from novacron.vm.storage.twins import is_spare_copy  # Here, to keep boot fast.
-
         disks = self._inventory.find_vm(vm_id).disks
         used = [Volume(one.pool, one.file) for one in disks if one.id == disk_id]
         pairs = [(spare, kept) for kept in used for spare in copies if spare != kept]
@@ -287,8 +284,6 @@ class DiskMoves:
 
     async def _delete_spare_files(self, vm: Vm, pool: str) -> None:
         """Delete the copies in *pool* of the files that *vm* has in its own pool."""
-        from novacron.vm.storage.twins import is_spare_copy  # Here, to keep boot fast.
-
         # Release 3012f1f5 began moves between twins, and may have left their rollback.
         if await self._pools.twins(pool, [vm.pool]):
             return

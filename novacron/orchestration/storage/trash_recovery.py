@@ -13,6 +13,8 @@ from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.relations import renamed
+from novacron.orchestration.identity.census import take_census
+from novacron.orchestration.identity.restore_notes import Restore, notes_on_restore
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
@@ -128,10 +130,6 @@ class FolderRecovery:
                     await trash_of(pool).remove(folder.directories[pool.name])
 
     def _notes(self, original: Vm, name: str) -> list[str]:
-        # Imported lazily to keep boot fast.
-        from novacron.orchestration.identity.census import take_census
-        from novacron.orchestration.identity.restore_notes import Restore, notes_on_restore
-
         local = self._inventory.vms
         census = take_census(self._cluster, self._own, local)
         restore = Restore(census, original, name, keeps_identity=True)

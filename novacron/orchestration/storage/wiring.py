@@ -17,6 +17,8 @@ from novacron.orchestration.storage.clones import Clones
 from novacron.orchestration.storage.disk_moves import DiskMoves
 from novacron.orchestration.storage.disks import Disks
 from novacron.orchestration.storage.exports import VmExports
+from novacron.orchestration.storage.lost_pools import LostPools
+from novacron.orchestration.storage.pool_locks import PoolLocks
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.restores import VmRestores
@@ -29,8 +31,6 @@ from novacron.orchestration.vms.wiring import VmServices
 
 if TYPE_CHECKING:
     from novacron.component import JsonObject
-    from novacron.orchestration.storage.lost_pools import LostPools
-    from novacron.orchestration.storage.pool_locks import PoolLocks
 
 
 class StorageServices(FeatureServices):
@@ -64,14 +64,10 @@ class StorageServices(FeatureServices):
 
     @cached_property
     def lost_pools(self) -> LostPools:
-        from novacron.orchestration.storage.lost_pools import LostPools  # Here, to keep boot fast.
-
         return LostPools(self._host, self.vms.trash_store, self._context)
 
     @cached_property
     def pool_locks(self) -> PoolLocks:
-        from novacron.orchestration.storage.pool_locks import PoolLocks  # Here, to keep boot fast.
-
         return PoolLocks(self._host.pools, self._context.peers, self._context.own)
 
     async def _serve_lock_probe(self, method: str, node: str, body: JsonObject) -> JsonObject:

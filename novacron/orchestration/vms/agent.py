@@ -15,6 +15,7 @@ from novacron.files import disk_full
 from novacron.orchestration.controller import Controller, leave_loop
 from novacron.orchestration.host import Host, unfinished_disks
 from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.vm_tag import check_task
 from novacron.orchestration.vms.autostart import Autostart
 from novacron.orchestration.vms.disk_guard import DiskGuard, current_task
 from novacron.orchestration.vms.stalled_guests import StalledGuests
@@ -25,6 +26,7 @@ from novacron.vm.qemu import console_log, error_log
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
+from novacron.vm.storage.given_up import give_up_if_scrapped
 from novacron.vm.storage.pools import pools_of
 from novacron.vm.storage.volumes import owned_pools
 
@@ -101,8 +103,6 @@ class Agent:
         leave_loop()
         current_task.set(task.id)
         if task.if_match and task.state not in ENDED:
-            from novacron.orchestration.host.vm_tag import check_task  # Here, to keep boot fast.
-
             await check_task(task, self._inventory)
         if task.overtakes:
             return
@@ -132,8 +132,6 @@ class Agent:
     async def _give_up_scrapped_pools(self, vm: Vm) -> None:
         pools, inventory = self._pools, self._inventory
         for name in owned_pools(vm) - {*pools.configured(), *pools.given_up}:
-            from novacron.vm.storage.given_up import give_up_if_scrapped  # Here, to keep boot fast.
-
             await give_up_if_scrapped(pools, name, list(inventory.vms.values()), inventory.images)
 
     async def _confirm_vm_ownership(self, task: Task) -> None:

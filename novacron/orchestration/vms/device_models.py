@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from novacron.orchestration.hardware_requests import EVERY_DEVICE
 from novacron.vm.devices.boot_order import boot_name, checked_boot_order
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.devices.registry import writable_disks
@@ -32,8 +33,6 @@ def with_device_models(vm: Vm, request: ChangedHardware) -> Vm:
 def _by_device_id(
     vm: Vm, kind: str, devices: Sequence[Disk | Nic], wanted: Mapping[str, str]
 ) -> dict[str, str]:
-    from novacron.orchestration.hardware_requests import EVERY_DEVICE  # Here, to keep boot fast.
-
     ids = {boot_name(device).lower(): device.id for device in devices}
     found = dict.fromkeys(ids.values(), wanted[EVERY_DEVICE]) if EVERY_DEVICE in wanted else {}
     for name in sorted(wanted.keys() - {EVERY_DEVICE}):

@@ -16,13 +16,17 @@ from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.vms.blueprint import needs_restart
+from novacron.orchestration.vms.growth_report import growth_result, growth_view
 from novacron.pacing.timeouts import hang_timeout
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
+from novacron.vm.live import growth
+from novacron.vm.live.growth_plan import plan_growth
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.onlining import bring_online
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Hardware, Vm
 
@@ -102,8 +106,6 @@ class VmGrowth:
     async def check_capacity(self, edited: Vm) -> None:
         """Raise VmCapacityError if this host lacks the room for what the guest would get at once."""
         if (running := await self._growable(edited)) is not None:
-            from novacron.vm.live.growth_plan import plan_growth  # Here, to keep boot fast.
-
             self._check_room(edited, running, plan_growth(running, edited).target)
 
     def _check_room(self, vm: Vm, running: Hardware, target: Hardware) -> None:
@@ -138,8 +140,6 @@ class VmGrowth:
         return None, f"the VM is still growing; see `novacron task show {task.id[:8]}`"
 
     async def _run_task(self, context: TaskContext, arguments: GrowTask) -> None:
-        from novacron.orchestration.vms.growth_report import growth_result
-
         vm = self._inventory.find_vm(arguments.id)
         if (guest := self._power.state(vm.id).running_guest) is None:
             raise VmConflictError(f"cannot grow {vm.name}", why="it has stopped meanwhile")
@@ -155,9 +155,6 @@ class VmGrowth:
         self, context: TaskContext, guest: Guest, vm: Vm, running: Hardware
     ) -> list[str]:
         """Hot-plug what the spec of *vm* adds to *running*; return what QEMU has refused."""
-        from novacron.vm.live import growth
-        from novacron.vm.live.growth_plan import plan_growth
-
         target = plan_growth(running, vm).target
         if target == running:
             return []
@@ -186,8 +183,6 @@ class VmGrowth:
         return refusals
 
     async def _record_plugged(self, step: RecordPlugged) -> None:
-        from novacron.vm.live import growth
-
         vm, guest = self._inventory.vms.get(step.id), self._power.state(step.id).running_guest
         if vm is None or guest is None:
             return
@@ -204,8 +199,6 @@ class VmGrowth:
 
     async def _bring_online(self, guest: Guest, running: Hardware) -> Online | None:
         """Return what the guest has online, or None if nothing was ever hot-plugged."""
-        from novacron.vm.qemu.onlining import bring_online
-
         if not running.has_plugged:
             return None
         # Counted first, so that a change of the count shows a reboot or a growth meanwhile.
@@ -234,6 +227,4 @@ class VmGrowth:
         running = await self._hypervisor.hardware(vm)
         if not any(one.max_cpus or one.max_memory_bytes for one in (vm, running)):
             return None
-        from novacron.orchestration.vms.growth_report import growth_view
-
         return growth_view(running, vm)

@@ -10,7 +10,7 @@ async def describe_secure_boot(pools: Pools, vm: Vm) -> tuple[list[str], str]:
     """Return the names of the VM's certificates, and a warning if they need one."""
     if not vm.secure_boot:
         return [], ""
-    from novacron.vm.devices.secure_boot_status import read_status  # Here, to keep boot fast.
+    from novacron.vm.devices.secure_boot_status import read_status
 
     status = await read_status(pools, vm)
     return ([*status.certificates], status.warning()) if status else ([], "")

@@ -198,7 +198,6 @@ class ApiCertificate:
                 remedy="set api.listen_address to a reachable address and api.tls to on, and restart the node",
                 key="api.tls",
             )
-        # Imported here, in the thread: X.509 takes 30 ms.
         from novacron.security.pki.api_certificate_files import load
 
         return load(Path(self._path), Path(self._key_path or self._path), self._now(), previous)

@@ -28,16 +28,17 @@ from novacron.security.errors import (
     StorageFailedError,
 )
 from novacron.security.keys.keyring import Keyring
-from novacron.security.pki import key_files
+from novacron.security.pki import key_files, trust_bundle
+from novacron.security.pki.join_journal import finish
+from novacron.security.pki.joined_material import JoinedMaterial, JoinRecord, read_joined
 from novacron.security.pki.material import Material, MaterialSource
+from novacron.security.pki.outside_material import ExternalMaterial
+from novacron.security.pki.own_material import OwnMaterial
 from novacron.security.pki.revocations import Revocations
 
 if TYPE_CHECKING:
     from cryptography import x509
 
-    from novacron.security.pki.joined_material import JoinedMaterial
-    from novacron.security.pki.outside_material import ExternalMaterial
-    from novacron.security.pki.own_material import OwnMaterial
 
 _EXPIRY = Gauge(
     "novacron_certificate_expiry_timestamp_seconds",
@@ -137,25 +138,18 @@ class Certificates:
         settings = self._settings
         if not (settings.certificate or settings.ca_certificate or settings.private_key):
             return None
-        from novacron.security.pki.outside_material import ExternalMaterial
-
         return ExternalMaterial(self._directory, settings, node_id, self._now)
 
     def _open_built_in_ca_source(self, node_id: str) -> MaterialSource:
         if (self._directory.pki / "joining.json").exists():
             # Complete a join that was interrupted after it was granted.
-            from novacron.security.pki.join_journal import finish
-
             finish(self._directory)
         if (self._directory.pki / "joined.json").exists():
-            from novacron.security.pki.joined_material import JoinedMaterial, read_joined
-
             joined = read_joined(self._directory)
             assert joined is not None
             return JoinedMaterial(
                 self._directory, self._settings, node_id, self._names, joined, self._now
             )
-        from novacron.security.pki.own_material import OwnMaterial
 
         return OwnMaterial(
             self._directory, self._settings, node_id, self._keyring, self._names, self._now
@@ -265,10 +259,8 @@ class Certificates:
           TrustBundleError: The bundle is invalid; nothing was changed.
           CertificateError, StorageFailedError: This node's files are unusable.
         """
-        from novacron.security.pki import trust_bundle
         from novacron.security.pki.authority import Authority
         from novacron.security.pki.authority_copy import demote_to_copies
-        from novacron.security.pki.joined_material import JoinRecord
 
         own = Authority(self._directory, self._keyring, self._settings.ca_days)
         current = own.bundle()

@@ -12,6 +12,7 @@ import contextlib
 import hashlib
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.data_directory import DataDirectory
@@ -122,8 +123,6 @@ def crl_builder(
     listed: Mapping[str, Revocation], number: int, authority: x509.Certificate, now: float
 ) -> x509.CertificateRevocationListBuilder:
     """Build an unsigned CRL for the CA *authority*. Raises RevocationListError if it is full."""
-    from datetime import UTC, datetime
-
     from cryptography import x509
 
     if len(listed) > MAX_CRL_ENTRIES:

@@ -70,7 +70,7 @@ def content_type_of(text: str) -> str:
 
 def load_yaml(text: str) -> object:
     """Parse the YAML of user data. Raises VmInvalidError."""
-    import yaml  # Here, because a boot would spend 10 ms on it.
+    import yaml
 
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     try:

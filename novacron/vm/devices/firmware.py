@@ -64,7 +64,7 @@ async def new_variables(vm: Vm, old: bytes | None, *, renew: bool = False) -> tu
     """Return variables for the firmware of *vm*, and whether they carry the *old* ones over."""
 
     def build() -> tuple[bytes, bool]:
-        from novacron.vm.uefi import templates  # Here, to keep boot fast.
+        from novacron.vm.uefi import templates
 
         secure = vm.secure_boot
         if old and (kept := templates.converted(old, secure_boot=secure, renew=renew and secure)):

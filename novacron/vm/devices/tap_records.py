@@ -9,6 +9,7 @@ from pathlib import Path
 
 from novacron.durable import write_atomically
 from novacron.vm.networks import tap
+from novacron.vm.networks.description import port_name
 from novacron.vm.qemu import run_records
 from novacron.vm.spec import Nic
 
@@ -33,9 +34,6 @@ def find(run_directory: Path, nics: Iterable[Nic]) -> tuple[str, ...]:
 def _name(run_directory: Path, nic: Nic) -> str:
     if nic.kind == "bridge":
         return socket.if_indextoname(int(_path(run_directory, nic).read_bytes()))
-    # A boot without guest networks does not need their models.
-    from novacron.vm.networks.description import port_name
-
     return port_name(nic.mac)
 
 

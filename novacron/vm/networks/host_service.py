@@ -15,6 +15,8 @@ from novacron.data_directory import DataDirectory
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.networks import messages
 from novacron.vm.networks.client import NetworkServiceClient
+from novacron.vm.networks.kernel import bridge_taps
+from novacron.vm.networks.kernel.conntrack import Connection
 from novacron.vm.networks.messages import (
     HostReport,
     Obstacle,
@@ -28,7 +30,6 @@ from novacron.vm.privileged.receiving import RETRY_SECONDS
 
 if TYPE_CHECKING:
     from novacron.vm.networks.description import HostDescription, Lan
-    from novacron.vm.networks.kernel.conntrack import Connection
 
 OLD_TAP_WAIT_SECONDS = 10.0  # for a QEMU that is exiting; it frees its RAM before its taps
 PROBE_ATTEMPTS = 4
@@ -112,8 +113,6 @@ class NetworkService:
 
     async def export_connections(self, network: int) -> list[Connection]:
         """Return the NAT connections of a private network, for its next gateway."""
-        from novacron.vm.networks.kernel.conntrack import Connection
-
         result, _ = await self._request(messages.ExportConnections(network))
         return await trio.to_thread.run_sync(
             lambda: [Connection.model_validate(fields) for fields in result["connections"]]
@@ -129,8 +128,6 @@ class NetworkService:
     async def inspect_host(self) -> HostReport:
         """Attach the taps of ``--bridge`` NICs again, and report what else has changed the host."""
         if self._needs_no_service():
-            from novacron.vm.networks.kernel import bridge_taps
-
             return await trio.to_thread.run_sync(bridge_taps.inspect_host, self._bridges)
         result, _ = await self._request(messages.InspectHost())
         bridges = {name: Obstacle._read(one) for name, one in result["bridges"].items()}
@@ -139,8 +136,6 @@ class NetworkService:
     async def probe_bridge(self, bridge: str) -> PathReport:
         """Send packets along the path of a ``--bridge`` NIC. None of them leaves the host."""
         if self._needs_no_service():
-            from novacron.vm.networks.kernel import bridge_taps
-
             probe = partial(trio.to_thread.run_sync, bridge_taps.probe, bridge, self._bridges)
             return await _until_certain(probe)
         return await _until_certain(partial(self._probe, messages.ProbeBridge(bridge)))

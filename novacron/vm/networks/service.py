@@ -89,8 +89,6 @@ class Server:
                 last_work = time.monotonic()
 
     def _guest_networks(self) -> Reconciler:
-        # Imported late, like the configuration schema: they triple the memory of a service that most
-        # hosts never use.
         from novacron.vm.networks.kernel.reconciler import Reconciler
 
         if self._reconciler is None:

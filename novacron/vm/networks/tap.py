@@ -11,6 +11,7 @@ import struct
 from collections.abc import Sequence
 
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
+from novacron.vm.networks.kernel import netlink
 from novacron.vm.networks.messages import PortDescriptors
 from novacron.vm.settings import MAX_NIC_QUEUES
 
@@ -106,8 +107,6 @@ def check_queues(queues: int, what: str) -> None:
 
 def _connect(name: str, bridge: str, descriptors: Sequence[int]) -> None:
     """Bring a new tap up on *bridge*, or close its *descriptors* and raise VmError."""
-    from novacron.vm.networks.kernel import netlink
-
     try:
         attach(name, bridge)
         set_up(name)

@@ -21,7 +21,7 @@ def normalize_model(text: str, known: Collection[str]) -> str:
     name, *options = text.split(",")
     spellings = {one.lower(): one for one in known}
     if name.lower() not in spellings:
-        import difflib  # Imported only on errors.
+        import difflib
 
         close = [spellings[one] for one in difflib.get_close_matches(name.lower(), spellings)]
         raise invalid_cpu_model_error(

@@ -24,6 +24,7 @@ from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR, identity_label
 from novacron.vm.qemu.disk_errors import PREFIX, UNKNOWN_DISK, DiskErrors
 from novacron.vm.qemu.disk_io import DiskIo, of_process
+from novacron.vm.qemu.forward import open_port
 from novacron.vm.qemu.freeze import FilesystemFreezer
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.qemu.memory_limit import MemoryLimit
@@ -473,8 +474,6 @@ class Guest:
 
     async def connect_port(self, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest. Raises VmUnresponsiveError."""
-        from novacron.vm.qemu.forward import open_port  # Here, to keep boot fast.
-
         return await open_port(self, port, self.addresses, self.user_netdev)
 
     async def pause(self, *, for_space: str = "") -> None:

@@ -15,7 +15,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import trio
 
@@ -26,9 +26,7 @@ from novacron.record import Record
 from novacron.system.unix_sockets import connect
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmError, VmOutputError, VmUnresponsiveError
-
-if TYPE_CHECKING:
-    from novacron.vm.qemu.agent_responses import ExecStatus
+from novacron.vm.qemu.agent_responses import NICS, ExecStarted, ExecStatus
 
 TIMEOUT_SECONDS = 5.0
 STALL_SECONDS = 30.0
@@ -160,8 +158,6 @@ class GuestAgent:
         timeout_seconds: float,
         is_installed: Callable[[], Awaitable[bool]] | None,
     ) -> int:
-        from novacron.vm.qemu.agent_responses import ExecStarted
-
         arguments: JsonObject = {
             "path": command[0],
             "arg": list(command[1:]),
@@ -201,8 +197,6 @@ class GuestAgent:
         )
 
     async def _wait_for_program_exit(self, program: str, pid: int) -> ExecStatus:
-        from novacron.vm.qemu.agent_responses import ExecStatus
-
         pauses = backoff_delays(0.01, 0.5, factor=1.5)
         while True:
             try:
@@ -233,8 +227,6 @@ class GuestAgent:
 
     async def interfaces(self) -> list[Interface]:
         """Return the guest's network interfaces, except loopback."""
-        from novacron.vm.qemu.agent_responses import NICS
-
         response = await self.call("guest-network-get-interfaces")
         found = []
         room = MAX_ADDRESSES

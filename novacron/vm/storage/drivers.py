@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import cast
 
 from novacron.vm.storage.driver import PoolDriver
+from novacron.vm.storage.given_up import GivenUpDriver
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.registry import load_driver
@@ -14,8 +15,6 @@ from novacron.vm.storage.trash import PoolTrash
 def driver_for(pools: Pools, name: str) -> PoolDriver:
     """Return the driver of pool *name*. Raises VmNotFoundError for an unknown pool."""
     if name in pools.given_up:
-        from novacron.vm.storage.given_up import GivenUpDriver
-
         return cast(PoolDriver, GivenUpDriver(name))
     return pool_driver(pools, pools.get(name))
 

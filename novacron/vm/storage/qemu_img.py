@@ -34,7 +34,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
-from novacron.vm.storage import killed_writers
+from novacron.vm.storage import killed_writers, whole_tables
 from novacron.vm.storage.pool import Pool
 
 PROGRAM = "qemu-img"
@@ -409,8 +409,6 @@ async def convert(
     sandbox: Sandbox | None,
 ) -> None:
     """Flatten *source* and its backing chain into one qcow2 file, *compressed* with zstd."""
-    from novacron.vm.storage import whole_tables  # Here, to keep boot fast.
-
     if format == "qcow2" and isinstance(source, Path):
         source = await whole_tables.name_of(source)
 
@@ -487,8 +485,6 @@ async def commit(
     sandbox: Sandbox,
 ) -> None:
     """Commit a qcow2 overlay into its backing file, leaving the overlay unchanged."""
-    from novacron.vm.storage import whole_tables  # Here, to keep boot fast.
-
     await run(
         "commit",
         "-d",

@@ -102,7 +102,8 @@ async def test_a_member_manages_own_tokens_through_any_node(
     assert any("users" in key for key in keys)
     assert not any("member-tokens" in key for key in keys)
 
-    monkeypatch.setattr(versions, "MEMBER_TOKENS_SPEC_VERSION", versions.SPEC_VERSION + 1)
+    too_new = versions.SPEC_VERSION + 1
+    monkeypatch.setattr("novacron.api.operations.tokens.MEMBER_TOKENS_SPEC_VERSION", too_new)
     await admin.ok("GET /cluster/nodes")
     refused = (await bob.send(CREATE, wanted | {"role": "viewer"})).json()
     assert "the release on b does not know" in refused["detail"]

@@ -22,7 +22,7 @@ from novacron.cli.parser import build_parser
 from novacron.cli.sites.pairing import show_site
 from novacron.cli.vm.show import show_vm_details
 from novacron.errors import NovaCronError
-from novacron.orchestration.networks import host_fit, nic_publisher, survey
+from novacron.orchestration.networks import host_conflicts, host_fit, nic_publisher, survey
 from novacron.orchestration.networks.records import GuestNetwork
 from tests.api.nodes import Node, running
 from tests.vm.backups.repositories import PASSWORD, quick_repository
@@ -150,6 +150,7 @@ async def real_cluster(
 
     with (
         patch.object(host_fit, "host_addresses", lambda: LAN),
+        patch.object(host_conflicts, "host_addresses", lambda: LAN),
         patch.object(nic_publisher, "SETTLE_SECONDS", 60),
         patch("zoneinfo.available_timezones", lambda: {"UTC"}),  # It opens 600 files.
         patch.object(survey.Surveyor, "_examine_host", examine_host),

@@ -14,7 +14,6 @@ from novacron.orchestration.vms import growth
 from novacron.units import GIB, MIB
 from novacron.vm import hypervisor
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
-from novacron.vm.qemu import onlining
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.onlining import Online
 from tests.orchestration.qemu_host import (
@@ -231,7 +230,7 @@ async def test_a_growth_is_finished_after_a_kill_of_the_node(host, moment):
 async def test_an_agent_is_asked_again_until_its_guest_has_noticed_everything(host, monkeypatch):
     reports = [Online(1, 64 * MIB, was_asked=True), Online(2, 64 * MIB, was_asked=True)]
     monkeypatch.setattr(growth, "AGENT_POLL_SECONDS", 0.05)
-    monkeypatch.setattr(onlining, "bring_online", asked := AsyncMock(side_effect=reports))
+    monkeypatch.setattr(growth, "bring_online", asked := AsyncMock(side_effect=reports))
     monkeypatch.setattr(Guest, "has_agent", AsyncMock(return_value=True))
     async with host.running(**ROOMY) as parts:
         await create(parts, "web", **MAXIMA)

@@ -12,6 +12,7 @@ from novacron.cluster.state.errors import StateCompactedError
 from novacron.cluster.state.etcd.member import Member, MemberStatus
 from novacron.cluster.state.messages import VoterSet
 from novacron.cluster.state.voters.addresses import VoterNode
+from novacron.cluster.state.voters.networks.supervisor import RelaySupervisor
 from novacron.cluster.state.voters.process import EtcdProcess
 from novacron.security import Security
 
@@ -53,8 +54,6 @@ async def use_second_address(
         task_status = trio.TASK_STATUS_IGNORED
         while not members.own.second_address:
             await members.wait_changed(members.version)
-    from novacron.cluster.state.voters.networks.supervisor import RelaySupervisor
-
     await RelaySupervisor(service, security).run(task_status=task_status)
 
 

@@ -17,6 +17,7 @@ from novacron.config.schema import AcpSettings, AmstSettings
 from novacron.dwcp.amst.links import negotiation
 from novacron.dwcp.amst.links.address_book import AddressBook, data_host, dial_address
 from novacron.dwcp.amst.links.congestion import CongestionControl
+from novacron.dwcp.amst.links.connector import source_address
 from novacron.dwcp.amst.links.metrics import LINKS, LINKS_ENDED, LINKS_OPENED
 from novacron.dwcp.amst.links.native import NativeEngine
 from novacron.dwcp.amst.links.negotiation import (
@@ -452,8 +453,6 @@ class LinkRegistry:
 
     async def _open_rdma_channel(self, link: Link, host: str) -> RdmaChannel:
         """Open a channel at the local address from which TCP reaches *host*, if that is given."""
-        from novacron.dwcp.amst.links.connector import source_address
-
         paths = self._paths() if self._paths is not None else None
         source = paths.source_for(link.peer, host) if paths is not None else ""
         address = source or (host and await source_address(host))

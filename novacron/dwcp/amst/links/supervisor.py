@@ -12,6 +12,7 @@ from novacron.config.schema import AcpSettings, AmstSettings
 from novacron.dwcp.acp.algorithms import DCTCP, SAME_HOST, PathClass
 from novacron.dwcp.acp.pacer import UNKNOWN_RTT_US, Pacer
 from novacron.dwcp.amst.links.congestion import CongestionChoice, CongestionControl
+from novacron.dwcp.amst.links.connector import Connector
 from novacron.dwcp.amst.links.metrics import (
     BAD_FRAMES,
     BYTES,
@@ -108,8 +109,6 @@ class NativeLinkSupervisor:
 
         *dial_rdma* is given if RDMA was negotiated; otherwise *rdma_why* has the reason.
         """
-        from novacron.dwcp.amst.links.connector import Connector  # A boot opens no link.
-
         self.link = link
         self.closed_by_peer = False
         self.connector = Connector(host, port, congestion, link.peer, source)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron._native.handover import MAX_BUFFER_BYTES, Handover
 from novacron.dwcp.amst.links.supervisor import IDLE
 from novacron.dwcp.amst.transfers.client import (
     REQUEST_TIMEOUT_SECONDS,
@@ -37,7 +38,6 @@ from novacron.network.starting import retry_while_starting
 from novacron.record import Record
 
 if TYPE_CHECKING:
-    from novacron._native.handover import Handover
     from novacron.dwcp.amst.transfers.stream_context import StreamContext
 
 logger = logging.getLogger("novacron.dwcp.streams")
@@ -316,8 +316,6 @@ class ByteStreams:
                 stream = ByteStream(ours, link.peer, plain.service, lane)
                 stream._attached = attach is not None
                 if request.buffers:
-                    from novacron._native.handover import MAX_BUFFER_BYTES, Handover
-
                     queue = Handover(min(MAX_BUFFER_BYTES, link.max_chunk_bytes), _QUEUE_BYTES)
                     stream._buffers = queue
                     source, target = (queue, target) if client else (source, queue)

@@ -6,7 +6,7 @@ import contextlib
 import logging
 import random
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -26,6 +26,7 @@ from novacron.dwcp.amst.transfers.messages import (
 )
 from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, PRIORITIES, priority_at
 from novacron.dwcp.amst.transfers.paths import Confinement, PathHandle
+from novacron.dwcp.amst.transfers.reception import ReceiveAttempt
 from novacron.dwcp.amst.transfers.store import TransferLedger, TransferRecord, saving_state
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import (
@@ -39,9 +40,6 @@ from novacron.dwcp.link import Link
 from novacron.dwcp.messages import Message
 from novacron.errors import NovaCronError
 from novacron.pacing.retry import Backoff
-
-if TYPE_CHECKING:
-    from novacron.dwcp.amst.transfers.reception import ReceiveAttempt
 
 DEADLINE_GRACE_SECONDS: Final = 5.0
 """How long a pull waits past its deadline for the sender to report the timeout."""
@@ -83,9 +81,6 @@ class IncomingTransfer(Transfer):
 
     async def begin(self, link: Link, message: Begin) -> Begun:
         """Start a receive attempt; raise NovaCronError to refuse it."""
-        # Here, to keep boot fast.
-        from novacron.dwcp.amst.transfers.reception import ReceiveAttempt
-
         async with self._lock:
             if self.state == "cancelled":
                 raise TransferCancelledError("the transfer was cancelled at the receiver")

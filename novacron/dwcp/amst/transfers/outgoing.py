@@ -8,6 +8,7 @@ import random
 
 import trio
 
+from novacron.dwcp.amst.transfers.attempt import SendAttempt, open_source_files
 from novacron.dwcp.amst.transfers.client import (
     END_TIMEOUT_SECONDS,
     SYNC_TIMEOUT_SECONDS,
@@ -119,9 +120,6 @@ class OutgoingTransfer(Transfer):
                 await trio.sleep(backoff.next_delay(now))
 
     async def _run_attempt(self) -> None:
-        # Here, to keep boot fast.
-        from novacron.dwcp.amst.transfers.attempt import SendAttempt, open_source_files
-
         self.set_state("connecting")
         try:
             async with open_source_files(self) as sources:

@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 
 import trio
 
+from novacron.dwcp.amst.transfers.attempt import open_source_files
 from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.incoming import IncomingTransfer, PulledTransfer
 from novacron.dwcp.amst.transfers.outgoing import OutgoingTransfer
@@ -106,9 +107,6 @@ class TransferRegistry:
             record = record._replace(id=equal.record.id, prefix=equal.record.prefix, again=True)
         transfer = kind(context, record._replace(chunk_bytes=context.settings.chunk_bytes))
         if kind is OutgoingTransfer:
-            # Here, to keep boot fast.
-            from novacron.dwcp.amst.transfers.attempt import open_source_files
-
             async with open_source_files(transfer):
                 pass  # fail early if a source cannot be sent
         await trio.to_thread.run_sync(transfer.store.save, transfer.record)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import sqlite3
 import threading
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
@@ -18,6 +19,7 @@ from novacron.config.schema import HdeSettings
 from novacron.dwcp.chunks import Descriptor, open_regular, take
 from novacron.dwcp.hde.blocks.chunking import BATCH_BLOCKS, Chunker, iter_blocks
 from novacron.dwcp.hde.blocks.core import MAX_BLOCKS, FileStamp
+from novacron.dwcp.hde.blocks.index import index_file_name, open_index, read_tenant, remove_index
 from novacron.errors import DwcpError, UnavailableError
 from novacron.observe import Counter, Gauge
 
@@ -89,10 +91,6 @@ class BlockLibrary:
 
         An SQLite error in the ``with`` block is logged and suppressed: transfers need no index.
         """
-        import sqlite3
-
-        from novacron.dwcp.hde.blocks.index import remove_index
-
         try:
             index = self._get_or_open_index(tenant, create)
         except (OSError, sqlite3.Error) as exc:
@@ -113,8 +111,6 @@ class BlockLibrary:
                     remove_index(index.path)
 
     def _get_or_open_index(self, tenant: str, create: bool) -> BlockIndex | None:
-        from novacron.dwcp.hde.blocks.index import index_file_name, open_index, remove_index
-
         with self._lock:
             if tenant not in self._indexes and not self._closed:
                 if not (self._directory / index_file_name(tenant)).exists():
@@ -216,8 +212,6 @@ class BlockLibrary:
 
     def _enforce_size_limit(self) -> None:
         """Evict least recently used files until the indexes fit their size limit. Blocks."""
-        import sqlite3
-
         try:
             with self._lock:
                 while (size := self._total_size()) > self.settings.index_max_bytes:
@@ -231,8 +225,6 @@ class BlockLibrary:
 
     def _total_size(self) -> int:
         """Open all block indexes and return their total size in bytes."""
-        from novacron.dwcp.hde.blocks.index import open_index, read_tenant
-
         known = {index.path for index in self._indexes.values()}
         for path in self._directory.glob("*.sqlite"):
             if path not in known and (tenant := read_tenant(path)) is not None:
@@ -241,8 +233,6 @@ class BlockLibrary:
 
     @contextmanager
     def _lock_all_indexes(self) -> Iterator[dict[str, BlockIndex]]:
-        import sqlite3
-
         try:
             with self._lock:
                 self._total_size()

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from novacron.component import JsonObject
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream, SocketSupplier, StreamHandler
+from novacron.dwcp.pba.forecasts import Band
 from novacron.errors import NovaCronError
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.peer_calls import PeerCall, Request, Response
@@ -32,7 +33,6 @@ from novacron.orchestration.sites.pairing.store import PairingStore
 from novacron.vm.errors import VmNotFoundError
 
 if TYPE_CHECKING:
-    from novacron.dwcp.pba.forecasts import Band
     from novacron.dwcp.pba.service import BandwidthService
 
 
@@ -127,8 +127,6 @@ class RoutedPeers:
     async def predict_rate(self, size_bytes: float) -> Band | None:
         if (rate := await self._sites.routes.predict_rate(self.name, size_bytes)) is None:
             return None
-        from novacron.dwcp.pba.forecasts import Band
-
         return Band(*rate)
 
     def link_peer(self, node: str) -> str:

@@ -109,7 +109,7 @@ def _entries(table: bytes, entry: struct.Struct) -> Iterator[tuple[int, tuple[in
 
 
 def _decompressed_bytes(data: bytes, most_bytes: int, *, zstd: bool) -> int:
-    import zstandard  # It would slow every boot.
+    import zstandard
 
     try:
         if zstd:

@@ -76,7 +76,7 @@ async def download_checksum(pools: Pools, pool: Pool, url: str, file_name: str) 
 
 
 def _read_catalog(path: Path) -> dict[str, PublishedImage]:
-    import yaml  # A boot without a configuration file does not need it.
+    import yaml
 
     try:
         with open(path, "rb") as file:

@@ -17,6 +17,7 @@ from novacron.vm.storage.images.formats import Kind
 from novacron.vm.storage.images.incoming import Progress, Received, StepProgress
 from novacron.vm.storage.images.inspection import inspect
 from novacron.vm.storage.images.names import name_from_source
+from novacron.vm.storage.images.sums import SHA256_DIGITS, read_checksum
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import INDEX_SUFFIX
 
@@ -43,8 +44,6 @@ async def accept(
       VmInvalidError: it is not an image, or its checksum differs. The file is removed.
       VmConflictError: a node restart has deleted the file.
     """
-    from novacron.vm.storage.images.sums import read_checksum  # Here, to keep boot fast.
-
     pool = pools.get(received.pool)
     verifying = partial(progress, "verifying the image")
     try:
@@ -89,8 +88,6 @@ async def accept(
 
 
 async def _verify(received: Received, expected: str, progress: Progress) -> Received:
-    from novacron.vm.storage.images.sums import SHA256_DIGITS  # Here, to keep boot fast.
-
     if len(expected) == SHA256_DIGITS:
         actual = received.sha256 or await sha256_of(received.path, progress)
         received = received._replace(sha256=actual)
