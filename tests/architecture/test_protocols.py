@@ -36,6 +36,18 @@ def test_one_module_speaks_each_protocol(protocol: str) -> None:
     assert [path for path, text in sources().items() if re.search(pattern, text)] == [home]
 
 
+def test_one_loop_balances_vms_automatically() -> None:
+    def files_with(*patterns: str) -> list[str]:
+        found = (
+            path for path, text in sources().items() if all(re.search(p, text) for p in patterns)
+        )
+        return [path.rpartition("/")[2] for path in found]
+
+    assert files_with(r"\.next_migration\(", r"\b(?:Controller|Loop)\(") == ["automatic.py"]
+    assert files_with(r"settings\.rebalance_after\b") == ["fill_limit.py"]
+    assert files_with(r"\bFillLimitPolicy\(") == ["automatic.py"]
+
+
 DELAY = re.compile(r"pause|delay|wait|backoff|retry|interval|seconds", re.IGNORECASE)
 MAY_GROW = re.compile(r"\*\*|\*=|\b(?:2|2\.0|1\.5) \* |\* (?:2|2\.0|1\.5)\b")
 

@@ -1,7 +1,11 @@
-"""Automatic balancing: one node checks the loads in each interval, and orders one migration at a time.
+"""Migrates VMs without an operator's order, by one of two policies.
 
-That node is named in the cluster's record, and every step begins with a write to it. So nothing
-happens without a quorum, and another node can continue from the record alone.
+While the cluster's automatic balancing is on, one node checks the loads in each interval, and orders
+one migration at a time. That node is named in the cluster's record, and every step begins with a
+write to it. So nothing happens without a quorum, and another node can continue from the record alone.
+
+Otherwise each host follows ``fill_limit``. The policies judge by different measures, and would send
+VMs back and forth if both ran.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ from novacron.cluster.state.errors import StateError
 from novacron.errors import NetworkError, NovaCronError
 from novacron.files.stored import new_id
 from novacron.orchestration.balancing.calls import READ_MOVE, START_MOVE, MoveReference, MoveState
+from novacron.orchestration.balancing.fill_limit import FillLimitPolicy
 from novacron.orchestration.balancing.layout import Layout, LayoutReader
 from novacron.orchestration.balancing.plans import (
     Plan,
@@ -82,6 +87,7 @@ class AutomaticBalancer:
         self._migration = migration
         self._reader = reader
         self._source = source
+        self._fill_limit = FillLimitPolicy(host, context, nodes, migration, reader)
         self._turn_seen = (-1, 0.0)
         """The record's turn, and when this node first saw it."""
         self._settings: tuple[object, ...] | None = None
@@ -105,7 +111,8 @@ class AutomaticBalancer:
         record, now = balancing_of(self._cluster), trio.current_time()
         self._note(record, now)
         if not (record.enabled or record.running_move):
-            return None
+            return await self._fill_limit.check_if_due()
+        self._fill_limit.rest()
         if record.node != self._own.id:
             return await self._take_over_if_due(record, now)
         if record.running_move is not None:

@@ -1,10 +1,8 @@
-"""Migrates running VMs one at a time until no host is overloaded or exceeds its fill limit."""
+"""The rebalance that an operator orders: it migrates VMs until no host is overloaded or too full."""
 
 from __future__ import annotations
 
 import contextlib
-import logging
-import math
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
@@ -19,8 +17,6 @@ from novacron.orchestration.balancing.plans import (
     Refusals,
     dry_run_migration,
 )
-from novacron.orchestration.balancing.records import balancing_of
-from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.drains.requests import Rebalance
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -32,22 +28,17 @@ from novacron.orchestration.nodes.remote_tasks import Patience, follow_task
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import OfTask, WatchTask
-from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of_listed
 from novacron.placement.moves import MANUAL
 from novacron.security import Principal, Role
 from novacron.tasks.queue import ENDED, Task, TaskContext
-from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 if TYPE_CHECKING:
     from novacron import responses
 
-log = logging.getLogger("novacron.orchestration")
-
-MAX_POLL_INTERVAL_SECONDS: Final = 15.0
 LONG_POLL_SECONDS: Final = 15.0
-_NODE: Final = Principal("node", "node", Role.OPERATOR)
 
 
 class RebalanceCluster(TaskArguments):
@@ -77,58 +68,13 @@ class Rebalancer:
     ) -> None:
         self._nodes = nodes
         self._reader = reader
-        self._cluster = context.cluster
         self._events = host.events
         self._tasks = host.tasks
         self._migration = migration
         self._neighbours = nodes.neighbours
         self._forwarder = nodes.forwarder
         self._fill_to = context.settings.fill_to
-        self._after_seconds = context.settings.rebalance_after
-        self._too_full_since: float | None = None
-        # The setting 0 disables it, so it waits forever.
-        self._interval = min(self._after_seconds / 4, MAX_POLL_INTERVAL_SECONDS) or math.inf
-        self.controller = Controller(
-            "rebalance VMs", self._check_load, after=partial(trio.sleep, self._interval)
-        )
         host.tasks.register(RebalanceCluster, self._run)
-
-    async def _check_load(self, key: str) -> float:
-        await self._migrate_if_too_full()
-        return self._interval
-
-    async def _migrate_if_too_full(self) -> None:
-        """Migrate one VM away once this host has been too full for long enough."""
-        # An attempt, or a check that fails, starts the time anew.
-        since, self._too_full_since = self._too_full_since, None
-        # By different measures, the two would send VMs back and forth.
-        if balancing_of(self._cluster).enabled or not await self._has_cause_to_migrate():
-            return
-        layout, own = (await self._reader.read()).without_loads(), self._neighbours.own.id
-        layout = layout.holding(
-            {vm.id: "is on another node" for vm in layout.vms if vm.node != own}
-        )
-        plan = await self._open_plan(layout, Rebalance())
-        if (move := await plan.next_migration(self._dry_run_as(_NODE), {})) is None:
-            return
-        now = trio.current_time()
-        if since is None or now - since < self._after_seconds:
-            self._too_full_since = now if since is None else since
-            return
-        log.info("this host is too full: migrating %s to %s", move.name, move.target.name)
-        try:
-            task = await self._migration.migrate(MigrateVm(vm=move.vm, to=move.target.id), "node")
-            check_done(await self._tasks.wait_ended(task.id))
-        except NovaCronError as exc:
-            report_error(exc, f"migrate {move.name} to {move.target.name}")
-
-    async def _has_cause_to_migrate(self) -> bool:
-        """Return whether this host is too full or breaks a rule, without asking other nodes."""
-        vms = self._nodes.local_vms.list()
-        fleet = await build_fleet([host_of(await self._nodes.own.status(), vms)], self._fill_to)
-        return fleet.share(0) > self._fill_to or any(
-            fleet.violates_anti_affinity(need_of_listed(vm), 0) for vm in vms if vm.get("away_from")
-        )
 
     async def plan(self, request: Rebalance, principal: Principal) -> responses.RebalancePlan:
         """Return the migrations that a rebalance would perform, with their costs and gains."""

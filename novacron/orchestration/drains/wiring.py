@@ -66,7 +66,6 @@ class DrainServices(FeatureServices):
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
             Loop("bring VMs back after a host shutdown", self.drainer.after_start),
-            self.rebalancer.controller,
             self.load_meter.controller,
             self.balancer.controller,
             Loop("watch the storage and links of VMs", self.outages.run),

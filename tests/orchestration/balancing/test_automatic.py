@@ -54,6 +54,27 @@ async def test_only_the_named_node_migrates_and_says_why(cluster):
             await a.balancing_source.start_move("b", MoveReference(task="of a former turn"))
 
 
+async def test_a_host_that_is_too_full_acts_only_while_automatic_balancing_is_off(cluster):
+    async def check_for_long_enough():
+        for _ in range(2):
+            policy._check_at = -math.inf
+            await check(a)
+
+    async with cluster.node("a") as a, cluster.node("b") as b:
+        await create(a, "db")
+        await create(a, "web")
+        policy = a.balancer._fill_limit
+        policy._fill_to, policy._after_seconds = 0.0, 1e-6
+        await configure(b, enabled=True)
+        await check_for_long_enough()
+        assert names(b) == []
+
+        await configure(b, enabled=False)
+        await check_for_long_enough()
+        assert len(names(b)) == 1
+        assert [one["caller"] for one in a.tasks.list() if one["kind"] == "vm.migrate"] == ["node"]
+
+
 async def test_another_node_takes_over_and_an_operators_move_keeps_its_pause(cluster, monkeypatch):
     async with cluster.node("a") as a, cluster.node("b") as b:
         await create(a, "db", balancing="exempt")

@@ -15,7 +15,6 @@ from novacron.api.websocket.streams import Streams
 from novacron.data_directory import DataDirectory
 from novacron.errors import RemoteProtocolError
 from novacron.ml.component import Ml
-from novacron.orchestration.controller import Controller
 from novacron.orchestration.drains.requests import DrainNode, Rebalance
 from novacron.orchestration.nodes.forwarder import PeerUnansweredError
 from novacron.orchestration.nodes.status import HostStatus, PoolSpace
@@ -265,14 +264,11 @@ async def test_a_host_that_stays_too_full_parts_with_a_machine(pair, monkeypatch
     a, b = pair
     await create(a, "one")
     await create(a, "two")
-    monkeypatch.setattr(a.rebalancer, "_fill_to", 0.0)
-    monkeypatch.setattr(a.rebalancer, "_after_seconds", 0.4)
-    monkeypatch.setattr(a.rebalancer, "_interval", 0.1)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(Controller("rebalance VMs", a.rebalancer._check_load).run)
-        await until(lambda: len(names(b)) == 1 == len(names(a)), "a move")
-        await trio.sleep(0.8)
-        nursery.cancel_scope.cancel()
+    monkeypatch.setattr(a.balancer._fill_limit, "_fill_to", 0.0)
+    monkeypatch.setattr(a.balancer._fill_limit, "_after_seconds", 0.4)
+    a.balancer.controller.enqueue_all()
+    await until(lambda: len(names(b)) == 1 == len(names(a)), "a move")
+    await trio.sleep(0.8)
     assert len(names(a)) == 1
     assert [task["caller"] for task in a.tasks.list() if task["kind"] == "vm.migrate"] == ["node"]
 
@@ -282,12 +278,12 @@ async def test_a_host_with_room_asks_no_other_until_it_breaks_a_rule(host, monke
     async with host.running() as parts:
         await create(parts, "one")
         await create(parts, "two", start=False)
-        read = AsyncMock(wraps=parts.rebalancer._reader.read)
-        monkeypatch.setattr(parts.rebalancer._reader, "read", read)
-        await parts.rebalancer._migrate_if_too_full()
+        read = AsyncMock(wraps=parts.balancer._fill_limit._reader.read)
+        monkeypatch.setattr(parts.balancer._fill_limit._reader, "read", read)
+        await parts.balancer._fill_limit._migrate_if_too_full()
         read.assert_not_awaited()
         await parts.inventory.update(parts.inventory.find_vm("two").id, away_from=("one",))
-        await parts.rebalancer._migrate_if_too_full()
+        await parts.balancer._fill_limit._migrate_if_too_full()
         read.assert_awaited_once()
 
 
