@@ -121,10 +121,11 @@ class ForwardedCalls:
     ) -> Response:
         if guard := self._streams.guard(operation, caller, request):
             request = await guard.resolve_here(await guard.admit(request))
-        request = await self._streams.names(operation, caller).resolve(request)
+        names = self._streams.names(operation, caller)
+        request = await names.resolve(request)
         if attempt is not None:
             await attempt.before_handler()
-        response = await self._streams.handler(operation)(caller, request)
+        response = await self._streams.handler(operation)(caller, names.for_handler(request))
         self._streams.note_response(caller, operation.action, response)
         return guard.filter(response) if guard else response
 

@@ -3,6 +3,8 @@
 A feature sees only its own node, where a name such as db01 may begin the id of something else. So
 an id prefix gets no further until the cluster has been asked for that name. Any other reference
 costs no query. The guard of projects has run before, and so no search can leave the caller's.
+
+The last step before a handler is :func:`with_vm_id`, so the field ``vm`` is an id behind the gate.
 """
 
 from __future__ import annotations
@@ -12,7 +14,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from novacron.api.audit_facts import note_request
 from novacron.api.operations.operation import Group
-from novacron.api.projects.fields import Request, rewritten
+from novacron.api.projects.fields import Request, kinds_of, rewritten
+from novacron.orchestration.host.inventory import IdInProject, Inventory
+from novacron.orchestration.host.vm_references import matching_vms, referenced_vm
 from novacron.orchestration.identity.census import away_vms
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.images.locator import resolve
@@ -22,10 +26,12 @@ from novacron.orchestration.replication.component import VmReplication
 from novacron.orchestration.vms.component import Vms
 from novacron.parsing.project_names import SEPARATOR, project_of
 from novacron.tasks.references import (
+    ID_LENGTH,
     ambiguous_prefix_error,
     as_name,
     best_matches,
     is_name,
+    may_be_id,
     may_be_prefix,
     unknown_error,
 )
@@ -54,7 +60,11 @@ class _Row(Protocol):
 
 
 class CallNames(Group):
-    """The names in one call: :meth:`locate` where it arrives, :meth:`resolve` where it is handled."""
+    """The names in one call.
+
+    Use :meth:`locate` where the call arrives. Where it is handled, use :meth:`resolve`, and
+    :meth:`for_handler` immediately before the handler.
+    """
 
     def __init__(self, services: Services, caller: Caller, row: _Row) -> None:
         super().__init__(services)
@@ -80,12 +90,18 @@ class CallNames(Group):
     async def resolve(self, request: Request) -> Request:
         """Return *request* with the whole id of its VM, and note its subject for the audit log.
 
-        What matches nothing, or several things, is left to the handler and its error.
+        A reference that matches nothing, or several things, is left unchanged.
         """
         try:
             return await rewritten(request, self._access.fields, self._resolve_field)
         finally:
             note_request(self._caller, self._action, self._access, request)
+
+    def for_handler(self, request: Request) -> Request:
+        """Return *request* as its handler gets it. Raises as :func:`with_vm_id`."""
+        if kinds_of(self._access.fields).get("vm") != "vm":
+            return request
+        return with_vm_id(self._host.inventory, request)
 
     async def _resolve_field(
         self, kind: str, record: BaseModel, field: str, value: object
@@ -112,7 +128,7 @@ class CallNames(Group):
         if not may_be_prefix(reference):
             return False
         return any(
-            not is_name(reference, vm.name) for vm in self._host.inventory.matching(reference)
+            not is_name(reference, vm.name) for vm in matching_vms(self._host.inventory, reference)
         )
 
     async def _search(self, reference: str) -> list[FoundVm]:
@@ -146,7 +162,7 @@ class CallNames(Group):
                 remedy="omit the node; for the VM whose id begins like this, give more of its id",
                 missing="vm",
             )
-        if len(found := self._host.inventory.matching(reference)) != 1:
+        if len(found := matching_vms(self._host.inventory, reference)) != 1:
             return reference
         self._caller.note_subject(found[0].name, found[0].id)
         return _by_id(reference, found[0].id)
@@ -203,6 +219,22 @@ class CallNames(Group):
             entry = (await self._use(Vms)).trash_store.find(reference)
             if entry.vm is not None:
                 self._caller.note_subject(entry.vm.name, entry.vm.id)
+
+
+def with_vm_id(inventory: Inventory, request: Request) -> Request:
+    """Return *request* with the id of a VM in place of the reference in its field ``vm``.
+
+    Raises VmNotFoundError, or VmInvalidError if the reference is ambiguous.
+    """
+    reference: str = vars(request)["vm"]
+    is_whole_id = len(reference) == ID_LENGTH and may_be_id(reference)
+    if is_whole_id and not matching_vms(inventory, reference):
+        return request  # The handler may know the id from the catalog, as of a lost node's VM.
+    id = referenced_vm(inventory, reference).id
+    if SEPARATOR in reference:
+        id = confined = IdInProject(id)
+        confined.project = project_of(reference)
+    return request.model_copy(update={"vm": id})
 
 
 def _named(reference: str, found: list[FoundVm]) -> list[FoundVm]:

@@ -84,6 +84,7 @@ class Request(BaseModel):
 class OfVm(Request):
     """Identifies a VM."""
 
+    # A client sends any reference. The gate replaces it with the id before a handler gets it.
     vm: Reference = Field(description="The VM's name, id or id prefix.")
 
 

@@ -5,6 +5,7 @@ Ids are random, so each test names one thing after the first digits of another's
 
 from __future__ import annotations
 
+from typing import Any
 from unittest.mock import PropertyMock, patch
 
 from novacron.orchestration.catalog.records import VMS
@@ -13,6 +14,8 @@ from novacron.orchestration.component import Orchestration
 from novacron.orchestration.nodes.vm_search import VmSearch
 from novacron.orchestration.replication.component import VmReplication
 from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
+from novacron.orchestration.vms.component import Vms
+from novacron.orchestration.vms.power_commands import VmPowerCommands
 from tests.api.calling import on_record
 from tests.api.grpc.client import connected
 from tests.api.nodes import Node, Pair
@@ -131,3 +134,33 @@ async def test_an_images_name_on_another_node_wins_over_a_local_id(pair: Pair) -
     assert await status(pair.a, "POST", "/vms", SMALL_VM | {"name": "web", "image": name}) == 404
     assert await call(pair.a, "DELETE", f"/cluster/images/{name}") == {"deleted": named["id"]}
     assert (await pair.a.get(f"/images/{golden['id'][:7]}"))["name"] == "golden"
+
+
+async def test_a_handler_gets_the_id_for_every_reference(pair: Pair, web_on_b: Vm) -> None:
+    id, service = web_on_b["id"], (await pair.b.real[Vms].use()).vms
+    with patch.object(service, "cloud_init", wraps=service.cloud_init) as handler:
+        for node in (pair.a, pair.b):
+            for reference in ("web", "WEB", "default_web", id[:8], id.upper(), id):
+                await node.get(f"/vms/{reference}/cloud-init")
+        async with pair.a.client() as admin:
+            missing = (await admin.get("/nodes/b/vms/webb/cloud-init")).json()
+    assert [one.args[0].vm for one in handler.call_args_list] == 12 * [id]
+    assert missing["remedy"].startswith("did you mean web?")
+
+
+async def test_a_call_does_not_follow_a_vm_that_leaves_its_project(node: Node) -> None:
+    for project in ("shop", "blog"):
+        await add_project(project, node)
+    vm = await create_vm(node, "shop_web")
+    inventory, stop = node.real[Orchestration].host.inventory, VmPowerCommands.stop
+
+    async def stop_after_a_move(*arguments: Any) -> Any:
+        await inventory.update(vm["id"], name="blog_web")
+        return await stop(*arguments)
+
+    with patch.object(VmPowerCommands, "stop", stop_after_a_move):
+        async with node.client(await token(node, "shop")) as member:
+            response = await member.post("/vms/web/stop", json={})
+    assert response.status_code == 404
+    assert "blog" not in response.text
+    assert inventory.get(vm["id"]).name == "blog_web"

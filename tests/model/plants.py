@@ -52,7 +52,7 @@ def shrinking_resize() -> None:
 
     async def unchecked(self: Any, context: Any, arguments: Any) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         disk = next((one for one in vm.disks if one.id == arguments.disk), None)
         if guest is None or disk is None or not 0 < arguments.size < disk.size_bytes:
             return await resize(self, context, arguments)

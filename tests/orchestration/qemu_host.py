@@ -37,6 +37,7 @@ from tests.orchestration.sites.memory_sites import MemorySites
 from tests.orchestration.twins import Switchboard
 from tests.real_node import running_node
 from tests.vm.launching import end_processes
+from tests.vm_names import accept_names, vm_named
 from tests.waiting import DEADLINE, poll
 
 MIB = 1024**2
@@ -192,6 +193,9 @@ def parts_of(node, services):
         component, _, part = path.partition(".")
         if (one := services[component]) is not None:
             found[name] = getattr(one, part) if part else one
+    for one in filter(None, services.values()):
+        for part in vars(one).values():
+            accept_names(part, orchestration.host.inventory)
     found |= orchestration.host._asdict()
     return Parts(**found, node=node, context=orchestration.context, rbd_pools=node["ceph"].saved)
 
@@ -239,7 +243,7 @@ async def create(parts, name, **more):
     """A machine whose firmware finds nothing to boot: enough for all that QEMU alone decides."""
     wanted = CreateVm(**{"name": name, "memory_bytes": 64 * MIB, "disk_bytes": MIB, **more})
     await ended(parts, await submit(parts, wanted))
-    return parts.inventory.find_vm(name)
+    return vm_named(parts.inventory, name)
 
 
 async def until(condition, what="it"):
@@ -288,7 +292,7 @@ async def boot_with_disk(parts, name="web", **more):
 
 async def answering(parts, name="web"):
     """Wait for the agent of a guest that starts."""
-    guest = parts.power.guests[parts.inventory.find_vm(name).id]
+    guest = parts.power.guests[vm_named(parts.inventory, name).id]
     with trio.fail_after(2 * DEADLINE):
         while not await guest.agent.ping():
             await trio.sleep(0.1)
@@ -308,7 +312,7 @@ async def shell(parts, text, name="web"):
 
 def layers(parts, name="web"):
     """The disk's name for each of its qcow2 files, which must all be sound."""
-    machine = parts.inventory.find_vm(name)
+    machine = vm_named(parts.inventory, name)
     found = sorted(vm_directory(parts, machine).glob("*.qcow2"))
     for file in found:
         command = ["qemu-img", "check", "-U", "-f", "qcow2", file]

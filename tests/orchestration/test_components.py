@@ -28,6 +28,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.pools import Pools
 from tests.orchestration.qemu_host import FEATURES, MIB, submit, until
 from tests.real_node import BootFailedError, replacing, running_node
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 SETTINGS = {
@@ -84,6 +85,7 @@ async def submit_on(node, request):
 async def create(node, name, *, start=False):
     request = CreateVm(name=name, memory_bytes=64 * MIB, disk_bytes=MIB, start=start)
     await finish(node, await submit_on(node, request))
+    return vm_named(node[Orchestration].host.inventory, name).id
 
 
 @pytest.fixture
@@ -182,18 +184,18 @@ async def test_a_loop_that_keeps_crashing_degrades_its_component_until_it_recove
 
 async def test_vms_are_adopted_and_managed_while_every_degradable_component_is_down(root):
     async with running_node(root, SETTINGS) as node:
-        await create(node, "web", start=True)
+        web = await create(node, "web", start=True)
         [guest] = node[Orchestration].host.power.guests.values()
     fault = Fault(*(one.name for one in DEGRADABLE))
     async with running_node(root, SETTINGS, components=fault.components) as node:
         [adopted] = node[Orchestration].host.power.guests.values()
         assert adopted.process.pid == guest.process.pid
         vms = await node["vms"].use()
-        await finish(node, await vms.commands.stop(StopVm(vm="web", force=True), "test"))
-        assert (await vms.vms.edit(EditVm(vm="web", cpus=2)))["cpus"] == 2
-        await finish(node, await vms.commands.start(OfVm(vm="web"), "test"))
+        await finish(node, await vms.commands.stop(StopVm(vm=web, force=True), "test"))
+        assert (await vms.vms.edit(EditVm(vm=web, cpus=2)))["cpus"] == 2
+        await finish(node, await vms.commands.start(OfVm(vm=web), "test"))
         assert vms.vms.list()[0]["state"] == "running"
-        await finish(node, await vms.vms.delete(DeleteVm(vm="web", force=True), "test"))
+        await finish(node, await vms.vms.delete(DeleteVm(vm=web, force=True), "test"))
 
 
 async def test_the_rollback_of_a_broken_feature_waits_for_it(root, monkeypatch):
@@ -207,10 +209,10 @@ async def test_the_rollback_of_a_broken_feature_waits_for_it(root, monkeypatch):
 
     reached, record_undo = trio.Event(), TaskContext.record_undo
     async with running_node(root, SETTINGS) as node:
-        await create(node, "web", start=True)
+        web = await create(node, "web", start=True)
         monkeypatch.setattr(TaskContext, "record_undo", hang_after_its_step)
         snapshots = (await node["storage"].use()).snapshots
-        task = await snapshots.create(TakeSnapshot(vm="web", name="first"), "test")
+        task = await snapshots.create(TakeSnapshot(vm=web, name="first"), "test")
         await reached.wait()
     monkeypatch.setattr("novacron.tasks.queue.ROLLBACK_RETRY_SECONDS", 0.05)
     fault = Fault("storage")
@@ -224,21 +226,21 @@ async def test_the_rollback_of_a_broken_feature_waits_for_it(root, monkeypatch):
 
 async def test_a_waiting_task_of_a_broken_feature_runs_once_that_is_restored(root):
     async with running_node(root, SETTINGS) as node:
-        await create(node, "web")
+        web = await create(node, "web")
         node[Orchestration].host.tasks.close()
         snapshots = (await node["storage"].use()).snapshots
-        task = await snapshots.create(TakeSnapshot(vm="web", name="first"), "test")
+        task = await snapshots.create(TakeSnapshot(vm=web, name="first"), "test")
     fault = Fault("storage")
     async with running_node(root, SETTINGS, components=fault.components) as node:
         await (await node["vms"].use()).agent.started.wait()
         waiting = node[Orchestration].host.tasks.view(task.id)
         assert (waiting["state"], "storage" in waiting["progress"]["text"]) == ("waiting", True)
-        stop = await (await node["vms"].use()).commands.stop(StopVm(vm="web"), "test")
+        stop = await (await node["vms"].use()).commands.stop(StopVm(vm=web), "test")
         await finish(node, stop)
         # A stop does not pass a start that waits, or the VM would end up running.
         commands = (await node["vms"].use()).commands
-        start = await commands.start(OfVm(vm="web"), "test")
-        stop = await commands.stop(StopVm(vm="web", timeout=0.1), "test")
+        start = await commands.start(OfVm(vm=web), "test")
+        stop = await commands.stop(StopVm(vm=web, timeout=0.1), "test")
         fault.active = False
         ended = [
             await node[Orchestration].host.tasks.wait_ended(one.id) for one in (task, start, stop)
@@ -307,7 +309,7 @@ async def test_a_crash_of_the_host_restarts_every_feature_and_keeps_the_vms(root
         raise VmUnavailableError("injected fault")
 
     async with running_node(root, SETTINGS) as node:
-        await create(node, "web", start=True)
+        web = await create(node, "web", start=True)
         orchestration = node[Orchestration]
         before, backups = orchestration.host, await node["backups"].use()
         orchestration.nursery.start_soon(crash)
@@ -316,7 +318,7 @@ async def test_a_crash_of_the_host_restarts_every_feature_and_keeps_the_vms(root
         assert await node["backups"].use() is not backups
         assert orchestration.host.power.guests.keys() == before.power.guests.keys()
         snapshots = (await node["storage"].use()).snapshots
-        await finish(node, await snapshots.create(TakeSnapshot(vm="web", name="first"), "test"))
+        await finish(node, await snapshots.create(TakeSnapshot(vm=web, name="first"), "test"))
 
 
 async def test_a_component_that_is_down_during_that_restart_comes_back_with_its_dependents(root):
@@ -375,9 +377,9 @@ async def test_only_features_that_running_vms_need_load_before_ready(root, only_
 
     async with running_node(root, SETTINGS) as node:
         assert loaded() == {"vms", "vm_metrics"}
-        await create(node, "web")
+        web = await create(node, "web")
         snapshots = (await node["storage"].use()).snapshots
-        await finish(node, await snapshots.create(TakeSnapshot(vm="web", name="first"), "test"))
+        await finish(node, await snapshots.create(TakeSnapshot(vm=web, name="first"), "test"))
     async with running_node(root, SETTINGS) as node:
         assert loaded() == {"vms", "vm_metrics"}
     node.directory.state.mkdir(exist_ok=True)  # as on a member of a cluster

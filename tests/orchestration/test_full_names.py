@@ -20,6 +20,7 @@ from tests.orchestration.backups.nodes import back_up, listed
 from tests.orchestration.images.conftest import imported
 from tests.orchestration.networks.reserving import add_network, add_vm
 from tests.orchestration.qemu_host import MIB, create, do, ended, submit, until
+from tests.vm_names import id_of, vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +43,7 @@ def image_names(parts):
 
 
 def kernel_of(parts, name):
-    return parts.inventory.images[parts.inventory.find_vm(name).kernel].name
+    return parts.inventory.images[vm_named(parts.inventory, name).kernel].name
 
 
 async def test_equal_content_is_a_separate_image_in_each_project(members):
@@ -79,9 +80,9 @@ async def test_equal_content_is_a_separate_image_in_each_project(members):
     await until(lambda: b.replica_index.users(b.inventory.image("shop_setup")))
     await b.images.delete("setup")
 
-    vm = b.inventory.find_vm("shop_web")
+    vm = vm_named(b.inventory, "shop_web")
     assert b'"local-hostname": "web"' in seed_files(vm)["meta-data"]
-    assert (await b.vms.view("shop_web"))["project"] == "shop"
+    assert (await b.vms.view(id_of(b, "shop_web")))["project"] == "shop"
     with pytest.raises(VmUnavailableError, match="spec version 7 for a project"):
         check_receiver(vm, 6, "cannot migrate", "c")
 
@@ -114,14 +115,14 @@ async def test_what_a_vm_names_stays_within_its_project(members):
         with pytest.raises(VmInvalidError, match="not in the project shop"):
             await allow(peer)
     with pytest.raises(VmNotFoundError):
-        await allow(a.inventory.find_vm("blog_db").id)
+        await allow(vm_named(a.inventory, "blog_db").id)
 
     def named(name):
-        vm = a.inventory.find_vm(name)
+        vm = vm_named(a.inventory, name)
         return vm.nics[0].network, vm.firewall.rules[1].peer_network, vm.near, kernel_of(a, name)
 
     # The archive says shop, and the caller decides.
-    archive = b"".join([chunk async for chunk in a.exports.send("shop_web", "test")])
+    archive = b"".join([chunk async for chunk in a.exports.send(id_of(a, "shop_web"), "test")])
 
     async def chunks():
         yield archive
@@ -141,7 +142,7 @@ async def test_what_a_vm_names_stays_within_its_project(members):
     assert named("blog_web") == ("shop_net", "shop_net", ("blog_db",), "blog_linux")
     await a.projects.edit(EditProject(project="blog", images=["shop_linux"]))
     await do(a, a.clones.clone, CloneVm(vm="shop_web", name="blog_copy"))
-    assert a.inventory.find_vm("blog_copy").near == ("blog_db",)
+    assert vm_named(a.inventory, "blog_copy").near == ("blog_db",)
 
     fields = {"target": "vault", "at": "02:00"}
     await a.backups.schedules.set(SetBackupSchedule(name="shop_daily", tags=["prod"], **fields))
@@ -157,7 +158,7 @@ async def test_what_a_vm_names_stays_within_its_project(members):
 
     # A reference does not follow its VM to another project, and does not reveal the new name.
     await a.vms.edit(EditVm(vm="shop_db", name="blog_secret"))
-    web = a.inventory.find_vm("shop_web")
+    web = vm_named(a.inventory, "shop_web")
     assert (web.near, web.related_ids) == (("shop_db",), {})
     for_members = await a.firewalls.read(OfVm(vm="shop_web"), lambda name: name.startswith("shop_"))
     assert "secret" not in str(for_members)

@@ -123,7 +123,7 @@ async def _run(
     if kind == "VM" and here is not None and here.available:
         # Only so that the caller need not wait for a task, or meet a refusal that follows from
         # the other change. Not for cluster records, of which this node's copy may lag.
-        vm = here.host.inventory.find_vm(request.vm)
+        vm = here.host.inventory.get(request.vm)
         require_match(kind, tags, condition.tag_of(vm))
         if operation.name in ("vm.delete", "vm.restart") and request.force:
             _check_may_force(vm.name, tags, [one.kind for one in here.host.tasks.active(vm.id)])

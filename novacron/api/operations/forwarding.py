@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from novacron.orchestration.host.vm_references import matching_vms
 from novacron.orchestration.nodes.component import Nodes
 
 if TYPE_CHECKING:
@@ -25,7 +26,7 @@ async def forwarder_for(
         if orchestration.context.is_standalone or not (vm or task or hasattr(request, "entry")):
             return None
         if not nodes.available and (
-            host.inventory.matching(vm) if vm else task and host.tasks.has(task)
+            matching_vms(host.inventory, vm) if vm else task and host.tasks.has(task)
         ):
             return None
     return (await nodes.use()).forwarder

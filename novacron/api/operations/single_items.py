@@ -39,24 +39,24 @@ def pick_token(tokens: Iterable[responses.TokenView], id: str) -> responses.Toke
     )
 
 
-async def read_disk(services: VmServices, host: Host, vm: str, disk: str) -> responses.DiskView:
-    spec = host.inventory.find_vm(vm)
+async def read_disk(services: VmServices, host: Host, vm_id: str, disk: str) -> responses.DiskView:
+    spec = host.inventory.get(vm_id)
     name, view = find_disk(spec, disk).name, await services.vms.view(spec.id)
     found = (one for one in view["disks"] if one["name"] == name)
     return only(found, "disk", name, f"novacron vm show {spec.name}")
 
 
-async def read_nic(services: VmServices, host: Host, vm: str, nic: str) -> responses.NicView:
-    spec = host.inventory.find_vm(vm)
+async def read_nic(services: VmServices, host: Host, vm_id: str, nic: str) -> responses.NicView:
+    spec = host.inventory.get(vm_id)
     mac, view = find_nic(spec, nic).mac, await services.vms.view(spec.id)
     found = (one for one in view["nics"] if one["mac"] == mac)
     return only(found, "nic", nic, f"novacron vm show {spec.name}")
 
 
 async def read_snapshot(
-    services: VmServices, host: Host, vm: str, snapshot: str
+    services: VmServices, host: Host, vm_id: str, snapshot: str
 ) -> responses.SnapshotView:
-    spec = host.inventory.find_vm(vm)
+    spec = host.inventory.get(vm_id)
     listing = f"novacron vm snapshots {spec.name}"
     names = {one.id: one.name for one in spec.visible_snapshots()}
     name = find(snapshot, names, str, f"snapshot of {spec.name} called", listing)

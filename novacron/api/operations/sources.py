@@ -111,9 +111,9 @@ class SourceImportOperations(Group):
     ) -> responses.LiveImportView:
         """Change the rate limit of the copy from a source. The guest's own reads have none."""
         copies, inventory = (await self._use(Sources)).copies, self._host.inventory
-        id = inventory.find_vm(request.vm).id
+        id = inventory.get(request.vm).id
         await copies.set_limit(id, request.limit_bytes_per_second)
-        view = copies.view(inventory.find_vm(id))
+        view = copies.view(inventory.get(id))
         assert view is not None
         return view
 

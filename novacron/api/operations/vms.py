@@ -119,7 +119,7 @@ class VmOperations(Group):
         # Imported lazily to keep boot fast.
         from novacron.orchestration.backups.schedule_notes import notes_on_move
 
-        before = self._host.inventory.find_vm(request.vm)
+        before = self._host.inventory.get(request.vm)
         vm, cluster = (
             await scheduler.edit(request, str(caller)),
             self._orchestration.context.cluster,

@@ -138,15 +138,15 @@ class CallGuard(Group):
     @contextlib.contextmanager
     def while_vm_stays(self, request: BaseModel) -> Iterator[None]:
         """End a stream to a VM, such as its console, when the VM moves to another project."""
-        scope, reference = self._caller.scope, getattr(request, "vm", "")
-        if scope.usable is None or not reference:
+        scope, id = self._caller.scope, getattr(request, "vm", None)
+        if scope.usable is None or not id:
             yield
             return
         inventory = self._host.inventory
-        names = {vm.id: vm.name for vm in inventory.matching(reference)}
+        name = inventory.get(id).name
 
         def cancel_if_moved(before: Vm | None, after: Vm | None) -> None:
-            if after is not None and after.id in names and not scope.allows(after.name):
+            if after is not None and after.id == id and not scope.allows(after.name):
                 moved.cancel()
 
         with trio.CancelScope() as moved:
@@ -156,4 +156,4 @@ class CallGuard(Group):
             finally:
                 inventory.observers.remove(cancel_if_moved)
         if moved.cancelled_caught:
-            raise unknown_error("VM", min(names.values()), "novacron vm list")
+            raise unknown_error("VM", name, "novacron vm list")

@@ -31,11 +31,13 @@ from novacron.api.shaping import shaped
 from novacron.errors import NotFoundError, NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond_in_parts
 from novacron.orchestration.failover.component import VmFailover
+from novacron.orchestration.host.vm_references import matching_vms
 from novacron.security.access.policy import RULES
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 
 if TYPE_CHECKING:
     from novacron import responses
+    from novacron.api.names import CallNames
     from novacron.api.operations import requests
     from novacron.api.projects.guard import CallGuard
     from novacron.api.repeats.service import Repeats
@@ -178,7 +180,7 @@ class Router:
 
             guard = CallGuard(self._services, caller, operation.action, operation.access)
             request = await guard.admit(request)
-        handler, request = await self._route(operation, caller, request, node, guard)
+        handler, request, names = await self._route(operation, caller, request, node, guard)
         if handler is operation.handler and "before_handler" in state:
             await state["before_handler"]()
         if operation.at_voter in ("any", "first") and not caller.via:
@@ -187,6 +189,8 @@ class Router:
             )
             if relayed is not None:
                 return relayed
+        if names and handler is operation.handler:
+            request = names.for_handler(request)
         handler = conditional(self._services, operation, handler)
         if operation.lasts:
             state["deadline"].deadline += getattr(request, operation.lasts)
@@ -205,7 +209,7 @@ class Router:
 
     async def _route(
         self, operation: Operation, caller: Caller, request: Any, node: str, guard: CallGuard | None
-    ) -> tuple[Handler, Any]:
+    ) -> tuple[Handler, Any, CallNames | None]:
         """Return the call's handler and its request, whose names are resolved if it stays here."""
         handler, names = operation.handler, None
         if may_forward := operation.orchestrated or node:
@@ -220,7 +224,7 @@ class Router:
         if handler is operation.handler:
             request = await guard.resolve_here(request) if guard else request
             request = await names.resolve(request) if names else request
-        return handler, request
+        return handler, request, names
 
     async def _select_handler(
         self, operation: Operation, caller: Caller, request: Any, node: str
@@ -255,7 +259,7 @@ class Router:
             return lambda caller, request: operation.handler(caller, by_id)
 
         # Only these calls can refer to a VM whose node is down; others skip the lookup.
-        may_be_stranded = vm and (node or not orchestration.host.inventory.matching(vm))
+        may_be_stranded = vm and (node or not matching_vms(orchestration.host.inventory, vm))
         if stranded and may_be_stranded and (id := await stranded.find(vm, node)):
             return stranded_vm_handler(stranded, id)
         owner = await forwarder.find_owner(request, caller.principal, node)

@@ -363,6 +363,7 @@ class Streams(Group):
     async def run(self, row: StreamOperation, caller: Caller, request: Any, stream: Any) -> None:
         """Run the stream operation *row* on this node."""
         guard = self.guard(row, caller, request)
+        request = self.names(row, caller).for_handler(request)
         try:
             with guard.while_vm_stays(request) if guard else contextlib.nullcontext():
                 await row.handler(caller, request, stream)
@@ -472,4 +473,5 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
 
 def _console_log_replay_request(request: OpenConsole) -> ReadLog:
     """Return the request for the recent console output that a newly attached client is shown."""
-    return ReadLog(vm=request.vm, bytes=request.replay)
+    # Validation would turn an id that is confined to its project into a plain one.
+    return ReadLog.model_construct(vm=request.vm, bytes=request.replay)

@@ -106,7 +106,7 @@ class BackupCreation:
         host.tasks.register(BackupTask, self._run)
 
     async def create(self, request: CreateBackup, caller: str) -> Task:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         target = await self._library.find_target(request.target)
         arguments = BackupTask(vm=vm.id, target=target.name, full=request.full)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller)
@@ -175,7 +175,7 @@ class BackupCreation:
         for earlier in index.backups if arguments.schedule else ():
             if (earlier.schedule, earlier.due_at) == (arguments.schedule, arguments.due_at):
                 return earlier, 0, {}
-        vm, id = self._inventory.find_vm(arguments.vm), secrets.token_hex(8)
+        vm, id = self._inventory.get(arguments.vm), secrets.token_hex(8)
         _check_covered(arguments, vm)
         if directory := repository.directory:
             await self._pools.admit_write(directory, 0, f"a backup of {vm.name}")

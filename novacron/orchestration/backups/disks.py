@@ -182,7 +182,7 @@ class BackupDisks:
     async def replace(
         self, request: ReplaceFromBackup, caller: str, usable: Projects = frozenset()
     ) -> Task:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         check_unprotected(vm, f"replace the disks of {vm.name}")
         check_restored(vm, f"cannot replace the disks of {vm.name}")
         return await self._enqueue(ReplaceTask, request, vm, caller, usable)
@@ -190,14 +190,14 @@ class BackupDisks:
     async def attach(
         self, request: AttachBackup, caller: str, usable: Projects = frozenset()
     ) -> Task:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         await attached_backup.check_detached(
             self._power.guest_of(vm), "cannot attach another backup"
         )
         return await self._enqueue(AttachTask, request, vm, caller, usable)
 
-    async def detach(self, reference: str, caller: str) -> Task:
-        vm = self._inventory.find_vm(reference)
+    async def detach(self, id: str, caller: str) -> Task:
+        vm = self._inventory.get(id)
         return await self._tasks.enqueue(
             DetachTask(id=vm.id), vm.name, caller=caller, holds=[vm.id]
         )
@@ -220,7 +220,7 @@ class BackupDisks:
         reader = await self._library.open_backup(
             task, arguments.target, arguments.source, arguments.at, arguments.usable
         )
-        return reader, self._inventory.find_vm(arguments.vm)
+        return reader, self._inventory.get(arguments.vm)
 
     async def _apply(
         self, task: TaskContext, vm: Vm, step: Step, kind: type[ApplyTask] = ApplyTask
@@ -237,7 +237,7 @@ class BackupDisks:
     async def _run_step(self, task: TaskContext, arguments: ApplyTask) -> None:
         if arguments.parent not in self._steps:
             raise VmError("the restore was interrupted", remedy="run it again")
-        await self._steps[arguments.parent](task, self._inventory.find_vm(arguments.id))
+        await self._steps[arguments.parent](task, self._inventory.get(arguments.id))
 
     async def _run_replace(self, task: TaskContext, arguments: ReplaceTask) -> None:
         reader, vm = await self._open(task, arguments)

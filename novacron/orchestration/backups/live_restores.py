@@ -70,7 +70,7 @@ class LiveRestores:
         restore = Task(id=arguments.restore, kind="")
         restored = await run_child(self._tasks, restore, task, task.progress)
         check_done(restored)
-        vm = self._inventory.find_vm(restored.holds[0])
+        vm = self._inventory.get(restored.holds[0])
         task.progress(f"starting {vm.name}")
         start = await self._tasks.enqueue(
             StartTask(id=vm.id), vm.name, caller=task.task.caller, holds=[vm.id], resumes=True
@@ -84,6 +84,6 @@ class LiveRestores:
             why = "; ".join(filter(None, (exc.what, exc.why, exc.remedy)))
             notes = result.get("warning"), f"{vm.name} did not start: {why}"
             result["warning"] = "; ".join(filter(None, notes))
-        vm = self._inventory.find_vm(vm.id)
+        vm = self._inventory.get(vm.id)
         result["vm"] = summary(vm, self._power, "", self._hypervisor.accelerator_name)
         await task.commit(result=result)

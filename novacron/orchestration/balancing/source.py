@@ -96,7 +96,7 @@ class BalancingSource:
                     "the migration is no longer wanted",
                     why="automatic balancing was turned off, or another node runs it now",
                 )
-            vm = self._host.inventory.find_vm(move.vm)
+            vm = self._host.inventory.get(move.vm)
             if why := Holds(self._host, record).why_held(vm):
                 raise VmConflictError(f"{vm.name} {why}")
             await self._migrate(move)

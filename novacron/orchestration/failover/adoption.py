@@ -138,7 +138,7 @@ class VmAdoption:
                     claimed = await self._claim(record, vm)
                     await self._catalog.pool_records.write(vm.id, vm.pool, claimed)
                     await self._takeovers.register(failover_spec(record, vm), marked=False)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         result: responses.VmResult = {"id": vm.id, "name": vm.name, **as_warning(notes)}
         await context.commit(result=result)
 

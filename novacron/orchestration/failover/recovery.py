@@ -345,10 +345,10 @@ class VmRecovery:
                         await self._catalog.pool_records.write(vm.id, vm.pool, claimed)
                     await self._register_vm(plan.record, vm)
             notes += plan.notes
-        if (vm := self._inventory.find_vm(arguments.id)).has_late_writes:
+        if (vm := self._inventory.get(arguments.id)).has_late_writes:
             context.progress("waiting until the former host can no longer write to the disks")
             await self._shut_out_late_writes(vm)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         notes += notes_on_name(away_vms(self._catalog.cluster), vm.name, vm.id)
         if not vm.replicate_seconds:
             await self._layers.merge_if_needed(vm)

@@ -16,6 +16,7 @@ from novacron.orchestration.failover.forecast import FailoverForecast, FailoverO
 from novacron.orchestration.failover.takeovers import STOPPED_REPLICA
 from novacron.orchestration.fence.cluster_fence import ClusterFence
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.vm_references import matching_vms
 from novacron.orchestration.identity.census import away_vms
 from novacron.orchestration.nodes.headlines import AffectedVm
 from novacron.orchestration.nodes.neighbours import (
@@ -161,7 +162,7 @@ class StrandedVms:
         """
         own = self._neighbours.own
         if self._matches_node(node, own.id, own.name) and any(
-            self._is_meant(reference, vm.name) for vm in self._inventory.matching(reference)
+            self._is_meant(reference, vm.name) for vm in matching_vms(self._inventory, reference)
         ):
             return True
         return any(

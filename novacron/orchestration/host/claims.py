@@ -179,7 +179,7 @@ class DiskClaims:
             while self._meets_view(use, id, Verdict.WAITS):
                 await self._viewed[id].wait()
             return
-        vm = self._inventory.find_vm(id)
+        vm = self._inventory.get(id)
         raise _being_read_error(f"cannot read the disks of {vm.name}", vm, Use.BACKUP)
 
     async def displace(self, use: Use, id: str, holder: TaskContext | None = None) -> None:
@@ -194,7 +194,7 @@ class DiskClaims:
                 with contextlib.suppress(NovaCronError), trio.move_on_after(CANCEL_SECONDS):
                     await self._tasks.cancel(task.id)
         if holder is not None:
-            for name in snapshots_met(use, self._inventory.find_vm(id), Verdict.DISPLACES):
+            for name in snapshots_met(use, self._inventory.get(id), Verdict.DISPLACES):
                 await (await self._hooks.remove_snapshot.use())(holder, id, name)
 
     @contextlib.asynccontextmanager

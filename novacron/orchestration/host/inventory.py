@@ -14,8 +14,8 @@ from novacron.database.store import DatabaseConflictError
 from novacron.orchestration.host.device_limits import remembering_removed
 from novacron.orchestration.host.project_index import ProjectIndex
 from novacron.orchestration.host.relations import with_current_names, without_dependency
-from novacron.parsing.project_names import short_name
-from novacron.tasks.references import as_name, find, is_within, matching_ids
+from novacron.parsing.project_names import in_project, project_of
+from novacron.tasks.references import as_name, find, unknown_error
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.settings import SETTINGS
@@ -44,6 +44,16 @@ class _Publish(Protocol):
     def __call__(
         self, kind: responses.EventKind, subject: str, name: str, **data: object
     ) -> None: ...
+
+
+class IdInProject(str):
+    """A VM's id that :meth:`Inventory.get` finds only while the VM is in :attr:`project`.
+
+    A call may wait between the check of its rights and its work, and must not follow a VM that is
+    moved to another project meanwhile. In every other respect this is the plain id.
+    """
+
+    project: str
 
 
 class Inventory:
@@ -104,26 +114,20 @@ class Inventory:
     def vms(self) -> Mapping[str, Vm]:
         return self._vms
 
-    def find_vm(self, reference: str) -> Vm:
-        """Look up a VM by name, id or id prefix. Raises VmNotFoundError, VmInvalidError."""
-        if len(found := self.matching(reference)) == 1:
-            return found[0]
-        return find(reference, self._vms, lambda one: one.name, "VM", "novacron vm list")
+    def get(self, id: str) -> Vm:
+        """Return the VM with this id. Raises VmNotFoundError if it is not on this node."""
+        vm = self._vms.get(id)
+        if isinstance(id, IdInProject) and (vm is None or project_of(vm.name) != id.project):
+            raise unknown_error("VM", in_project(id.project, id), "novacron vm list")
+        if vm is None:
+            raise unknown_error("VM", id, "novacron vm list")
+        return vm
 
     def vms_named(self, name: str) -> list[Vm]:
         return self._by_name.get(name.lower(), [])
 
     def vms_in(self, projects: Collection[str]) -> list[Vm]:
         return [self._vms[id] for id in self._by_project.ids_in(projects)]
-
-    def matching(self, reference: str) -> list[Vm]:
-        """Return the VMs that match *reference* by id, else by name, else by id prefix."""
-        if (whole := self._vms.get(short_name(reference))) and is_within(reference, whole.name):
-            return [whole]
-        if named := self.vms_named(as_name(reference)):
-            return named
-        by_id = (self._vms[id] for id in matching_ids(short_name(reference), self._vms))
-        return [vm for vm in by_id if is_within(reference, vm.name)]
 
     def check_name(self, name: str, except_id: str = "") -> None:
         """Raise VmConflictError if a VM other than *except_id* has this name."""
@@ -196,7 +200,7 @@ class Inventory:
         VmConflictError if its new name is taken.
         """
         async with self._writing:
-            before = self.find_vm(id)
+            before = self.get(id)
             vm = change(before)
             if (vm.disks, vm.nics) != (before.disks, before.nics) and _has_limits(before):
                 vm = remembering_removed(before, vm)

@@ -242,7 +242,7 @@ class VmPower:
         await self.fence.confirm_owner(vm.id, starting=True)
         if saved is not None:
             # Raises if the VM was given up meanwhile.
-            current = self._inventory.find_vm(vm.id)
+            current = self._inventory.get(vm.id)
             vm = current if saved is vm else vm
         if vm.taken is None or vm.taken.locks or await locked_volume(self._pools, vm):
             return vm, current
@@ -460,7 +460,7 @@ class VmPower:
                             contextlib.suppress(PoolUnavailableError),
                         ):
                             await self._pools.require_present(pools_of(vm, self._inventory.images))
-                            await self.start(self._inventory.find_vm(id))
+                            await self.start(self._inventory.get(id))
                             return True
                 await trio.sleep(POLL_INTERVAL_SECONDS)
         finally:

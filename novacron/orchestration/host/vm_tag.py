@@ -58,4 +58,4 @@ async def check_task(task: Task, inventory: Inventory) -> None:
     """Raise StaleETagError if the VM that *task* now holds is not the one that its caller read."""
     # An edit that is being saved has not seen the task, and so comes first.
     await inventory.wait_saved()
-    require_match("VM", task.if_match, vm_tag(inventory.find_vm(task.holds[0]), inventory.images))
+    require_match("VM", task.if_match, vm_tag(inventory.get(task.holds[0]), inventory.images))

@@ -60,7 +60,7 @@ class Cdroms:
 
     async def change(self, request: ChangeCdrom, caller: str) -> Task:
         """Queue a task that inserts or ejects an ISO. Raises VmError."""
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         iso = request.iso and (await self._fetcher.locate_image(request.iso, "iso", vm.pool))[0]
         arguments = ChangeCdromTask(id=vm.id, drive=request.drive.lower(), iso=iso)
         return await self._tasks.enqueue(
@@ -70,7 +70,7 @@ class Cdroms:
     async def _run_change_task(self, context: TaskContext, arguments: ChangeCdromTask) -> None:
         iso = await self._local_iso(context, arguments)
         guest = await self._overlays.reconciled_guest(arguments.id)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         # QEMU keeps a drive that was removed from the spec.
         hardware = vm if guest is None else await self._hypervisor.hardware(vm)
         drive = _changed_drive(vm, hardware, arguments.drive, iso, may_add=guest is None)
@@ -88,7 +88,7 @@ class Cdroms:
     async def _local_iso(self, context: TaskContext, arguments: ChangeCdromTask) -> Image | None:
         if arguments.iso is None:
             return None
-        pool = self._inventory.find_vm(arguments.id).pool
+        pool = self._inventory.get(arguments.id).pool
         reference, source = await self._fetcher.locate_image(arguments.iso, "iso", pool)
         if source is not None:
             await self._fetcher.fetch(source, context.task.caller, context.progress)

@@ -127,7 +127,7 @@ class LiveCopies(ABC):
             if restoring_disks(vm):
                 await self._serve(vm)
             self.controller.enqueue(id)
-            return self._inventory.find_vm(id)
+            return self._inventory.get(id)
 
     async def _reconcile(self, id: str) -> float | None:
         try:
@@ -218,7 +218,7 @@ class LiveCopies(ABC):
             self._without_copier.add(id)
 
     async def _record_copied_disks(self, id: str) -> Vm:
-        vm = self._inventory.find_vm(id)
+        vm = self._inventory.get(id)
         for disk in restoring_disks(vm):
             if not await disk_stream.is_copied(self._pools, disk):
                 continue

@@ -100,7 +100,7 @@ class ImportCopies(LiveCopies):
     async def connect(self, id: str) -> None:
         """Open the link of the saved VM *id*, so that its downtime need not. Raises VmError."""
         async with self._locked(id):
-            vm = self._inventory.find_vm(id)
+            vm = self._inventory.get(id)
             self._without_copier.add(id)
             self.controller.enqueue(id)
             await self._links.connect(vm, _origin(vm).source)
@@ -133,7 +133,7 @@ class ImportCopies(LiveCopies):
 
         Raises VmNotFoundError if the VM is deleted, and VmConflictError if the import is halted.
         """
-        while (view := self.view(vm := self._inventory.find_vm(id))) is not None:
+        while (view := self.view(vm := self._inventory.get(id))) is not None:
             check_not_halted(vm, f"cannot import {vm.name}")
             report(view)
             await trio.sleep(REPORT_INTERVAL_SECONDS)
@@ -141,7 +141,7 @@ class ImportCopies(LiveCopies):
     async def cancel(self, id: str) -> str:
         """Stop a VM that is about to be deleted, and return what its source lacks. Raises VmError."""
         await self._count_writes(id, record=True)
-        await self._power.stop(self._inventory.find_vm(id), force=True, timeout_seconds=0)
+        await self._power.stop(self._inventory.get(id), force=True, timeout_seconds=0)
         # A step that waits for the source would hold the lock.
         await self._copier(id).stop()
         await self._links.stop(id)
@@ -197,7 +197,7 @@ class ImportCopies(LiveCopies):
         self._update_gauge()
 
     async def _halt(self, id: str, why: str) -> None:
-        vm = self._inventory.find_vm(id)
+        vm = self._inventory.get(id)
         if self._problems.get(id) != why and not _origin(vm).halted:
             log.error("import halted: %s", why, extra={"vm": vm.name})
         self._problems[id] = why
@@ -213,18 +213,18 @@ class ImportCopies(LiveCopies):
 
     async def _copy(self, id: str) -> bool:
         await self._count_writes(id)
-        origin = _origin(self._inventory.find_vm(id))
+        origin = _origin(self._inventory.get(id))
         if origin.mark is None and self._tasks.busy(id):
             return False
         if origin.trial and not self._power.state(id).has_qemu:
-            await self._serve(self._inventory.find_vm(id))
+            await self._serve(self._inventory.get(id))
             return False
         return await super()._copy(id)
 
     async def _serve(self, vm: Vm) -> None:
         if (status := self._links.status(vm.id)).state == "changed":
             await self._halt(vm.id, status.why)
-        vm = self._inventory.find_vm(vm.id)
+        vm = self._inventory.get(vm.id)
         origin = _origin(vm)
         if origin.halted and not self._tasks.busy(vm.id):  # A task may be shutting the guest down.
             await self._pause(vm.id)
@@ -242,7 +242,7 @@ class ImportCopies(LiveCopies):
         return None if status.state == "serving" else link_error(_origin(vm).source, status)
 
     async def _confirm(self, id: str) -> None:
-        await self._links.confirm(id, _origin(self._inventory.find_vm(id)).source)
+        await self._links.confirm(id, _origin(self._inventory.get(id)).source)
 
     def _new_sparse_copy(self, id: str, disk: Disk) -> SparseCopy:
         assert isinstance(disk.restoring, SourceExport)
@@ -253,7 +253,7 @@ class ImportCopies(LiveCopies):
         return copy
 
     async def _take_step(self, id: str, qemu: Monitor, disk: Disk) -> Step:
-        origin = _origin(self._inventory.find_vm(id))
+        origin = _origin(self._inventory.get(id))
         if origin.trial:
             self._problems.pop(id, None)
             return Step()
@@ -270,7 +270,7 @@ class ImportCopies(LiveCopies):
 
     async def _count_writes(self, id: str, *, record: bool = False) -> None:
         """Sample the guest's counters, and choose the pace of the copy by them."""
-        origin = _origin(self._inventory.find_vm(id))
+        origin = _origin(self._inventory.get(id))
         before, activity = self._activity.get(id), None
         if (guest := self._power.state(id).running_guest) is not None:
             with contextlib.suppress(VmError):

@@ -360,7 +360,7 @@ class MigrationDestination:
             arrival.taken.set()
             await self._release_directory_claims(vm, move)
             await self._receipts.delete_oldest()
-            arrived = self._inventory.find_vm(vm.id)
+            arrived = self._inventory.get(vm.id)
             if arrived.wanted == "running" and not self._power.state(arrived.id).has_qemu:
                 task.progress("starting the VM")
                 await self._power.start(arrived)
@@ -544,7 +544,7 @@ class MigrationDestination:
             await self._follow_up_resume(guest)
             if not (await guest.execute("query-status"))["running"]:
                 await guest.pause()
-                deferred = self._shares_devices(self._inventory.find_vm(guest.id).move)
+                deferred = self._shares_devices(self._inventory.get(guest.id).move)
                 await guest.activate_disks(overlays.IO_TIMEOUT_SECONDS, deferred=deferred)
         else:
             await guest.terminate()

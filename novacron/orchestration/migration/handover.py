@@ -93,7 +93,7 @@ class Handover:
 
     async def _release(self, wait_stopped: Callable[[], Awaitable[None]]) -> None:
         id = self._offered.id
-        earlier_move = self._inventory.find_vm(id).move
+        earlier_move = self._inventory.get(id).move
         try:
             # Record the hand-over first, so that even a restarted source does not run the VM.
             await self._inventory.modify(id, self._marked_leaving)

@@ -136,7 +136,7 @@ class MigrationSource:
     ) -> Task:
         """Validate a migration request and queue its task. A refusal changes nothing."""
         requested_at = time.time()
-        check_not_handed_over(self._inventory.find_vm(params.vm))
+        check_not_handed_over(self._inventory.get(params.vm))
         route = self.routes.to(site)
         node = await route.find_node(params.to)
         vm = await self.find_steady_vm(params.vm)
@@ -146,7 +146,7 @@ class MigrationSource:
         except (VmError, OSError) as exc:
             # A task may have removed the files or QEMU being checked; the migration rechecks.
             interfered = was_busy and isinstance(exc, VmUnresponsiveError)
-            if self._inventory.find_vm(vm.id) is vm and not interfered:
+            if self._inventory.get(vm.id) is vm and not interfered:
                 raise
         promise = None
         if params.deadline_seconds or params.floor_bps:
@@ -222,10 +222,10 @@ class MigrationSource:
                     raise
                 retries -= 1
 
-    async def find_steady_vm(self, reference: str) -> Vm:
+    async def find_steady_vm(self, id: str) -> Vm:
         """Wait out the tasks of a site's round or a backup, which freeze the guest and merge files."""
-        await self._claims.wait_turn(Use.MOVE, id := self._inventory.find_vm(reference).id)
-        return self._inventory.find_vm(id)
+        await self._claims.wait_turn(Use.MOVE, self._inventory.get(id).id)
+        return self._inventory.get(id)
 
     async def build_offer(self, route: Route, vm: Vm, node: Node, *, offline: bool) -> Offer:
         return await route.complete(await self._describe_vm(route, vm, node, offline=offline), node)
@@ -355,10 +355,10 @@ class MigrationSource:
     ) -> responses.MigrationResult:
         node, route = Node(arguments.node, arguments.node_name), self.routes.to(arguments.site)
         peers, site = route.peers, arguments.site.pairing if arguments.site else ""
-        check_not_handed_over(self._inventory.find_vm(arguments.id))
+        check_not_handed_over(self._inventory.get(arguments.id))
         await self._claims.displace(Use.MOVE, arguments.id, task)
         await self._restores.clean_up_now(task, arguments.id)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         began = trio.current_time()
         move = Move(id=id, node=node.id, node_name=node.name, state="leaving", site=site)
         stopped = not self._power.state(vm.id).has_qemu
@@ -501,7 +501,7 @@ class MigrationSource:
         if stopped:
             # QEMU was started only to serve the disks.
             await self._power.stop(vm, force=True, timeout_seconds=0)
-            if self._inventory.find_vm(vm.id).wanted == "running":
+            if self._inventory.get(vm.id).wanted == "running":
                 start = StartTask(id=vm.id)
                 await self._tasks.enqueue(start, vm.name, holds=[vm.id], resumes=True)
             return
@@ -561,7 +561,7 @@ class MigrationSource:
         *overrule* raises its generation above any that the destination assigned. Use it only when
         needed: it also outranks a `vm recover` done while this node was down.
         """
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         recovered = overrule and (
             await self._was_recovered(vm) or not await self.routes.reclaim(vm)
         )

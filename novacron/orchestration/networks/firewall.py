@@ -87,13 +87,13 @@ class Firewalls:
         self, request: OfVm, shows_vm: Callable[[str], bool] = bool
     ) -> responses.VmFirewall:
         """The response has the addresses and ports only of VMs whose names *shows_vm* accepts."""
-        if managed_nics(self._inventory.find_vm(request.vm)):
+        if managed_nics(self._inventory.get(request.vm)):
             await self._host.load_records()
-        return self._view(self._inventory.find_vm(request.vm), shows_vm)
+        return self._view(self._inventory.get(request.vm), shows_vm)
 
     async def add_rule(self, request: AddFirewallRule) -> responses.VmFirewall:
         """Add a rule, unless the VM already has it. Raises VmError."""
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         _check_has_filtered_nic(vm)
         rule = await self._build_rule(vm, request)
         changed = await self._change(request, lambda now, _: with_rule(now, rule, request.position))
@@ -152,7 +152,7 @@ class Firewalls:
     async def edit(self, request: EditFirewall) -> responses.VmFirewall:
         """Set the policies and rules, after removing everything if asked to. Raises VmError."""
         policies = request.model_dump(include={"inbound", "outbound"}, exclude_none=True)
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         if request.rules or "deny" in policies.values():
             _check_has_filtered_nic(vm)
         rules = [await self._build_rule(vm, one) for one in request.rules or ()]

@@ -134,7 +134,7 @@ class Nics:
 
     async def add(self, request: AddNic, caller: str, *, by_member: bool = False) -> Task:
         """Queue a task that adds a NIC, hot-plugged if the VM runs. Raises VmError."""
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         fields = request.model_dump(mode="json", include=set(NewNic.model_fields))
         arguments = AddNicTask(
             id=vm.id, nic=fields, managed_by=request.managed_by, by_member=by_member
@@ -149,7 +149,7 @@ class Nics:
 
     async def _run_add_task(self, context: TaskContext, arguments: AddNicTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
-        before = self._inventory.find_vm(arguments.id)
+        before = self._inventory.get(arguments.id)
         request = NewNic.model_validate(arguments.nic)
         await self._check_new_nic(before, request, arguments)
         # Until the undo step is stored, the reservation is released by expiring.
@@ -189,14 +189,14 @@ class Nics:
 
     async def remove(self, request: OfNic, caller: str) -> Task:
         """Queue a task that removes a NIC and releases its addresses. Raises VmError."""
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         nic = find_nic(vm, request.nic)
         _check_no_published_ports(vm, nic)
         return await self._enqueue(RemoveNicTask(id=vm.id, nic=nic), vm, caller)
 
     async def _run_remove_task(self, context: TaskContext, arguments: RemoveNicTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         # It is gone if the task was interrupted just before its end.
         nic = next((one for one in vm.nics if one.id == arguments.nic.id), None)
         if nic is not None:
@@ -261,7 +261,7 @@ class Nics:
         limits = request.model_dump(include=set(device_limits.NIC_LIMITS), exclude_none=True)
         if request.trunk is not None:
             changes["trunk"] = parse_trunk(request.trunk)
-            if name := find_nic(self._inventory.find_vm(request.vm), request.nic).network:
+            if name := find_nic(self._inventory.get(request.vm), request.nic).network:
                 with contextlib.suppress(VmNotFoundError):  # The trunk can still be removed.
                     await self._reservations.find_network(name, latest=bool(request.trunk))
 
@@ -282,12 +282,12 @@ class Nics:
             return _with_nics(vm, (changed if one is nic else one for one in vm.nics))
 
         if request.anti_spoofing is False:
-            edited = with_changed_nic(self._inventory.find_vm(request.vm))
+            edited = with_changed_nic(self._inventory.get(request.vm))
             await self._admission.projects.check(edited, f"cannot change {edited.name}")
         if request.ips is None and request.mac is None:
             return await self._view((await self._settings.change(request.vm, with_changed_nic)).id)
-        await self._claims.wait_turn(Use.EDIT, self._inventory.find_vm(request.vm).id)
-        before = self._inventory.find_vm(request.vm)
+        await self._claims.wait_turn(Use.EDIT, self._inventory.get(request.vm).id)
+        before = self._inventory.get(request.vm)
         old = find_nic(before, request.nic)
         self._check_readdressable(before, old)
         async with self._reservations.readdressing(before, old, request.ips, request.mac) as new:

@@ -30,7 +30,7 @@ class PortSettings:
         self._fence = fence
         self._sync = sync
 
-    async def change(self, reference: str, change: Callable[[Vm], Vm]) -> Vm:
+    async def change(self, id: str, change: Callable[[Vm], Vm]) -> Vm:
         """Apply *change* to a VM's spec, its ports and its fail-over record. Raises VmError."""
 
         def unless_busy(vm: Vm) -> Vm:
@@ -43,10 +43,10 @@ class PortSettings:
             check_record_growth(f"cannot change {vm.name}", changed, vm)
             return changed
 
-        id = self._inventory.find_vm(reference).id
+        id = self._inventory.get(id).id
         while True:
             await self._claims.wait_turn(Use.EDIT, id)
-            self._check_no_active_task(self._inventory.find_vm(id))
+            self._check_no_active_task(self._inventory.get(id))
             with contextlib.suppress(_TaskBegunError):
                 vm = await self._inventory.modify(id, unless_busy)
                 break

@@ -28,6 +28,7 @@ from novacron.errors import (
     TransientError,
     UnansweredError,
 )
+from novacron.orchestration.host.vm_references import matching_vms
 from novacron.orchestration.nodes.calls import (
     CALL,
     IF_MATCH,
@@ -60,8 +61,8 @@ from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
+    from novacron.orchestration.host.inventory import Inventory
     from novacron.orchestration.nodes.names import VmNameRegistry
-    from novacron.orchestration.vms.service import VmService
     from novacron.orchestration.vms.trash.store import TrashStore
     from novacron.tasks.queue import Tasks
 
@@ -99,7 +100,7 @@ class Forwarder:
         peers: Peers,
         neighbours: Neighbours,
         names: VmNameRegistry,
-        vms: VmService,
+        inventory: Inventory,
         tasks: Tasks,
         trash: TrashStore,
     ) -> None:
@@ -107,7 +108,7 @@ class Forwarder:
         self._trash = trash
         self._peers = peers
         self._neighbours = neighbours
-        self._vms = vms
+        self._inventory = inventory
         self._own_tasks = tasks
         self._tasks: OrderedDict[str, tuple[Node, str, str]] = OrderedDict()
         """The node, kind and subject of other nodes' tasks, by id."""
@@ -125,7 +126,7 @@ class Forwarder:
             return None if found.id == self._neighbours.own.id else found
         if vm := getattr(request, "vm", None):
             await self._names.check_unambiguous(as_name(vm))
-            if self._vms.has(vm) or not self._peers.all_nodes():
+            if matching_vms(self._inventory, vm) or not self._peers.all_nodes():
                 return None
             holder = self._names.recorded_holder(vm)
             if holder and (neighbour := await self._neighbours.confirm_owner(vm, holder)):

@@ -14,6 +14,7 @@ from novacron.environment.probes.network import fastest_bps, probe_interfaces
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.hooks import Hook, MeasuredLoads
+from novacron.orchestration.host.vm_references import matching_vms
 from novacron.orchestration.nodes.calls import HostQuery, HostReport
 from novacron.orchestration.nodes.list_versions import ListVersions
 from novacron.orchestration.nodes.status import (
@@ -78,7 +79,7 @@ class OwnHost:
         """Build this node's response to a peer's query for its host status and VMs."""
         if query.find is not None:
             return HostReport(
-                vms=list(self._vm_service.summarize(self._inventory.matching(query.find))),
+                vms=list(self._vm_service.summarize(matching_vms(self._inventory, query.find))),
                 reserving=self._admission.names.reserved_for(query.find),
             )
         number = self._events.number

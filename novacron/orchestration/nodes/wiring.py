@@ -48,7 +48,7 @@ class NodeServices(FeatureServices):
         )
         self.vm_search = VmSearch(host.inventory, self.neighbours, context.cluster)
         self.forwarder = Forwarder(
-            peers, self.neighbours, self.names, vms.vms, host.tasks, vms.trash_store
+            peers, self.neighbours, self.names, host.inventory, host.tasks, vms.trash_store
         )
         self.departures = Departures(context)
         self.scrubs = Scrubs(context, host.tasks, self.departures)

@@ -283,7 +283,7 @@ class Relocation:
     async def _migrate(self, vm: Vm, decision: Decision, node: Node, attempts: _Attempts) -> None:
         cause = self._known.describe(decision.causes)
         try:
-            if not cause or self._decide(self._inventory.find_vm(vm.id)) != decision:
+            if not cause or self._decide(self._inventory.get(vm.id)) != decision:
                 return
             self._set_note(vm.id, f"{cause}, so the VM migrates to {node.name}")
             await self._power.claims.displace(Use.DRAIN, vm.id)

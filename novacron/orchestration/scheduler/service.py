@@ -216,7 +216,7 @@ class Scheduler:
 
     async def plan(self, request: OfVm) -> responses.Placement:
         """Rank all nodes, including this one, as hosts for a local VM."""
-        vm_record = self._inventory.find_vm(request.vm)
+        vm_record = self._inventory.get(request.vm)
         runs = vm_record.id in self._power.guests
         neighbours = await self._neighbours.query_all()
         own = await self._own.status()

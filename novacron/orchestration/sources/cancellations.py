@@ -55,8 +55,8 @@ class Cancellations:
         self._provisioner = provisioner
         host.tasks.register(CancelTask, self._run)
 
-    def preview(self, reference: str) -> responses.ImportCancellation:
-        return self._describe(self._inventory.find_vm(reference))
+    def preview(self, id: str) -> responses.ImportCancellation:
+        return self._describe(self._inventory.get(id))
 
     def _describe(self, vm: Vm) -> responses.ImportCancellation:
         if (view := self._copies.view(vm)) is None:
@@ -78,7 +78,7 @@ class Cancellations:
         }
 
     async def cancel(self, request: CancelImport, caller: str) -> Task:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         preview = self._describe(vm)
         check_unprotected(vm, f"cancel the import of {vm.name}")
         if not request.discard_writes:

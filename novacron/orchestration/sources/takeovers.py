@@ -231,7 +231,7 @@ class Takeovers:
             return
         # First, or its link would guard the original again.
         await self._copies.cancel(step.id)
-        vm = self._inventory.find_vm(step.id)
+        vm = self._inventory.get(step.id)
         await self._provisioner.remove_files(vm)
         await self._inventory.drop(vm.id)
         await self._reservations.release_deleted(vm)

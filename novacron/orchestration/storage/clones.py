@@ -87,7 +87,7 @@ class Clones:
 
     async def clone(self, request: CloneVm, caller: str) -> Task:
         """Queue a task that clones a VM, with a new id, MACs and host name. Raises VmError."""
-        original = self._inventory.find_vm(request.vm)
+        original = self._inventory.get(request.vm)
         snapshot = None
         if request.snapshot is not None:
             snapshot = self._snapshots.find(original, request.snapshot)
@@ -118,7 +118,7 @@ class Clones:
             if arguments.snapshot
             else await self._overlays.reconciled_guest(arguments.original)
         )
-        source = self._inventory.find_vm(arguments.original)
+        source = self._inventory.get(arguments.original)
         snapshot = _find_snapshot_to_clone(source, arguments) if arguments.snapshot else None
         if snapshot is not None:
             source = vm_at_snapshot(source, snapshot)
@@ -146,7 +146,7 @@ class Clones:
         if arguments.start:
             task.progress(f"starting {clone.name}")
             await self._power.start(await self._inventory.update(clone.id, wanted="running"))
-        clone = self._inventory.find_vm(clone.id)
+        clone = self._inventory.get(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
         warning = as_warning(notes_on_clone(template, clone))
         result: responses.NewVmResult = {"vm": shown, "frozen": captured.frozen}

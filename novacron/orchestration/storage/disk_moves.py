@@ -112,7 +112,7 @@ class DiskMoves:
         host.tasks.register_undo(SettleFiles, self._settle_files)
 
     async def move(self, request: MoveDisk, caller: str) -> Task:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         disk, pool = find_disk(vm, request.disk), self._pools.get(request.pool).name
         new = await self._plan(vm, disk, pool)
         if disk.pool != pool:
@@ -140,7 +140,7 @@ class DiskMoves:
     async def _run(self, task: TaskContext, arguments: MoveDiskTask) -> None:
         await self._claims.displace(Use.MOVE, arguments.id, task)
         guest = await self._overlays.reconciled_guest(arguments.id)
-        vm, pool = self._inventory.find_vm(arguments.id), arguments.pool
+        vm, pool = self._inventory.get(arguments.id), arguments.pool
         disk = find_disk_by_id(vm, arguments.disk)
         new = await self._plan(vm, disk, pool)
         if guest is not None:
@@ -149,7 +149,7 @@ class DiskMoves:
             await self._move_disk(task, vm, guest, disk, new)
         # Too late to cancel: the disk has moved.
         with trio.CancelScope(shield=True):
-            vm = self._inventory.find_vm(vm.id)
+            vm = self._inventory.get(vm.id)
             if _has_left_home(vm):
                 await self._move_files(task, vm, self._power.state(vm.id).guest, pool)
             result = {"id": vm.id, "name": vm.name, "disk": disk.name, "pool": pool}
@@ -230,13 +230,13 @@ class DiskMoves:
             # Ceph takes a cancelled qemu-img for a user of the copy, which would postpone this.
             await driver_for(self._pools, new.pool).delete(new.file)
         await self._overlays.consolidate(vm.id, copies)
-        for pool in {old.pool, new.pool} - owned_pools(self._inventory.find_vm(vm.id)):
+        for pool in {old.pool, new.pool} - owned_pools(self._inventory.get(vm.id)):
             await driver_for(self._pools, pool).delete_empty_vm_directory(vm.id)
         return trashed
 
     async def _has_disk_elsewhere(self, vm_id: str, disk_id: str, copies: list[Volume]) -> bool:
         """Return whether the disk outlives the deletion of the *copies* that it does not use."""
-        disks = self._inventory.find_vm(vm_id).disks
+        disks = self._inventory.get(vm_id).disks
         used = [Volume(one.pool, one.file) for one in disks if one.id == disk_id]
         pairs = [(spare, kept) for kept in used for spare in copies if spare != kept]
         return all([await is_spare_copy(self._pools, *pair) for pair in pairs])

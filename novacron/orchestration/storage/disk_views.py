@@ -136,7 +136,7 @@ class DiskViews:
         # A later start ends the view, but one that has begun already would not.
         await self._power.wait_launched(id)
         guest = reading.guest = await self._snapshots.overlays.reconciled_guest(id)
-        vm = self._inventory.find_vm(id)
+        vm = self._inventory.get(id)
         await prepare(vm, guest)
         if guest is None:
             await self._add_bitmaps(vm, bitmap, None)

@@ -184,7 +184,7 @@ class Disks:
 
     async def add(self, request: AddDisk, caller: str, *, by_member: bool = False) -> Task:
         """Queue a task that adds an empty disk, hot-plugged if the VM runs. Raises VmError."""
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         size = volumes.round_disk_size(request.size_bytes, f"create the disk {request.name}")
         pool = self._pools.get(request.pool or vm.pool)
         disks = writable_disks(vm)
@@ -223,7 +223,7 @@ class Disks:
         return disk
 
     async def _run_add_disk_task(self, context: TaskContext, arguments: AddDiskTask) -> None:
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         disk = await self._build_disk_record(vm, arguments)
         guest = await self._guest_for(vm, disk)
         async with self._admission.claiming(_with_disk_added(vm, disk), Purpose.EDIT):
@@ -335,7 +335,7 @@ class Disks:
 
     async def _run_resize_disk_task(self, context: TaskContext, arguments: ResizeDiskTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         disk = find_disk_by_id(vm, arguments.disk)
         size = _new_size(vm, disk, arguments)
         driver = driver_for(self._pools, disk.pool)
@@ -365,7 +365,7 @@ class Disks:
 
     async def _run_remove_disk_task(self, context: TaskContext, arguments: RemoveDiskTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         disk = find_disk_by_id(vm, arguments.disk)
         _check_disk_removable(vm, disk)
         writable = disk in writable_disks(vm)
@@ -419,7 +419,7 @@ class Disks:
 
     async def _run_limit_disk_task(self, context: TaskContext, arguments: LimitDiskTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         disk = _limited_disk(vm, arguments)
         imposed = () if arguments.by_member else arguments.limits
 
@@ -434,7 +434,7 @@ class Disks:
             await self._save_disk_change(context, vm, disk, with_limited_disk, **more)
 
     def _find_disk(self, request: ResizeDisk | RemoveDisk | LimitDisk) -> tuple[Vm, Disk]:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         return vm, find_disk(vm, request.disk)
 
     async def _enqueue_disk_task(self, arguments: TaskArguments, vm: Vm, caller: str) -> Task:

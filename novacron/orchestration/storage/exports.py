@@ -60,9 +60,9 @@ class VmExports:
         """By the name of the temporary snapshot."""
         host.tasks.register(Export, self._stream_vm_archive)
 
-    async def send(self, reference: str, caller: str) -> AsyncGenerator[bytes, None]:
+    async def send(self, id: str, caller: str) -> AsyncGenerator[bytes, None]:
         """Stream an archive of the VM's current state. Raises VmError, possibly midway."""
-        vm = self._inventory.find_vm(reference)
+        vm = self._inventory.get(id)
         name = snapshot_name(Use.EXPORT, new_id())
         client = self._clients[name] = _ExportClient()
         async with self._snapshots.reading(vm, name):

@@ -83,7 +83,7 @@ class FirmwareChanges:
 
     async def change(self, request: ChangeFirmware, caller: str) -> Task:
         """Queue a task that changes the firmware or renews its keys. Raises VmError."""
-        vm = self._host.inventory.find_vm(request.vm)
+        vm = self._host.inventory.get(request.vm)
         # A stop may be queued ahead of this task.
         if not self._host.tasks.busy(vm.id):
             await self._checked(vm, request)
@@ -115,7 +115,7 @@ class FirmwareChanges:
         await self._host.admission.admit(changed, Purpose.EDIT, before=vm)
 
     async def _run_change_task(self, context: TaskContext, arguments: ChangeFirmwareTask) -> None:
-        vm = self._host.inventory.find_vm(arguments.id)
+        vm = self._host.inventory.get(arguments.id)
         request = ChangeFirmware.model_validate({"vm": vm.id, **arguments.change})
         changed = await self._checked(vm, request)
         old = new = await self._read_variables(vm)

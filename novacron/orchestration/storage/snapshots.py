@@ -152,7 +152,7 @@ class Snapshots:
 
     async def create(self, request: TakeSnapshot, caller: str) -> Task:
         """Queue a task that creates a snapshot, with memory if requested. Raises VmError."""
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         arguments = SnapshotTask(
             id=vm.id, snapshot=new_id(), name=request.name, memory=request.memory
         )
@@ -211,7 +211,7 @@ class Snapshots:
 
     async def _run_snapshot_task(self, context: TaskContext, arguments: SnapshotTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         await self._check_can_create(vm, arguments)
         with_memory = guest is not None and arguments.memory
         if guest is not None and with_memory:
@@ -273,7 +273,7 @@ class Snapshots:
             )
         notes = []
         if snapshot.thick_bytes:
-            taken = with_snapshot_added(self._inventory.find_vm(vm.id), snapshot)
+            taken = with_snapshot_added(self._inventory.get(vm.id), snapshot)
             notes = await self._restores.notes_on_room(taken, snapshot)
         result = {
             "id": vm.id,
@@ -302,7 +302,7 @@ class Snapshots:
 
         Later writes go to the trash, or with *discard* are deleted.
         """
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         snapshot = self.find(vm, request.snapshot)
         _check_not_export_snapshot(vm, snapshot, "restore")
         await self._restores.check(vm, snapshot, discard=discard)
@@ -312,7 +312,7 @@ class Snapshots:
         )
 
     async def _run_restore_task(self, context: TaskContext, arguments: RestoreTask) -> None:
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         snapshot = next((one for one in vm.snapshots if one.id == arguments.snapshot), None)
         if snapshot is None:
             raise _snapshot_deleted_error(vm, "restore")
@@ -320,7 +320,7 @@ class Snapshots:
 
     async def delete(self, request: DeleteSnapshot, caller: str) -> Task:
         """Queue a task that deletes a snapshot and merges its overlays while the VM runs."""
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         snapshot = self.find(vm, request.snapshot)
         _check_not_export_snapshot(vm, snapshot, "delete")
         arguments = DeleteSnapshotTask(
@@ -331,7 +331,7 @@ class Snapshots:
         )
 
     async def _run_delete_task(self, context: TaskContext, arguments: DeleteSnapshotTask) -> None:
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         resumed = context.task.attempts > 1
         if not resumed and all(one.id != arguments.snapshot for one in vm.snapshots):
             raise _snapshot_deleted_error(vm, "delete")

@@ -301,7 +301,7 @@ class TemporarySnapshots:
         if request is None:
             raise interrupted_error(task.task.subject, arguments.snapshot)
         guest = await self._overlays.reconciled_guest(arguments.id)
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         if request.prepare is not None:
             await request.prepare(vm, guest)
         request.capture = await capture(

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from novacron.files.stored import new_id
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.relations import check_same_project
+from novacron.orchestration.host.vm_references import referenced_vm
 from novacron.orchestration.vms.device_models import (
     check_boot_disk,
     with_checked_boot_order,
@@ -240,7 +241,7 @@ def _checked_uuid(name: str, uuid: str) -> str:
 def _prerequisite_name(name: str, reference: str, inventory: Inventory) -> str:
     """Return the name of the local VM that the VM *name* is to start after. Raises VmError."""
     try:
-        return inventory.find_vm(reference).name
+        return referenced_vm(inventory, reference).name
     except VmNotFoundError as exc:
         raise VmNotFoundError(
             f"{name} cannot start after {reference}",

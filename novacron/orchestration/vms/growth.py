@@ -140,7 +140,7 @@ class VmGrowth:
         return None, f"the VM is still growing; see `novacron task show {task.id[:8]}`"
 
     async def _run_task(self, context: TaskContext, arguments: GrowTask) -> None:
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         if (guest := self._power.state(vm.id).running_guest) is None:
             raise VmConflictError(f"cannot grow {vm.name}", why="it has stopped meanwhile")
         await guest.wait_connected(START_TIMEOUT_SECONDS)

@@ -53,7 +53,7 @@ class GuestAccess:
 
     async def log(self, request: ReadLog) -> responses.ConsoleLog:
         """Return the tail of the VM's serial console log."""
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         directory = self._hypervisor.directory(vm.id)
         try:
             shown = await trio.to_thread.run_sync(console_log.tail, directory, request.bytes)
@@ -62,14 +62,14 @@ class GuestAccess:
             raise VmUnavailableError("cannot read the console log", why=why) from exc
         return {"text": shown.decode(errors="replace")}
 
-    async def console(self, reference: str) -> trio.SocketStream:
+    async def console(self, id: str) -> trio.SocketStream:
         """Connect to the VM's serial console. QEMU accepts one client at a time."""
-        _, guest = self._require_running_guest(reference)
+        _, guest = self._require_running_guest(id)
         return await connect(guest.directory / CONSOLE)
 
-    async def screen(self, reference: str) -> trio.SocketStream:
+    async def screen(self, id: str) -> trio.SocketStream:
         """Connect to the VM's VNC display."""
-        vm, guest = self._require_running_guest(reference)
+        vm, guest = self._require_running_guest(id)
         if vm.display != "vnc":
             raise VmConflictError(
                 f"{vm.name} has no VNC display",
@@ -77,13 +77,13 @@ class GuestAccess:
             )
         return await connect(guest.directory / SCREEN)
 
-    async def port(self, reference: str, port: int) -> trio.abc.HalfCloseableStream:
+    async def port(self, id: str, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest."""
-        vm, guest = self._require_running_guest(reference)
+        vm, guest = self._require_running_guest(id)
         return await self._power.connect_port(vm, guest, port)
 
-    def _require_running_guest(self, reference: str) -> tuple[Vm, Guest]:
-        vm = self._inventory.find_vm(reference)
+    def _require_running_guest(self, id: str) -> tuple[Vm, Guest]:
+        vm = self._inventory.get(id)
         return vm, self._power.guest_of(vm)
 
 

@@ -112,7 +112,7 @@ class Overlays:
         try:
             await guest.wait_connected(START_TIMEOUT_SECONDS)
             # Before the guest resumes: it must not write to a volume that the record does not name.
-            disks = writable_disks(self._inventory.find_vm(id))
+            disks = writable_disks(self._inventory.get(id))
             for pool in {disk.pool for disk in disks}:
                 written = [disk.file for disk in disks if disk.pool == pool]
                 owner = await self._owner(id, pool, guest)
@@ -125,7 +125,7 @@ class Overlays:
         return guest
 
     async def _owner(self, id: str, pool: str, guest: Guest | None) -> _VolumeOwner:
-        vm = self._inventory.find_vm(id)
+        vm = self._inventory.get(id)
         kept = await self._volumes_of_twins(vm, pool) | await self._volumes_being_read(vm, pool)
         owner = _VolumeOwner(self._inventory, id, pool, guest, kept)
         owner.is_open_to_takeover = self.fence.is_open_to_takeover(vm)
@@ -365,7 +365,7 @@ class _VolumeOwner:
 
     def needed(self) -> set[str]:
         """Return the names of the volumes in this pool that the VM's record refers to."""
-        volumes = volumes_of(self._inventory.find_vm(self._id))
+        volumes = volumes_of(self._inventory.get(self._id))
         return {one.name for one in volumes if one.pool == self._pool} | self._kept
 
     async def rename(self, old: str, new: str) -> None:

@@ -79,7 +79,7 @@ class VmPowerCommands:
         host.tasks.register(RestartTask, self._run_restart_task)
 
     async def start(self, request: OfVm, caller: str) -> Task:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         ahead = self._tasks.active(vm.id)
         if self._power.state(vm.id).has_qemu and all(task.kind != StopTask.KIND for task in ahead):
             raise VmConflictError(f"{vm.name} is already running")
@@ -90,21 +90,21 @@ class VmPowerCommands:
         )
 
     async def stop(self, request: StopVm, caller: str) -> Task:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         stop = StopTask(id=vm.id, force=request.force, within=request.timeout)
         return await self._enqueue_power_task(stop, vm, caller, overtakes=request.force)
 
     async def restart(self, request: RestartVm, caller: str) -> Task:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         return await self._enqueue_power_task(
             RestartTask(id=vm.id, force=request.force), vm, caller
         )
 
     async def pause(self, request: OfVm) -> None:
-        await self._power.guest_of(self._inventory.find_vm(request.vm)).pause()
+        await self._power.guest_of(self._inventory.get(request.vm)).pause()
 
     async def resume(self, request: OfVm) -> None:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         guest = self._power.guest_of(vm)
         check_not_handed_over(vm)
         check_not_halted(vm, f"cannot resume {vm.name}")
@@ -138,7 +138,7 @@ class VmPowerCommands:
         )
 
     async def _run_start_task(self, context: TaskContext, start: StartTask) -> None:
-        vm = self._inventory.find_vm(start.id)
+        vm = self._inventory.get(start.id)
         if not context.task.caller and vm.wanted != "running":
             # A rollback queued this start, and an operator's stop came in between.
             await context.commit(result={"id": vm.id, "name": vm.name})
@@ -153,17 +153,17 @@ class VmPowerCommands:
         if context.task.overtakes:
             await self._force_stop(context, stop.id)
             return
-        vm = self._inventory.find_vm(stop.id)
+        vm = self._inventory.get(stop.id)
         await self._shut_down_vm(context, vm, force=stop.force, timeout_seconds=stop.within)
         await self._save_desired_power_state(context, vm, "stopped")
 
     async def _run_restart_task(self, context: TaskContext, restart: RestartTask) -> None:
-        vm = self._inventory.find_vm(restart.id)
+        vm = self._inventory.get(restart.id)
         async with self._undo_on_cancel(context, vm):
             await self._shut_down_vm(
                 context, vm, force=restart.force, timeout_seconds=RESTART_SHUTDOWN_SECONDS
             )
-            await self._power.start(self._inventory.find_vm(vm.id))
+            await self._power.start(self._inventory.get(vm.id))
             await self._save_desired_power_state(context, vm, "running")
 
     @contextlib.asynccontextmanager
@@ -251,7 +251,7 @@ class VmPowerCommands:
     async def _save_desired_power_state(
         self, context: TaskContext, vm: Vm, desired_state: str
     ) -> None:
-        if self._inventory.find_vm(vm.id).on_node_loss == "restart":
+        if self._inventory.get(vm.id).on_node_loss == "restart":
             await self._fence.share(await self._inventory.update(vm.id, wanted=desired_state))
         await self._inventory.modify(
             vm.id,

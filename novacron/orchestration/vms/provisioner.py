@@ -146,7 +146,7 @@ class VmProvisioner:
             context.progress("starting the VM")
             await self._power.start(vm)
         wanted = {"wanted": "running"} if arguments.start else {}
-        vm = self._inventory.find_vm(vm.id).model_copy(update=wanted)
+        vm = self._inventory.get(vm.id).model_copy(update=wanted)
         shown = summary(vm, self._power, "", self._hypervisor.accelerator_name)
         notes = [*notes_on_user_data(vm), *await notes_on_secure_boot(self._pools, vm)]
         if not vm.nics:
@@ -207,7 +207,7 @@ class VmProvisioner:
             await self._inventory.forget_dependency(arguments.id)
             await context.commit()
             return
-        vm = self._inventory.find_vm(arguments.id)
+        vm = self._inventory.get(arguments.id)
         check_unprotected(vm, f"delete {vm.name}")
         if vm.id in self._power.guests and not arguments.force:
             raise VmConflictError(
@@ -230,7 +230,7 @@ class VmProvisioner:
         notes = []
         if imported_disks(vm):
             notes.append(await (await self._power.live_imports.use()).cancel(vm.id))
-            vm = self._inventory.find_vm(vm.id)
+            vm = self._inventory.get(vm.id)
         await self._power.stop(vm, force=True, timeout_seconds=0)
         # Too late to cancel: the VM would stay on record without its disks.
         with trio.CancelScope(shield=True):

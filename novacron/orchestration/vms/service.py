@@ -108,15 +108,11 @@ class VmService:
             "accelerator_why": accelerator.why if accelerator else "no VM has been started yet",
         }
 
-    def has(self, reference: str) -> bool:
-        """Return whether *reference* matches a VM on this node."""
-        return bool(self._inventory.matching(reference))
-
-    async def view(self, reference: str) -> responses.Vm:
+    async def view(self, id: str) -> responses.Vm:
         """Return the details of one VM, with its disks, NICs and snapshots."""
         from novacron.tasks import conditions  # Here, to keep boot fast.
 
-        vm = self._inventory.find_vm(reference)
+        vm = self._inventory.get(id)
         conditions.show("VM", vm)
         guest = self._power.guests.get(vm.id)
         used = {disk.id: await self._used_bytes(disk) for disk in vm.disks}
@@ -156,7 +152,7 @@ class VmService:
         return 0
 
     def cloud_init(self, request: OfVm) -> responses.CloudInit:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         return {"ssh_keys": [*vm.ssh_keys], "user_data": vm.user_data}
 
     def _add_node_and_failover(self, shown: responses.VmSummary, vm: Vm, busy: str) -> None:
@@ -175,7 +171,7 @@ class VmService:
             shown["fence_risk"] = fencing.risk
 
     async def delete(self, request: DeleteVm, caller: str) -> Task:
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         check_unprotected(vm, f"delete {vm.name}")
         await check_no_import_writes(self._power, vm)
         if vm.id in self._power.guests and not request.force:
@@ -194,7 +190,7 @@ class VmService:
         """
         from novacron.tasks import conditions  # Here, to keep boot fast.
 
-        vm = self._inventory.find_vm(request.vm)
+        vm = self._inventory.get(request.vm)
         id = vm.id
         resizes = bool(request.cpus or request.memory_bytes)
         if request.name is not None:
@@ -204,7 +200,7 @@ class VmService:
             request = request.model_copy(update={"cpu_model": model})
         while True:
             await self._claims.wait_turn(Use.EDIT, id)
-            before = self._inventory.find_vm(id)
+            before = self._inventory.get(id)
             conditions.check("VM", before)  # It is saved only if the record is still this one.
             self._check_no_active_task(before)
             after = apply_edit(before, request, self._inventory)
@@ -231,7 +227,7 @@ class VmService:
                         id, partial(self._apply_if_unchanged, before, after)
                     )
                 break
-        saved = self._inventory.find_vm(id)
+        saved = self._inventory.get(id)
         # A start that began during the write has read the old spec.
         if needs_restart(before, after) and self._tasks.busy(id) and not saved.restart_needed:
             saved = await self._inventory.update(id, restart_needed=True)

@@ -15,6 +15,7 @@ from novacron.vm.storage.drivers import driver_for
 from tests.model.disk_bytes import BLOCK_BYTES, Content, content_of, write_command
 from tests.orchestration.lvm.nodes import POOL
 from tests.orchestration.qemu_host import bring, create, do, submit, until
+from tests.vm_names import vm_named
 
 State = dict[str, Any]
 """The content of each disk and state file by its place, and the size of the pool."""
@@ -53,7 +54,7 @@ async def populate(parts, image_file) -> None:
     await bring(parts, "base", image_file, "disk", POOL)
     await create(parts, "web", pool=POOL, disk_bytes=DISK_BYTES, start=False, display="none")
     for snapshot, write in _WRITES.items():
-        [disk], driver = parts.inventory.find_vm("web").disks, driver_of(parts)
+        [disk], driver = vm_named(parts.inventory, "web").disks, driver_of(parts)
         async with driver.mapped(disk.file):
             name = "json:" + json.dumps(driver.blockdev(disk.file))
             await trio.run_process(["qemu-io", "-c", write_command(*write), name])
@@ -138,7 +139,7 @@ def _replace_state_file(size_bytes: int) -> Change:
     content = b"\x31" * size_bytes
 
     def write(parts):
-        name = f"machines/{parts.inventory.find_vm('web').id}/{VARIABLES}"
+        name = f"machines/{vm_named(parts.inventory, 'web').id}/{VARIABLES}"
         return driver_of(parts).write_file(name, content)
 
     return Change(write, lambda state: state | {"web variables": content_of(content)}, _use_uefi)

@@ -20,6 +20,7 @@ from tests.orchestration.backups.test_runner import calendar as calendar
 from tests.orchestration.backups.test_runner import count, run_once, set_schedule
 from tests.orchestration.projects.shop import add_project, edit_project, new_vm
 from tests.orchestration.qemu_host import do, ended, failure, submit, until
+from tests.vm_names import vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +31,7 @@ DELETING = (*NETWORK, "delete-backups")
 
 async def add_vm(parts, name):
     await ended(parts, await submit(parts, new_vm(name)))
-    return parts.inventory.find_vm(name)
+    return vm_named(parts.inventory, name)
 
 
 async def schedules(parts):

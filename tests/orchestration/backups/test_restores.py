@@ -37,7 +37,7 @@ from tests.orchestration.networks.reserving import add_network, add_vm, delete_v
 from tests.orchestration.qemu_host import MIB, boot_with_disk, create, do, failure, layers, shell
 from tests.orchestration.replicas import write
 from tests.vm.backups import repositories
-from tests.vm_names import vm_named
+from tests.vm_names import id_of, vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -101,7 +101,7 @@ async def test_everything_is_restored_with_networks_and_relations(members, a, b)
     result = await do(b, b.backups.cluster_restores.restore_all, RestoreAllBackups(**VAULT))
     assert (result["restored"], result["existing"]) == (["db", "web"], ["kept"])
     # Their start order keeps them together, on the emptier node.
-    new_db, new_web = map(a.inventory.find_vm, ("db", "web"))
+    new_db, new_web = vm_named(a.inventory, "db"), vm_named(a.inventory, "web")
     assert (new_db.nics, new_web.nics, new_db.pool) == (db.nics, web.nics, "team")
     assert new_db.firewall.rules[0].peer_vm == new_db.related_ids["web"] == new_web.id != web.id
     assert (new_db.instance_id, new_db.uuid) == (db.id, db.id)
@@ -214,7 +214,7 @@ async def test_a_frozen_guest_is_booted_from_its_backup_and_reads_a_file_from_it
     )
     assert "backup detach" in (await failure(a, snapshot))["remedy"]
     assert (await back_up(a))["backup"]["incremental"]
-    await do(a, a.backups.disks.detach, "db")
+    await do(a, a.backups.disks.detach, id_of(a, "db"))
     assert await a.power.guest_of(vm_named(a.inventory, "db")).execute("query-fdsets") == []
     await migrate(a, "b")
 

@@ -14,6 +14,7 @@ from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 from tests.orchestration.balancing.conftest import measure, names
 from tests.orchestration.qemu_host import MIB, create, ended
 from tests.orchestration.scheduler.test_scheduler import ANN
+from tests.vm_names import vm_named
 
 
 def status(cpus, **vm_loads):
@@ -76,7 +77,7 @@ async def test_a_prediction_outlasts_a_restart_and_a_migration_but_not_silence(c
         own = await b.own_host.status()
         assert own.vm_loads[web.id] == pytest.approx((0.6, 0, 1200))
         assert own.load.pressure is None
-        assert list(b.load_meter.left_at(b.inventory.find_vm("web"))) == ["a"]
+        assert list(b.load_meter.left_at(vm_named(b.inventory, "web"))) == ["a"]
         b.load_meter._sampled_at -= 4 * 300
         assert (await b.own_host.status()).load is None
 

@@ -21,6 +21,7 @@ from tests.orchestration.qemu_host import MIB, Host, create, ended, failure, sub
 from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.orchestration.sharing import NEEDS_WHOLE_STATE, state_of
 from tests.orchestration.twins import Switchboard
+from tests.vm_names import id_of
 
 OTHER_RECORDS = {"publish VM records", "renew the lease", "recover VMs of removed nodes"}
 """The tests write the VM catalog by hand, and the state has no members."""
@@ -223,7 +224,7 @@ async def test_duplicates_move_in_are_named_with_their_node_and_block_nothing(cl
         await recorded(a, web="bb")
     async with cluster.node("b") as b:
         with pytest.raises(VmInvalidError, match=f"ambiguous.*{first.id}"):
-            await b.vms.view("web")
+            await b.vms.view(id_of(b, "web"))
         await b.vms.edit(EditVm(vm=second.id, name="shop"))
-        assert (await b.vms.view("web"))["id"] == first.id
+        assert (await b.vms.view(id_of(b, "web")))["id"] == first.id
         await recorded(b, web="b", shop="b")

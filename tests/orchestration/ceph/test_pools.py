@@ -58,6 +58,7 @@ from tests.orchestration.writing_guest import WritingGuest
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 from tests.vm.disk_files import qemu_img
 from tests.vm.storage.sparse_disks import TIB
+from tests.vm_names import id_of, vm_named
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
@@ -107,7 +108,7 @@ async def test_snapshots_clones_and_the_trash_keep_their_content(pair, ceph, tmp
     await filled(a, image="base", firmware="uefi")
     await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
     # QEMU has opened its disks, at its start and later, so it needs the key no longer.
-    [config] = a.hypervisor.directory(a.inventory.find_vm("db").id).glob("ceph-*.conf")
+    [config] = a.hypervisor.directory(vm_named(a.inventory, "db").id).glob("ceph-*.conf")
     assert config.read_text() == ""
     await snapshot(a, "first")
     await write(a, "write -P 2 2M 1M")
@@ -188,7 +189,7 @@ async def test_backups_stay_incremental_even_after_a_kill(pair, ceph, tmp_path, 
     await do(a, a.backups.restores.restore, RestoreBackup(target="vault", source="db", name="copy"))
     await do(b, b.backups.disks.replace, ReplaceFromBackup(target="vault", vm="db"))
     assert await mebibytes(a, "copy") == await mebibytes(b) == [1, 2, 3]
-    assert a.inventory.find_vm("copy").pool == "fast"
+    assert vm_named(a.inventory, "copy").pool == "fast"
     for parts in pair:
         await delete_all(parts)
     assert ceph.images() == set()
@@ -201,7 +202,7 @@ async def test_a_restore_spans_ceph_and_directories(pair, ceph, tmp_path, monkey
         request = RestoreBackup(target="vault", source="db", name=name, **more)
         await do(b, b.backups.restores.restore, request)
         assert (await mebibytes(b, name), await mebibytes(b, name, "data")) == ([1, 0, 0], [2])
-        vm = b.inventory.find_vm(name)
+        vm = vm_named(b.inventory, name)
         return [vm.pool, *(disk.pool for disk in vm.disks if disk.kind == "disk")]
 
     isolate_restic(tmp_path, monkeypatch)
@@ -244,7 +245,7 @@ async def test_removed_rbd_snapshots_cost_one_full_read_and_no_data(
     await write(a, "write -P 2 1M 1M")
     [image] = ceph.images()
     driver = driver_for(a.pools, "fast")
-    [sealed] = a.inventory.find_vm("db").visible_snapshots()[0].disks.values()
+    [sealed] = vm_named(a.inventory, "db").visible_snapshots()[0].disks.values()
     with pytest.raises(VmNotFoundError):
         async with driver.open_export(sealed):
             await trio.to_thread.run_sync(ceph.rbd, "snap", "purge", image)
@@ -360,7 +361,7 @@ async def test_an_unreachable_ceph_holds_up_only_its_own_vms(pair, ceph, monkeyp
         await create(a, "web")
         await do(a, a.migration.migrate, MigrateVm(vm="web", to="b"))
         await do(b, b.vms.delete, DeleteVm(vm="web", force=True))
-        assert (await a.vms.view("db"))["disks"][0]["format"] == "raw"
+        assert (await a.vms.view(id_of(a, "db")))["disks"][0]["format"] == "raw"
         with pytest.raises(PoolUnavailableError, match="ceph status"):
             await snapshot(a, "refused")
     await a.pools.wait_available(["fast"])
@@ -436,7 +437,7 @@ async def test_a_pool_that_fills_late_in_a_move_leaves_the_guest_running(
     await write(a, "write -P 2 1M 1M")
     await trio.to_thread.run_sync(ceph.set_full, False)
     await until(lambda: not a.tasks.pending_rollback(vm.id), "the rollback")
-    assert (a.inventory.find_vm("db").disks, await mebibytes(a)) == (vm.disks, [1, 2, 0])
+    assert (vm_named(a.inventory, "db").disks, await mebibytes(a)) == (vm.disks, [1, 2, 0])
     assert ceph.images() == images
 
 
@@ -450,7 +451,7 @@ async def test_a_stopped_vm_migrates_and_outlives_the_removal_of_its_pool(pair, 
     await b.own_host.status()
     await b.ceph.remove(RemovePool(pool="fast", force=True))
     assert "fast" not in [pool.name for pool in (await b.own_host.status()).pools]
-    assert (await b.vms.view("db"))["state"] == "running"
+    assert (await b.vms.view(id_of(b, "db")))["state"] == "running"
     await do(b, b.commands.stop, STOP)
     assert not list(b.hypervisor.directory(vm.id).glob("ceph*"))
     await b.ceph.add(AddPool(**ceph.request()))

@@ -71,9 +71,9 @@ async def lose_after(step, old, new, value):
     assert await new.hosted.check_vms({vm.id: specs[0]}) == {}
     await new.takeovers.adopt(vm.id, specs[0], old.context.own.id)
     await new.hosted.unmark_for_failover(vm.id)  # These nodes have no leases.
-    await new.power.start(new.inventory.find_vm(vm.id))
+    await new.power.start(new.inventory.get(vm.id))
     assert await mebibytes(new) == [value, 1, 1, 1], step
-    assert not new.inventory.find_vm(vm.id).where
+    assert not new.inventory.get(vm.id).where
 
 
 async def lose_at_each_step(old, new, pool):

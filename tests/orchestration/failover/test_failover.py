@@ -47,6 +47,7 @@ from tests.orchestration.qemu_host import (
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.sharing import NEEDS_WHOLE_STATE, following, state_of
 from tests.orchestration.twins import Switchboard
+from tests.vm_names import has_vm, vm_named
 
 
 class SharingNode:
@@ -124,7 +125,7 @@ async def sharing(new_data_directory, tmp_path, etcd):
                 await nursery.start(node.run)
             first = nodes[0].parts
             await create(first, "web", pool="team", on_node_loss="restart", start=True)
-            machine = first.inventory.find_vm("web")
+            machine = vm_named(first.inventory, "web")
             await until(lambda: not first.fence.exposed(machine), "sharing it")
             yield nodes, nursery
             nursery.cancel_scope.cancel()
@@ -165,7 +166,7 @@ async def test_the_lease_is_renewed_while_every_degradable_component_is_down(
 ):
     async with sharing(new_data_directory, tmp_path, etcd) as ((node, *_), nursery):
         before = node.parts
-        vm = before.inventory.find_vm("web")
+        vm = vm_named(before.inventory, "web")
         # As in an upgrade, so that a slow restart is no loss of the node.
         await before.fencing.leave()
         node.scope.cancel()
@@ -218,15 +219,15 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         await until(lambda: any(node.runs() for node in others), "a start on another node")
         [second] = [node for node in others if node.runs()]
         assert state(second.parts, "web")["taken_from"] == "a"
-        assert await locked_volume(second.parts.pools, second.parts.inventory.find_vm("web"))
+        assert await locked_volume(second.parts.pools, vm_named(second.parts.inventory, "web"))
         await until(lambda: holder.process("db"), "a start from the replica")
         assert not failures
         await until(lambda: state(holder.parts, "db")["state"] == "running", "its monitor")
         assert await real_size(holder.parts, "db") == Size(2, 192)
         assert state(holder.parts, "db")["taken_replica_at"] == replica["copied_at"]
-        [promoted, *_] = holder.parts.inventory.find_vm(db.id).disks
+        [promoted, *_] = holder.parts.inventory.get(db.id).disks
         assert content(disk_path(holder.parts, promoted))[0] == 1
-        assert holder.parts.inventory.find_vm(db.id).generation_id not in ("", db.generation_id)
+        assert holder.parts.inventory.get(db.id).generation_id not in ("", db.generation_id)
         assert (await next_round(holder.parts))["node"] not in (lost.name, holder.name)
 
         # The first node, back with what it had on record, leaves it there.
@@ -235,7 +236,7 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         # Restored without state/, it starts nothing before it has found the cluster's state.
         await until(lambda: in_cluster.statistics().tasks_waiting, "the wait for the cluster")
         with pytest.raises(VmUnavailableError):
-            await lost.parts.power.start(lost.parts.inventory.find_vm("web"))
+            await lost.parts.power.start(vm_named(lost.parts.inventory, "web"))
         in_cluster.set()
         await until(lambda: not lost.parts.inventory.vms, "the end of the old record")
         assert second.runs()
@@ -243,7 +244,7 @@ async def test_vms_fail_over_from_a_shared_pool_and_from_a_replica_and_never_run
         [stale] = lost.host.root.glob("vm/pool/**/root*.qcow2")
         assert ("trash" in stale.parts, content(stale)[0]) == (True, 2)
         await holder.parts.vms.delete(DeleteVm(vm="db", force=True), "test")
-        await until(lambda: not holder.parts.vms.has("db"), "its deletion")
+        await until(lambda: not has_vm(holder.parts, "db"), "its deletion")
 
 
 async def test_the_start_after_a_takeover_waits_for_a_task_that_changes_the_vm(host):
@@ -311,7 +312,7 @@ async def test_a_vm_is_frozen_without_a_quorum_and_shown_as_running_afterwards(
         else:
             # Its task would go on changing the volumes that another node is about to use.
             await nursery.start(
-                stall_round, first.parts, first.parts.inventory.find_vm("web"), errors
+                stall_round, first.parts, vm_named(first.parts.inventory, "web"), errors
             )
             await lose_the_quorum(guest.id)
             await until(lambda: errors, "the end of the round")
@@ -346,7 +347,7 @@ async def test_a_task_waits_for_the_engine_that_follows_a_stopping_one(
         request = TakeSnapshot(vm="web", name="before", memory=False)
         task = await parts.snapshots.create(request, "test")
         await until(lambda: fence.wait_settled.await_count > 2, "the task's wait")
-        assert parts.inventory.find_vm("web").id in fence.marked
+        assert vm_named(parts.inventory, "web").id in fence.marked
         fence.engine.is_stopping = False
         assert (await parts.tasks.wait_ended(task.id)).state == "done"
 
@@ -382,7 +383,7 @@ async def test_a_start_waits_for_a_claim_that_is_under_way(new_data_directory, t
 @pytest.mark.slow
 async def test_a_backup_waits_for_a_claim_that_is_under_way(new_data_directory, tmp_path, etcd):
     async with sharing(new_data_directory, tmp_path, etcd) as ((node, *_), _):
-        parts, vm = node.parts, node.parts.inventory.find_vm("web")
+        parts, vm = node.parts, vm_named(node.parts.inventory, "web")
         await claim_again(parts, vm)
         # It gets as far as to look for its snapshot.
         with pytest.raises(VmConflictError, match="cannot back up web"):

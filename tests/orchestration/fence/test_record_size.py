@@ -49,7 +49,7 @@ async def test_whatever_would_make_a_record_too_large_is_refused(new_data_direct
             lambda: parts.snapshots.restore(RestoreSnapshot(vm="db", snapshot="one"), "test"),
             lambda: parts.disks.add(AddDisk(vm="db", name="data", size_bytes=MIB), "test"),
             lambda: parts.vms.edit(EditVm(vm="db", description="x" * 100)),
-            lambda: settings.change("db", lambda vm: vm.model_copy(update=rule)),
+            lambda: settings.change(db.id, lambda vm: vm.model_copy(update=rule)),
         ):
             with pytest.raises(VmCapacityError, match="cluster state"):
                 await grow()

@@ -176,7 +176,7 @@ async def test_a_merge_a_shutdown_and_a_failover_meet_each_reader(uses, reader, 
     async with reading(uses, reader, results) as stall:
         before = len(await driver.list_vm_volumes(id))
         if reader is Use.REPLICA:  # The task of a snapshot would displace it before the merge.
-            await parts.overlays.merge_later(parts.inventory.find_vm(id), ())
+            await parts.overlays.merge_later(parts.inventory.get(id), ())
         else:
             await uses.change()
             await do(parts, parts.snapshots.delete, DeleteSnapshot(vm="db", snapshot="s0"))

@@ -20,6 +20,7 @@ from tests.cluster.collections.test_service import node, state_in
 from tests.orchestration.qemu_host import MIB, Host, ended, until
 from tests.orchestration.sharing import NEEDS_WHOLE_STATE, state_of
 from tests.orchestration.twins import Switchboard
+from tests.vm_names import vm_named
 
 ANN = Principal("token", "ann", Role.OPERATOR)
 NEEDS_MEMBERS = {
@@ -127,7 +128,7 @@ async def created(parts, name, **more):
     wanted = CreateVm(name=name, memory_bytes=64 * MIB, disk_bytes=MIB, start=False, **more)
     task = (await parts.vm_creation.create(wanted, "ann", ANN, here=True))["task"]
     await ended(parts, SimpleNamespace(id=task["id"]))
-    return parts.inventory.find_vm(name)
+    return vm_named(parts.inventory, name)
 
 
 async def listed(parts):

@@ -18,6 +18,7 @@ from novacron.vm.storage.lvm.service.reservation_messages import ArrayClient
 from tests.orchestration.lvm.nodes import add_pool, has_pool, san_cluster
 from tests.orchestration.qemu_host import create, do, state, submit, until
 from tests.vm.storage.lvm.service.scsi_array import target_of
+from tests.vm_names import has_vm
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +46,7 @@ def keys(cluster):
 
 
 def runs(member, name):
-    return member.parts.vms.has(name) and state(member.parts, name)["state"] == "running"
+    return has_vm(member.parts, name) and state(member.parts, name)["state"] == "running"
 
 
 async def is_proved(*members):
@@ -122,7 +123,7 @@ async def test_a_takeover_locks_the_host_out_and_its_other_vm_resumes_once_its_c
         a.has_quorum = True
         await until(lambda: runs(a, "plain"), "the resumption")
         assert seen == [("may write", NEITHER), ("copy has ended", True)]
-        assert (may_write(cluster, a), a.parts.vms.has("db")) == (BOTH, False)
+        assert (may_write(cluster, a), has_vm(a.parts, "db")) == (BOTH, False)
 
 
 async def test_a_living_host_that_has_lost_the_array_is_locked_out_and_so_is_a_recovered_vms(
@@ -195,7 +196,7 @@ async def test_a_pool_without_reservations_refuses_fail_over_and_recovers_only_o
             patch.setattr(takeovers, "as_only_writer", overtaken)
             with pytest.raises(AssertionError, match="another node has taken over"):
                 await b.recover("db", node_is_off=True)
-        assert not b.parts.vms.has("db")
+        assert not has_vm(b.parts, "db")
         await b.parts.lvm.fencing.confirm_off("san", "a")
         await b.recover("db", node_is_off=True)
-        assert b.parts.vms.has("db")
+        assert has_vm(b.parts, "db")

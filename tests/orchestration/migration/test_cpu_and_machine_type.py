@@ -10,6 +10,7 @@ from tests.orchestration.migration.test_migrations import move, runs
 from tests.orchestration.qemu_host import MIB, create, ended, failure, until
 from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.vm.qemu.stand_ins import REAL, newest_types, older_qemu, stand_in
+from tests.vm_names import vm_named
 
 
 def with_cpu(host, flag, probe=""):
@@ -23,7 +24,7 @@ async def test_a_new_vm_gets_a_type_with_which_it_migrates_live(hosts):
         wanted = CreateVm(name="web", memory_bytes=64 * MIB, disk_bytes=MIB)
         task = (await a.vm_creation.create(wanted, "ann", ANN, here=True))["task"]
         await a.tasks.wait_ended(task["id"])
-        assert a.inventory.find_vm("web").machine_type == newest_types()[1]
+        assert vm_named(a.inventory, "web").machine_type == newest_types()[1]
         await move(a, "b")
         assert await runs(b)
 
@@ -38,7 +39,7 @@ async def test_a_newer_type_is_refused_live_and_changes_offline(hosts):
         await move(a, "b", offline=True)
         await until(lambda: not b.tasks.list("active"), "the arrival")
         await ended(b, await b.commands.start(OfVm(vm="web"), "test"))
-        assert b.inventory.find_vm("web").machine_type == old
+        assert vm_named(b.inventory, "web").machine_type == old
         assert await runs(b)
 
 

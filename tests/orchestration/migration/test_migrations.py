@@ -28,6 +28,7 @@ from tests.orchestration.qemu_host import (
     until,
 )
 from tests.sampling import share
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 
@@ -177,7 +178,7 @@ async def test_edits_that_wait_for_the_next_start_move_along(hosts):
         await create(a, "web", cpus=1)
         await a.vms.edit(EditVm(vm="web", cpus=2))
         await move(a, "b")
-        machine = b.inventory.find_vm("web")
+        machine = vm_named(b.inventory, "web")
         assert (machine.cpus, machine.restart_needed) == (2, True)
         assert (await b.hypervisor.hardware(machine)).cpus == 1
 

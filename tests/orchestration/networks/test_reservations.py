@@ -28,6 +28,7 @@ from tests.orchestration.networks.reserving import (
     until_reserved,
 )
 from tests.orchestration.qemu_host import ended, failure, restore, submit, take, until
+from tests.vm_names import id_of, vm_named
 
 
 def new_nic(member, name, *ips, network="backend", **more):
@@ -114,7 +115,7 @@ async def test_published_ports_are_unique_in_the_cluster(
         await add_vm(b, "db", publish=[port(443), port(1063)])
         with pytest.raises(VmConflictError, match="in use by db"):
             await a.parts.vms.edit(EditVm(vm="www", publish=[port(443)]))
-        assert len(a.parts.inventory.find_vm("www").nics[0].publish) == 64
+        assert len(vm_named(a.parts.inventory, "www").nics[0].publish) == 64
 
 
 def test_a_port_that_this_host_serves_is_found():
@@ -139,15 +140,17 @@ async def test_copies_and_earlier_states_never_duplicate_an_address(
                 yield archive
 
             await ended(parts, await parts.imports.receive(name, len(archive), "test", chunks()))
-            return parts.inventory.find_vm(name).nics[0]
+            return vm_named(parts.inventory, name).nics[0]
 
         await add_network(a)
         wanted = [{"network": "backend", "ips": ["10.20.0.9"], "limit_bits_per_second": 8000}]
         web = await add_vm(a, "web", nics=wanted, publish=[port(443)])
         [nic] = web.nics
-        archive = b"".join([chunk async for chunk in parts.exports.send("web", "test")])
+        archive = b"".join(
+            [chunk async for chunk in parts.exports.send(id_of(parts, "web"), "test")]
+        )
         await ended(parts, await parts.clones.clone(CloneVm(vm="web", name="twin"), "test"))
-        twin = parts.inventory.find_vm("twin").nics[0]
+        twin = vm_named(parts.inventory, "twin").nics[0]
         assert (twin.ipv4, twin.publish, twin.limit_bits_per_second) == ("10.20.0.2", (), 8000)
         copy = await import_as("copy")
         assert (copy.ipv4, copy.publish) == ("10.20.0.3", ())
@@ -161,15 +164,15 @@ async def test_copies_and_earlier_states_never_duplicate_an_address(
         with pytest.raises(VmConflictError, match="in use by again"):
             await parts.reservations.adopt(web, exactly=True)
         await restore(parts, "before")
-        [restored] = parts.inventory.find_vm("web").nics
+        [restored] = vm_named(parts.inventory, "web").nics
         assert (restored.mac != nic.mac, restored.ipv4) == (True, "10.20.0.4")
         for name in ("twin", "copy", "again"):
             await delete_vm(a, name)
         await until_reserved(a, {"web": ["10.20.0.4"]})
         await restore(parts, "before")
-        assert parts.inventory.find_vm("web").nics == (restored,)
+        assert vm_named(parts.inventory, "web").nics == (restored,)
 
-        entry, *_ = await parts.trash_store.add_vm(parts.inventory.find_vm("web"), "fail-over")
+        entry, *_ = await parts.trash_store.add_vm(vm_named(parts.inventory, "web"), "fail-over")
         await ended(
             parts, await parts.trash.restore(RestoreTrashEntry(entry=entry.id, name="old"), "")
         )
@@ -233,7 +236,7 @@ async def test_a_reservation_follows_its_vm_and_outlasts_its_node(new_data_direc
         await until_reserved(b, {"db": ["10.20.0.5"]})
         await b.parts.reservations.publisher.settle([mac])
         with pytest.raises(VmConflictError, match="in use by db"):
-            await b.parts.admission.admit(b.parts.inventory.find_vm("web"), Purpose.START)
+            await b.parts.admission.admit(vm_named(b.parts.inventory, "web"), Purpose.START)
         await delete_vm(a, "db")
         await until_reserved(a, {"web": ["10.20.0.5"]})
 

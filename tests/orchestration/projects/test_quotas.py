@@ -52,6 +52,7 @@ from tests.orchestration.qemu_host import MIB, bring, create, do, ended, submit,
 from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.orchestration.storage.test_trash import write
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
+from tests.vm_names import id_of
 
 pytestmark = pytest.mark.slow
 
@@ -86,7 +87,7 @@ async def test_every_way_of_growing_is_limited(a, b, tmp_path):
         "and of 3 vCPUs: 3 in use, 1 more requested; "
         "and of 5 MiB of disk: 5 MiB in use, 1 MiB more requested"
     )
-    export = b"".join([chunk async for chunk in a.exports.send("outside", "test")])
+    export = b"".join([chunk async for chunk in a.exports.send(id_of(a, "outside"), "test")])
     await until(lambda: not a.tasks.list("active"), "the export's clean-up")
     (kernel := tmp_path / "kernel").write_bytes(os.urandom(4096))
     upload = parts_of(kernel.read_bytes())

@@ -39,6 +39,7 @@ from tests.orchestration.networks.reserving import add_network
 from tests.orchestration.projects.shop import add_project, edit_project, new_vm, refused
 from tests.orchestration.qemu_host import MIB, bring, create, do, submit, until
 from tests.orchestration.replicas import next_round
+from tests.vm_names import id_of
 
 NOT_ALLOWED = "project.not_allowed"
 OWN = {"kind": "private", "network": "shop_net"}
@@ -152,7 +153,7 @@ async def test_every_way_in_is_checked_for_what_is_new(members, a):
     assert [one.network for one in request.nics] == ["office"]
     await create(a, "shop_web", start=False, pool="team")
     await create(a, "plain", start=False, pool="team")
-    export = b"".join([chunk async for chunk in a.exports.send("plain", "test")])
+    export = b"".join([chunk async for chunk in a.exports.send(id_of(a, "plain"), "test")])
     await until(lambda: not a.tasks.list("active"), "the export's clean-up")
     url = "http://127.0.0.1:9/disk.qcow2"
 
@@ -224,9 +225,9 @@ async def test_a_vm_keeps_its_identity_and_queues_in_another_project(a):
     await add_project(a, allows=("user-network",))
     await create(a, "web", start=False, vmgenid=True, uuid="7b1f0c5e-2a41-4d6b-9c33-0e5d8a6f1b20")
     await a.vms.edit(EditVm(vm="web", nic_queues=1))
-    before = await a.vms.view("web")
+    before = await a.vms.view(id_of(a, "web"))
     await a.vms.edit(EditVm(vm="web", name="shop_web"))
-    after = await a.vms.view("shop_web")
+    after = await a.vms.view(id_of(a, "shop_web"))
     for key in ("uuid", "guest_uuid", "generation_id", "nic_queues"):
         assert before[key]
         assert after[key] == before[key]

@@ -27,6 +27,7 @@ from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
 from novacron.vm.spec import Disk, Vm
 from tests.orchestration.qemu_host import MIB, Host, bring, create, ended, state, submit, until
 from tests.orchestration.twins import Switchboard
+from tests.vm_names import vm_named
 from tests.waiting import DEADLINE
 
 ANN = Principal("token", "ann", Role.OPERATOR)
@@ -282,7 +283,7 @@ async def test_a_host_with_room_asks_no_other_until_it_breaks_a_rule(host, monke
         monkeypatch.setattr(parts.balancer._fill_limit._reader, "read", read)
         await parts.balancer._fill_limit._migrate_if_too_full()
         read.assert_not_awaited()
-        await parts.inventory.update(parts.inventory.find_vm("two").id, away_from=("one",))
+        await parts.inventory.update(vm_named(parts.inventory, "two").id, away_from=("one",))
         await parts.balancer._fill_limit._migrate_if_too_full()
         read.assert_awaited_once()
 
@@ -302,7 +303,7 @@ async def test_a_machine_for_a_named_node_sees_the_common_processor_too(pair, mo
     await a.tasks.wait_ended(
         (await a.vm_creation.create(wanted, "ann", ANN, here=True))["task"]["id"]
     )
-    assert a.inventory.find_vm("db").cpu_model == highest_model([set(LEVELS[1])])
+    assert vm_named(a.inventory, "db").cpu_model == highest_model([set(LEVELS[1])])
 
 
 def test_new_machines_see_a_processor_that_all_hosts_have():

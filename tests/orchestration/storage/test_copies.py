@@ -44,7 +44,7 @@ async def test_an_import_is_the_same_instance_only_in_place_of_its_original(host
 
         async def imported(name, pool="local"):
             task = await parts.imports.receive(name, 0, "test", parts_of(data), pool)
-            return parts.inventory.find_vm((await ended(parts, task))["vm"]["id"])
+            return parts.inventory.get((await ended(parts, task))["vm"]["id"])
 
         await idle(parts)
         await parts.vms.edit(EditVm(vm="web", name="old"))

@@ -32,6 +32,7 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.replicas import next_round
 from tests.vm.uefi.stores import BOOT_ENTRY, OF_2011, OF_2023, changed, install_old_package
+from tests.vm_names import id_of, vm_named
 
 pytestmark = pytest.mark.slow
 
@@ -53,7 +54,7 @@ async def undo(parts, result, **more):
 async def firmware(parts, name="db"):
     """The settings, and the variables that are in the pool once all tasks have ended."""
     await idle(parts)
-    vm = parts.inventory.find_vm(name)
+    vm = vm_named(parts.inventory, name)
     assert vm.chipset in vm.machine_type
     file = vm_directory(parts, vm) / VARIABLES_NAME
     return vm.firmware, vm.secure_boot, vm.chipset, file.read_bytes() if file.exists() else None
@@ -62,7 +63,7 @@ async def firmware(parts, name="db"):
 async def add_boot_entry(parts):
     content = changed((await firmware(parts))[-1], BOOT_ENTRY)
     await state_files.write_all(
-        parts.pools, parts.inventory.find_vm("db"), {VARIABLES_NAME: content}
+        parts.pools, vm_named(parts.inventory, "db"), {VARIABLES_NAME: content}
     )
     return await firmware(parts)
 
@@ -79,10 +80,12 @@ async def test_old_keys_are_reported_until_they_are_renewed(host, add_template):
         warning = (await ended(parts, await submit(parts, request)))["warning"]
         assert "Windows UEFI CA 2023" in warning
         assert "local.fd" in warning
-        view = await parts.vms.view("db")
+        view = await parts.vms.view(id_of(parts, "db"))
         assert (view["secure_boot_certificates"], view["secure_boot_warning"]) == (OF_2011, warning)
         assert await doctor(parts) == ("warning", "secure_boot.old_template")
-        archive = b"".join([chunk async for chunk in parts.exports.send("db", "test")])
+        archive = b"".join(
+            [chunk async for chunk in parts.exports.send(id_of(parts, "db"), "test")]
+        )
         old = await add_boot_entry(parts)
         in_vain = await change(parts, renew_keys=True)
         assert (in_vain["trash"], in_vain["warning"]) == ([], warning)
@@ -90,7 +93,7 @@ async def test_old_keys_are_reported_until_they_are_renewed(host, add_template):
         add_template()
         assert await doctor(parts) == ("warning", "secure_boot.old_keys")
         renewal = await change(parts, renew_keys=True)
-        view = await parts.vms.view("db")
+        view = await parts.vms.view(id_of(parts, "db"))
         assert view["secure_boot_certificates"] == OF_2011 + OF_2023
         assert (view["secure_boot_warning"], renewal.get("warning")) == ("", None)
         assert BOOT_ENTRY.items() <= read_variables((await firmware(parts))[-1]).items()
@@ -122,7 +125,7 @@ async def test_each_change_is_undone_from_the_trash_without_touching_the_disks(h
         await change(parts, firmware="bios")
         await empty_trash(parts)
         await assert_clean(parts)
-        vm = parts.inventory.find_vm("db")
+        vm = vm_named(parts.inventory, "db")
         assert (vm.disks, list(vm_directory(parts, vm).glob("*.fd"))) == (disks, [])
         await change(parts, firmware="uefi")
         assert (await do(parts, parts.vms.delete, DeleteVm(vm="db")))["trash"] == []
@@ -234,7 +237,7 @@ async def test_a_replica_and_a_migration_keep_firmware_and_variables_together(ho
         [earlier] = store.rounds()
         to_bios = await change(a, firmware="bios", chipset="q35")
         # A fail-over starts from the VM's newest record, and the last round before it.
-        newest = a.inventory.find_vm("db")
+        newest = vm_named(a.inventory, "db")
         assert store._spec_from_replica(newest, earlier).firmware == "uefi"
         await next_round(a)
         await do(b, b.replicas.clone, CloneReplica(replica="db", name="replica"))

@@ -27,6 +27,7 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.vm.devices.lines import line
+from tests.vm_names import vm_named
 
 LABEL_OFFSET = 32808
 START, STOP = OfVm(vm="web"), StopVm(vm="web", force=True)
@@ -47,7 +48,7 @@ async def change_iso(parts, drive, iso):
 
 async def inserted(parts):
     """The label of the ISO in each of QEMU's drives, told by its size."""
-    blocks = await parts.power.guest_of(parts.inventory.find_vm("web")).execute("query-block")
+    blocks = await parts.power.guest_of(vm_named(parts.inventory, "web")).execute("query-block")
     return "".join(
         chr(one["inserted"]["image"]["virtual-size"] // 4096) if "inserted" in one else "-"
         for one in blocks
@@ -122,7 +123,7 @@ async def test_the_bios_boots_from_each_bus_in_the_given_order(host, tmp_path, c
             AddDisk(vm="web", name="data", bus="sata", size_bytes=MIB),
         )
         (tmp_path / "disk").write_bytes(BOOT_SECTOR.replace(b"!", b"?"))
-        data = disk_path(parts, parts.inventory.find_vm("web").disks[-1])
+        data = disk_path(parts, vm_named(parts.inventory, "web").disks[-1])
         await trio.run_process(
             ["qemu-img", "convert", "-n", "-O", "qcow2", tmp_path / "disk", data]
         )
@@ -146,7 +147,7 @@ async def test_unsupported_buses_boot_orders_and_live_changes_are_refused(host):
                 await parts.vms.edit(EditVm(vm="web", **edit))
         task = await parts.disks.add(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
         assert "SATA" in (await failure(parts, task))["why"]
-        assert parts.inventory.find_vm("web") == vm
+        assert vm_named(parts.inventory, "web") == vm
 
 
 @pytest.mark.slow
@@ -164,7 +165,7 @@ async def test_isos_change_from_any_pool_or_node_and_follow_the_vm(hosts, tmp_pa
         )
         task = (await a.vm_creation.create(wanted, "test", ANN, here=True))["task"]
         await a.tasks.wait_ended(task["id"])
-        vm = a.inventory.find_vm("web")
+        vm = vm_named(a.inventory, "web")
         assert (await inserted(a), required_version(vm)) == ("ad", 4)
         await change_iso(a, "cdrom", "b")
         await change_iso(a, "cdrom2", "c")

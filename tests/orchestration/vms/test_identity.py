@@ -41,6 +41,7 @@ from tests.orchestration.replication.test_mixed_releases import assume_peers
 from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.orchestration.sites.memory_sites import memory_sites
 from tests.vm.foreign.samples import pack
+from tests.vm_names import id_of, vm_named
 
 UUID = "7b1f0c5e-2a41-4d6b-9c33-0e5d8a6f1b20"
 PRODUCT_UUID = "cat /sys/class/dmi/id/product_uuid"
@@ -51,14 +52,14 @@ NEW = OLD._replace(spec_version=IDENTITY_SPEC_VERSION)
 
 async def running_id(parts, name="web"):
     """Return the ID that QEMU has, which must be the one that is shown."""
-    view = await parts.vms.view(name)
+    view = await parts.vms.view(id_of(parts, name))
     found = await parts.power.guests[view["id"]].execute("query-vm-generation-id")
     assert found["guid"] == view["generation_id"]
     return found["guid"]
 
 
 async def export(parts):
-    data = b"".join([chunk async for chunk in parts.exports.send("web", "test")])
+    data = b"".join([chunk async for chunk in parts.exports.send(id_of(parts, "web"), "test")])
     await idle(parts)
     return data
 
@@ -67,7 +68,7 @@ async def test_a_guest_sees_its_uuid_and_is_notified_of_a_restore(host):
     async with host.running() as parts:
         await boot(parts, vmgenid=True, uuid=UUID.upper())
         assert await shell(parts, PRODUCT_UUID) == UUID
-        assert (await parts.vms.view("web"))["guest_uuid"] == UUID
+        assert (await parts.vms.view(id_of(parts, "web")))["guest_uuid"] == UUID
         await take(parts, "before")
         assert await shell(parts, NOTIFICATIONS) == "0"
         seen = {await running_id(parts)}
@@ -120,7 +121,7 @@ async def test_restores_and_copies_get_new_ids_and_only_a_clone_a_new_uuid(host,
         original, seen = await create(parts, "web", start=False), []
 
         async def is_new(name, uuid=original.id):
-            view = await parts.vms.view(name)
+            view = await parts.vms.view(id_of(parts, name))
             assert view["generation_id"] not in (None, "", *seen)
             assert view["guest_uuid"] == (uuid or view["id"])
             seen.append(view["generation_id"])
@@ -163,13 +164,13 @@ async def test_a_recovery_renews_the_id_only_if_its_record_has_missed_a_restore(
     async with host.running() as parts:
         await create(parts, "web", start=False, vmgenid=True)
         await take(parts, "before")
-        record = parts.inventory.find_vm("web")
+        record = vm_named(parts.inventory, "web")
         recovered, _ = await sync_with_volumes(parts.pools, record)
         assert recovered.generation_id == record.generation_id
         await restore(parts, "before")
         await idle(parts)
         recovered, _ = await sync_with_volumes(parts.pools, record)
-        assert recovered.disks == parts.inventory.find_vm("web").disks
+        assert recovered.disks == vm_named(parts.inventory, "web").disks
         assert recovered.generation_id not in ("", record.generation_id)
 
 
@@ -185,7 +186,7 @@ async def test_a_foreign_vm_keeps_its_uuid_and_its_device_with_a_new_id(
         assume_peers(monkeypatch, parts, OLD)
         request, upload = SendVm(name="web", foreign=True), Upload(parts_of(package))
         await ended(parts, await parts.foreign_imports.receive(request, "test", upload))
-        view = await parts.vms.view("web")
+        view = await parts.vms.view(id_of(parts, "web"))
         assert view["guest_uuid"] == UUID
         assert view["generation_id"] not in (None, "", former)
 
@@ -209,7 +210,7 @@ async def test_no_vm_is_kept_from_an_older_release_unasked(host, monkeypatch):
             task = await parts.tasks.wait_ended(started["task"]["id"])
             if "warning" in task.result:
                 warnings[name] = task.result["warning"]
-            return parts.inventory.find_vm(name)
+            return vm_named(parts.inventory, name)
 
         assume_peers(monkeypatch, parts, NEW)
         assert (await created("new")).generation_id
@@ -219,14 +220,14 @@ async def test_no_vm_is_kept_from_an_older_release_unasked(host, monkeypatch):
         data = await export(parts)
         # A node that is down must not cost a restored guest its UUID.
         await ended(parts, await take_in(parts, data, "restored"))
-        assert parts.inventory.find_vm("restored").uuid == web.id
+        assert vm_named(parts.inventory, "restored").uuid == web.id
 
         assume_peers(monkeypatch, parts, NEW, OLD)
         assert not (await created("plain")).vmgenid
         assert (await created("asked", vmgenid=True)).generation_id
         result = await ended(parts, await take_in(parts, data, "copy"))
         assert f"--uuid {web.id}" in result["warning"]
-        for vm in (web, parts.inventory.find_vm("copy")):
+        for vm in (web, vm_named(parts.inventory, "copy")):
             assert required_version(vm) < IDENTITY_SPEC_VERSION
         assert list(warnings) == ["web"]
         assert "novacron vm edit web --vmgenid" in warnings["web"]
@@ -242,7 +243,7 @@ async def test_beside_an_older_node_a_vm_from_the_trash_keeps_its_uuid_if_that_c
             deleted = await do(parts, parts.vms.delete, DeleteVm(vm=name, trash=True))
             request = RestoreTrashEntry(entry=deleted["trash"][-1]["id"], name=name)
             await do(parts, parts.trash.restore, request)
-            assert parts.inventory.find_vm(name).uuid == (vm.id if vmgenid else "")
+            assert vm_named(parts.inventory, name).uuid == (vm.id if vmgenid else "")
 
 
 @pytest.mark.parametrize(("is_starting", "answer"), [(True, None), (False, True)])

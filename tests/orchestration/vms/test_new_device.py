@@ -13,6 +13,7 @@ from tests.architecture.tree import ROOT
 from tests.orchestration.disk_contents import assert_clean
 from tests.orchestration.qemu_host import create, ended, submit, until, vm_directory
 from tests.orchestration.vms.boot_counter import BootCounter
+from tests.vm_names import vm_named
 
 # In a process of its own, because the models are built from the settings when they are imported.
 WITH_THE_TWO_EDITS = '''
@@ -41,7 +42,7 @@ async def companions(parts):
 
 
 async def wait_for_count(parts, name, strokes):
-    file = vm_directory(parts, parts.inventory.find_vm(name)) / "boot_counter-state.bin"
+    file = vm_directory(parts, vm_named(parts.inventory, name)) / "boot_counter-state.bin"
     await until(lambda: file.read_bytes().rstrip(b"\0") == strokes, f"the count of {name}")
 
 

@@ -30,6 +30,7 @@ from novacron.vm.spec import Nic, Publish, Vm
 from novacron.vm.versions import SPEC_VERSION
 from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, state, submit
 from tests.orchestration.twins import Switchboard
+from tests.vm_names import has_vm, id_of, vm_named
 
 
 def record(name, **more):
@@ -50,10 +51,10 @@ async def test_a_protected_vm_keeps_itself_and_its_disks(host):
         # As a task does that was submitted before the protection.
         queued = await parts.provisioner.delete(vm, caller="t")
         assert (await failure(parts, queued))["code"] == "vm.conflict"
-        assert len((await vms.view("db"))["disks"]) == 2
+        assert len((await parts.vms.view(id_of(parts, "db")))["disks"]) == 2
         assert (await vms.edit(EditVm(vm="db", protect=False)))["protect"] is False
         await ended(parts, await vms.delete(DeleteVm(vm="db"), "t"))
-        assert not vms.has("db")
+        assert not has_vm(parts, "db")
 
 
 async def test_references_follow_a_rename_and_after_ends_with_a_deletion(host):
@@ -84,7 +85,7 @@ async def test_concurrent_changes_all_stay_and_none_revives_a_deleted_vm(host):
             nursery.start_soon(parts.vms.edit, EditVm(vm="web", cpus=2))
             nursery.start_soon(parts.vms.edit, EditVm(vm=vm.id, name="www"))
             nursery.start_soon(lambda: parts.inventory.update(vm.id, autostart="never"))
-        now = parts.inventory.find_vm(vm.id)
+        now = parts.inventory.get(vm.id)
         assert (now.cpus, now.name, now.autostart) == (2, "www", "never")
         await parts.inventory.drop(vm.id)
         with pytest.raises(VmNotFoundError):
@@ -129,7 +130,7 @@ async def test_a_creation_is_checked_again_when_its_task_runs(host):
             AdmittedPlan(CreatePlan(record("web"), start=False)), "t"
         )
         assert (await failure(parts, task))["code"] == "vm.conflict"
-        assert not parts.vms.has("web")
+        assert not has_vm(parts, "web")
 
 
 async def test_a_vm_on_a_bridge_publishes_no_port(host):
@@ -160,7 +161,7 @@ async def test_a_record_of_a_later_release_is_neither_run_nor_stripped(host):
         with pytest.raises(VmUnavailableError):
             await parts.inventory.update(vm.id, cpus=2)
         with pytest.raises(VmUnavailableError):
-            await parts.power.start(parts.inventory.find_vm("web"))
+            await parts.power.start(vm_named(parts.inventory, "web"))
         await parts.inventory.update(vm.id, wanted="stopped")
         stored = {one["name"]: one for one in map(json.loads, await parts.records.load("machine"))}
         assert stored == {"web": later | {"wanted": "stopped"}, "odd": odd}

@@ -36,6 +36,7 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.replicas import next_round
 from tests.orchestration.tpm_guest import READ, in_pool, store, store_and_wait
+from tests.vm_names import id_of, vm_named
 from tests.waiting import DEADLINE
 
 STATE_NAME = "tpm-state.bin"
@@ -57,7 +58,7 @@ async def test_the_state_is_in_snapshots_copies_and_the_trash(hosts, tmp_path):
         await shell(a, store("2nd!"), "db")
         cloned = await do(a, a.clones.clone, CloneVm(vm="db", name="clone", start=False))
         assert "same keys" in cloned["warning"]
-        archive = b"".join([chunk async for chunk in a.exports.send("db", "test")])
+        archive = b"".join([chunk async for chunk in a.exports.send(id_of(a, "db"), "test")])
         await ended(b, await b.imports.receive("import", 0, "test", parts_of(archive), "local"))
         await idle(a)
         await next_round(a)
@@ -67,7 +68,7 @@ async def test_the_state_is_in_snapshots_copies_and_the_trash(hosts, tmp_path):
         await a.vms.edit(EditVm(vm="db", replicate_seconds=0))
 
         await move(a, "tank")
-        assert a.inventory.find_vm("db").pool == "tank"
+        assert vm_named(a.inventory, "db").pool == "tank"
         await store_and_wait(a, "3rd!")
         restored = await do(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="first"))
         await answering(a, "db")

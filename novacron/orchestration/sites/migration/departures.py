@@ -61,14 +61,14 @@ class Departures:
 
     async def plan(self, request: MigrateVmToSite) -> responses.MovePlan:
         params, target = await self._resolve(request)
-        warning = RouteToSite(self, target).warning(self.host.inventory.find_vm(params.vm))
+        warning = RouteToSite(self, target).warning(self.host.inventory.get(params.vm))
         plan = await self.source.dry_run(params, site=target)
         if warning:
             plan["warning"] = warning
         return plan
 
     async def _resolve(self, request: MigrateVmToSite) -> tuple[MigrateVm, SiteTarget]:
-        vm = self.host.inventory.find_vm(request.vm)
+        vm = self.host.inventory.get(request.vm)
         await self.hearing.primaries.cluster.load()
         pairing = self.sites.pairing(request.site)
         _check_maps(vm, request)
@@ -206,7 +206,7 @@ class RouteToSite:
         record = await self._hearing.settle(vm_id, move.id)
         if record is None or _is_undecided(record, move):
             raise VmConflictError(f"site {self.peers.name} has not decided")
-        vm = self._departures.host.inventory.find_vm(vm_id)
+        vm = self._departures.host.inventory.get(vm_id)
         return core.is_left_over(record, vm.current_generation())
 
     def warning(self, vm: Vm) -> str:
@@ -223,7 +223,7 @@ class RouteToSite:
                 return old
             return core.reclaimed(old, new_id(), time.time())
 
-        generation = self._departures.host.inventory.find_vm(vm_id).current_generation()
+        generation = self._departures.host.inventory.get(vm_id).current_generation()
         record = await self._primaries.change(vm_id, reclaimed)
         return record is not None and core.may_start(record, generation)
 

@@ -76,7 +76,7 @@ class DepartureSteps:
         record = await self._primaries.read(step.vm)
         if record is None or record.handover is None or record.handover.token != step.token:
             raise VmConflictError(f"the switch of {step.name} has been called off")
-        vm = inventory.find_vm(step.vm)
+        vm = inventory.get(step.vm)
         task.progress("waiting for the guest to shut down")
         try:
             await power.stop(vm, force=False, timeout_seconds=step.timeout_seconds)

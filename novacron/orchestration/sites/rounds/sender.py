@@ -137,7 +137,7 @@ class RoundSender:
             if not (held or urgent):
                 await self._claims.wait_turn(Use.ROUND, vm_id)
             opening = self._held if held else self._captured
-            vm = self._inventory.find_vm(vm_id)
+            vm = self._inventory.get(vm_id)
             # A replica would have to wait for the end of each view, which the other site decides.
             if not (held or vm.replicate_seconds) and await self._views.suit(vm):
                 opening = self._viewed
@@ -179,7 +179,7 @@ class RoundSender:
     async def _captured(
         self, vm_id: str, tracker: str, known: Mapping[str, KnownPart]
     ) -> AsyncIterator[_Opened]:
-        vm, id = self._inventory.find_vm(vm_id), secrets.token_hex(16)
+        vm, id = self._inventory.get(vm_id), secrets.token_hex(16)
         name, prune = snapshot_name(Use.ROUND, id), partial(self._prune, tracker, known)
         async with self._snapshots.reading(vm, name):
             with self._claims.revocable(name) as scope:
@@ -199,7 +199,7 @@ class RoundSender:
     async def _viewed(
         self, vm_id: str, tracker: str, known: Mapping[str, KnownPart]
     ) -> AsyncIterator[_Opened]:
-        vm, id = self._inventory.find_vm(vm_id), secrets.token_hex(16)
+        vm, id = self._inventory.get(vm_id), secrets.token_hex(16)
         name, prune = snapshot_name(Use.ROUND, id), partial(self._prune, tracker, known)
         opened = self._views.opened(vm, name, "", site_bitmap(tracker, id), prune)
         try:
@@ -222,7 +222,7 @@ class RoundSender:
         yield id, Capture(vm, await state_files.read_all(self._pools, vm, {})), {}
 
     def _stopped(self, vm_id: str) -> Vm:
-        vm = self._inventory.find_vm(vm_id)
+        vm = self._inventory.get(vm_id)
         if self._power.state(vm.id).has_qemu:
             raise VmConflictError(
                 f"cannot read the disks of {vm.name}",
@@ -246,7 +246,7 @@ class RoundSender:
 
     async def untrack(self, vm_id: str, tracker: str) -> None:
         """Stop tracking a VM's changes for one site. In Ceph, that frees the overwritten blocks."""
-        vm = self._inventory.find_vm(vm_id)
+        vm = self._inventory.get(vm_id)
         arguments = Untrack(id=vm.id, tracker=tracker)
         task = await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
         check_done(await self._tasks.wait_ended(task.id))

@@ -143,7 +143,7 @@ async def shell(node, text):
     guest = host(node).power.state(vm_of(node, "db").id).guest
     while not await guest.agent.ping():
         await trio.sleep(0.1)
-    request = Execute(vm="db", command=("sh", "-c", text))
+    request = Execute(vm=guest.id, command=("sh", "-c", text))
     ran = await node.real[Vms].loaded.access.execute(request)
     assert ran["exit_code"] == 0, ran
     return ran["stdout"]
