@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Access, Services
     from novacron.orchestration.identity.core import AwayVm
-    from novacron.orchestration.nodes.vm_search import FoundVm
+    from novacron.orchestration.identity.vm_search import FoundVm, VmSearch
 
 _ON_ONE_NODES_IMAGES: Final = ("image.read", "image.delete")
 
@@ -138,7 +138,7 @@ class CallNames(Group):
         """
         if self._orchestration.context.is_standalone:
             return []
-        found = await (await self._use(Nodes)).vm_search.matching(reference)
+        found = await (await self._load_search()).matching(reference)
         if not _named(reference, found) and (away := self._at_other_site(reference)):
             raise VmNotFoundError(
                 f"there is no VM {away.name} at this site",
@@ -147,6 +147,12 @@ class CallNames(Group):
                 missing="vm",
             )
         return found
+
+    async def _load_search(self) -> VmSearch:
+        neighbours = (await self._use(Nodes)).neighbours
+        from novacron.orchestration.identity.vm_search import VmSearch
+
+        return VmSearch(self._host.inventory, neighbours, self._orchestration.context.cluster)
 
     def _at_other_site(self, reference: str) -> AwayVm | None:
         vms = away_vms(self._orchestration.context.cluster).values()
@@ -182,7 +188,7 @@ class CallNames(Group):
         """A name stays one unless an id begins with it: ``--after`` and protections keep names."""
         if not may_be_prefix(reference) or self._orchestration.context.is_standalone:
             return reference
-        search = (await self._use(Nodes)).vm_search
+        search = await self._load_search()
         if not search.is_known_prefix(reference):
             return reference
         named = _named(reference, await search.matching(reference))

@@ -11,7 +11,7 @@ from unittest.mock import PropertyMock, patch
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.nodes.vm_search import VmSearch
+from novacron.orchestration.identity.vm_search import VmSearch
 from novacron.orchestration.replication.component import VmReplication
 from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
 from novacron.orchestration.vms.component import Vms

@@ -69,6 +69,7 @@ class Cluster(Group):
             failover = None
         stranded = await failover.stranded.list(neighbours, projects) if failover else []
         from novacron.api.operations import remote_vms
+        from novacron.orchestration.identity.listings import Listings
 
         neighbours = await self._without_deleted(neighbours)
         nodes = [_peer_status_to_json(one) for one in neighbours]
@@ -79,20 +80,15 @@ class Cluster(Group):
             here, elsewhere = everywhere.select(page, stranded, projects)
             return {"vms": here, "elsewhere": elsewhere, "nodes": nodes}
         # Listed last: a returning node may have dropped a VM during the queries.
-        own, neighbours = remote_vms.without_leftovers(
-            self._orchestration.context, vms.list(projects), neighbours
-        )
+        listings = Listings(vms.list(projects), neighbours, stranded)
+        own, neighbours, lost = listings.without_leftovers(self._orchestration.context)
         merge: Callable[..., Any] = remote_vms.list_remote_vms
         # The list of a project passes a filter, which needs the entries themselves. Only the
         # entries of a fresh list have versions, by which their JSON is kept.
         if caller.takes_json_text and projects is None and request.fresh:
             self._encoded = self._encoded or remote_vms.EncodedVms()
             merge = self._encoded.encode
-        return {
-            "vms": own,
-            "elsewhere": merge({vm["id"] for vm in own}, neighbours, stranded),
-            "nodes": nodes,
-        }
+        return {"vms": [*own], "elsewhere": merge(neighbours, lost), "nodes": nodes}
 
     @operation("vm.name.history", "GET /cluster/former-vm-names", action="vm.read")
     @members(shows="former_names")
@@ -292,12 +288,12 @@ class Cluster(Group):
 
     async def _locate_vms(self, asked: Sequence[Neighbour]) -> NodeVms:
         from novacron.api.operations.node_vms import NodeVms
-        from novacron.api.operations.remote_vms import without_leftovers
         from novacron.orchestration.identity.census import take_census
+        from novacron.orchestration.identity.listings import Listings
 
         context, nodes = self._orchestration.context, await self._use(Nodes)
         neighbours = await self._without_deleted(asked)
-        own, neighbours = without_leftovers(context, nodes.local_vms.list(), neighbours)
+        own, neighbours, _ = Listings(nodes.local_vms.list(), neighbours).without_leftovers(context)
         listed = {vm["id"] for vm in own}
         local = {id: vm for id, vm in self._host.inventory.vms.items() if id in listed}
         census = partial(

@@ -1,4 +1,4 @@
-"""Merges the VMs of the other nodes into one list.
+"""Builds the entries of other nodes' VMs, from sources that have no leftovers (see ``Listings``).
 
 Encoding 10,000 entries takes longer than asking 100 nodes for their changes, so
 :class:`EncodedVms` keeps the text of each entry until its node reports another.
@@ -6,91 +6,33 @@ Encoding 10,000 entries takes longer than asking 100 nodes for their changes, so
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from novacron.api.json_text import JsonText, encode
-from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.nodes.vm_list import VmList
 
 if TYPE_CHECKING:
     from novacron import responses
-    from novacron.orchestration.host.context import NodeContext
     from novacron.orchestration.nodes.neighbours import Neighbour
 
 _UPTIME: Final = b',"uptime_seconds":'
 
 
-def supersedes(other: responses.VmSummary | None, vm: responses.VmSummary) -> bool:
-    """Return whether *other*, the same VM on another node, makes *vm* a returning node's leftover."""
-    if other is None or other["state"] == "unknown":
-        return False
-    was_taken = other.get("taken_from") == vm["node"] and other["state"] in ("running", "paused")
-    return vm["state"] == "unknown" or (vm["state"] == "stopped" and was_taken)
-
-
-def without_leftovers(
-    context: NodeContext, own: Sequence[responses.VmSummary], neighbours: Sequence[Neighbour]
-) -> tuple[list[responses.VmSummary], Sequence[Neighbour]]:
-    """Return this node's VMs and the *neighbours*, such that only one responding node lists a VM.
-
-    The lists of VMs and of nodes both begin with this, and so agree on whichever node is asked.
-    """
-    local = {vm["id"]: vm for vm in own}
-    responding = [one for one in neighbours if one.state == "answers"]
-    seen = set(local)
-    disputed: set[str] = set()
-    for one in responding:
-        disputed |= seen.intersection(one.vms.ids())
-        seen.update(one.vms.ids())
-    leftovers: dict[str, set[str]] = defaultdict(set)
-    for id in disputed:
-        listed = [
-            (context.own, local.get(id)),
-            *((one.node, one.vms.get(id)) for one in responding),
-        ]
-        entries: dict[str, responses.VmSummary] = {
-            node.id: {**vm, "node": node.name} for node, vm in listed if vm
-        }
-        record = context.cluster.view(VMS).get(id)
-        for node in entries.keys() - {_holder(entries, record.node if record else "")}:
-            leftovers[node].add(id)
-    return [vm for vm in own if vm["id"] not in leftovers[context.own.id]], [
-        one._replace(vms=one.vms.with_changes((), ids)) if (ids := leftovers[one.node.id]) else one
-        for one in neighbours
-    ]
-
-
-def _holder(entries: Mapping[str, responses.VmSummary], recorded: str) -> str:
-    """The states go before the catalog, which is old on a node that has only just returned."""
-
-    def rank(node: str) -> tuple[bool, bool, bool, str]:
-        is_current = not any(supersedes(other, entries[node]) for other in entries.values())
-        return is_current, entries[node]["state"] == "running", node == recorded, node
-
-    return max(entries, key=rank)
-
-
 def list_remote_vms(
-    here: Collection[str],
     neighbours: Iterable[Neighbour],
     stranded: Iterable[responses.VmSummary],
     only: Collection[str] | None = None,
 ) -> list[responses.VmSummary]:
-    """Return the VMs of other nodes, sorted by name. A migrating VM is listed only once.
+    """Return the VMs of other nodes, sorted by name.
 
     With *only*, the nodes' reports count only for the VMs with those ids.
     """
     found: dict[str, responses.VmSummary] = {}
-    for one in sorted(neighbours, key=lambda one: one.state == "answers"):
+    for one in neighbours:
         for vm in one.vms if only is None else filter(None, map(one.vms.get, one.vms.ids() & only)):
-            if vm["id"] in here:
-                continue
             listed: responses.VmSummary = {**vm, "node": one.node.name}
-            if one.state == "answers" and supersedes(found.get(vm["id"]), listed):
-                continue
             # An entry that has not changed is not sent again, so its own uptime may be days old.
             at = one.listed_at or one.heard_at
             if at and (started_at := _start_of(vm)) is not None:
@@ -101,9 +43,7 @@ def list_remote_vms(
             found[vm["id"]] = listed
     for vm in stranded:
         # Its node's last report also has its addresses and the age of its replica.
-        reported = found.get(vm["id"], vm)
-        marked: responses.VmSummary = {**reported, "why": vm["why"], "stranded": True}
-        found[vm["id"]] = marked if reported["node"] == vm["node"] else vm
+        found[vm["id"]] = {**found.get(vm["id"], vm), "why": vm["why"], "stranded": True}
     return sorted(found.values(), key=lambda vm: _sort_key(vm, vm["node"]))
 
 
@@ -157,16 +97,10 @@ class EncodedVms:
 
     def encode(
         self,
-        here: Collection[str],
         neighbours: Sequence[Neighbour],
         stranded: Sequence[responses.VmSummary],
     ) -> JsonText:
         """Return what :func:`list_remote_vms` does, as JSON."""
-        seen = {*here, *(vm["id"] for vm in stranded)}
-        disputed: set[str] = set()
-        for one in neighbours:
-            disputed |= seen.intersection(one.vms.ids())
-            seen.update(one.vms.ids())
         rows: list[_Row] = []
         rest = []
         known, self._nodes = self._nodes, {}
@@ -179,12 +113,8 @@ class EncodedVms:
                 rest.append(one)
                 continue
             node.update(one.vms, one.listed_at)
-            if ids := disputed and disputed.intersection(node.rows):
-                rest.append(one._replace(vms=VmList(node.rows[id].vm for id in ids)))
-                rows += (row for id, row in node.rows.items() if id not in ids)
-            else:
-                rows += node.rows.values()
-        rows += (_Row(vm, vm["node"], None) for vm in list_remote_vms(here, rest, stranded))
+            rows += node.rows.values()
+        rows += (_Row(vm, vm["node"], None) for vm in list_remote_vms(rest, stranded))
         rows.sort(key=attrgetter("key"))
         return JsonText(_array_of(rows))
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.remote_vms import list_remote_vms, without_leftovers
+from novacron.api.operations.remote_vms import list_remote_vms
+from novacron.orchestration.identity.listings import Listings
 from novacron.parsing.project_names import project_of
 
 if TYPE_CHECKING:
@@ -52,11 +53,13 @@ class ClusterPage:
         local, here = self._inventory.vms, set[str]()
 
         def describe(ids: Collection[str]) -> list[responses.VmSummary]:
-            own = self._vms.summarize(local[id] for id in ids if id in local)
-            own, neighbours = without_leftovers(self._context, own, self._neighbours)
+            own, neighbours, lost = Listings(
+                self._vms.summarize(local[id] for id in ids if id in local),
+                self._neighbours,
+                [vm for vm in stranded if vm["id"] in ids],
+            ).without_leftovers(self._context)
             here.update(vm["id"] for vm in own)
-            lost = (vm for vm in stranded if vm["id"] in ids and vm["id"] not in here)
-            return [*own, *list_remote_vms(here, neighbours, lost, ids)]
+            return [*own, *list_remote_vms(neighbours, lost, ids)]
 
         ids = _local_ids(self._inventory, projects) | {vm["id"] for vm in stranded}
         for one in self._neighbours:

@@ -45,6 +45,8 @@ class KnownVm(Record):
     former_names: Sequence[str] = ()
     """In lower case."""
     created_at: float = 0.0
+    state: str = ""
+    """The run state that :attr:`node` lists. Empty if the caller of :func:`locate` has none."""
 
     def stands_in_for(self, ancestor: str) -> bool:
         """Return whether every restore since *ancestor* kept the guest's identity, as no drill does."""
@@ -80,18 +82,42 @@ class Fate(Record):
 def locate(
     confirmed: Iterable[KnownVm], recorded: Mapping[str, KnownVm], remembered: Iterable[KnownVm]
 ) -> dict[str, KnownVm]:
-    """Return each VM once, by id.
+    """Return each VM once, by id. Lists, searches and the census all decide by this function.
 
     The word of a node that responds (*confirmed*) beats the catalog (*recorded*), which beats a
-    silent node's last report (*remembered*). The catalog decides between two nodes that respond.
+    silent node's last report (*remembered*). Of two equal claims, the first wins.
     """
     found: dict[str, KnownVm] = {}
+    disputed: dict[str, list[KnownVm]] = {}
     for vm in confirmed:
-        if vm.id not in found or (vm.id in recorded and recorded[vm.id].node == vm.node):
-            found[vm.id] = vm
+        if (first := found.setdefault(vm.id, vm)) is not vm:
+            disputed.setdefault(vm.id, [first]).append(vm)
+    for id, claims in disputed.items():
+        found[id] = _strongest(claims, recorded.get(id))
     for vm in (*recorded.values(), *remembered):
         found.setdefault(vm.id, vm)
     return found
+
+
+def _strongest(claims: Sequence[KnownVm], record: KnownVm | None) -> KnownVm:
+    """Decide between nodes that respond and all have one VM.
+
+    Their states count more than the catalog, which is old on a node that has only just returned.
+    """
+
+    def strength(vm: KnownVm) -> tuple[bool, bool, bool]:
+        is_current = not any(_is_leftover(vm, other) for other in claims)
+        return is_current, vm.state == "running", record is not None and record.node == vm.node
+
+    return max(claims, key=strength)
+
+
+def _is_leftover(vm: KnownVm, other: KnownVm) -> bool:
+    """Return whether *other*, the same VM on another node, shows that *vm* has failed over."""
+    if other.state == "unknown":
+        return False
+    was_taken = other.taken_from == vm.node_name and other.state in ("running", "paused")
+    return vm.state == "unknown" or (vm.state == "stopped" and was_taken)
 
 
 class Census:

@@ -17,7 +17,6 @@ from novacron.orchestration.nodes.own import OwnHost
 from novacron.orchestration.nodes.renames import follow_renames
 from novacron.orchestration.nodes.reports import HostGossip
 from novacron.orchestration.nodes.scrubs import Scrubs
-from novacron.orchestration.nodes.vm_search import VmSearch
 from novacron.orchestration.spec_versions import serve_spec_version
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.vm.versions import SPEC_VERSION
@@ -46,7 +45,6 @@ class NodeServices(FeatureServices):
         self.names = VmNameRegistry(
             host.inventory, host.admission.names, self.neighbours, peers, context.cluster
         )
-        self.vm_search = VmSearch(host.inventory, self.neighbours, context.cluster)
         self.forwarder = Forwarder(
             peers, self.neighbours, self.names, host.inventory, host.tasks, vms.trash_store
         )

@@ -9,14 +9,12 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.api.operations import condition, remote_vms, response_models
+from novacron.api.operations import condition, response_models
 from novacron.cluster.state.component import StateComponent
 from novacron.errors import VmConflictError
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.nodes import neighbours
 from novacron.orchestration.nodes.missing import MissingNode
 from novacron.orchestration.nodes.status import HostStatus, PoolSpace
-from novacron.orchestration.nodes.vm_list import VmList
 from novacron.orchestration.peers import Node as Peer
 from novacron.tasks.record import TaskArguments
 from novacron.vm.storage import pools
@@ -174,15 +172,3 @@ async def test_a_vm_that_may_run_elsewhere_is_not_listed_as_stopped(node: Node) 
     assert (await node.get("/vms/web"))["state"] == "unknown"
     assert "web is unknown: waiting for a quorum" in (await run(node, "vm list")).out
     assert codes(await node.get("/condition")) == ["vm.unknown"]
-
-
-@pytest.mark.parametrize("left_over", ["unknown", "stopped"])
-@pytest.mark.parametrize("order", [1, -1])
-def test_the_node_that_took_a_vm_over_is_believed(left_over: str, order: int) -> None:
-    def having(name: str, **fields: str) -> neighbours.Neighbour:
-        vms = VmList([{"id": "1", "name": "web", **fields}])
-        return neighbours.Neighbour(Peer(name, name), "answers", vms=vms)
-
-    nodes = [having("a", state=left_over), having("b", state="running", taken_from="a")]
-    [vm] = remote_vms.list_remote_vms(set(), nodes[::order], ())
-    assert (vm["node"], vm["state"]) == ("b", "running")

@@ -17,6 +17,7 @@ from novacron.orchestration.nodes.vm_list import VmList
 from novacron.orchestration.peers import Node
 from tests.api.projects.teams import add_project, token
 from tests.orchestration.catalog.test_names import put
+from tests.orchestration.identity.test_listings import without_leftovers
 
 IDS = st.sampled_from("123456")
 VMS = st.fixed_dictionaries(
@@ -53,8 +54,11 @@ def test_the_encoded_list_is_the_plain_one_after_any_changes(lists):
             neighbours.append(
                 Neighbour(Node(id, id + suffix), state, vms=vms[id], listed_at=listed_at)
             )
-        text = encode_response({"a": 1, "vms": encoded.encode(here, neighbours, stranded), "z": []})
-        plain = list_remote_vms(here, neighbours, stranded)
+        own = [{"id": id, "name": "own", "state": "running"} for id in here]
+        catalog = {vm["id"]: vm["node"] for vm in stranded}
+        _, neighbours, stranded = without_leftovers(own, neighbours, stranded, catalog)
+        text = encode_response({"a": 1, "vms": encoded.encode(neighbours, stranded), "z": []})
+        plain = list_remote_vms(neighbours, stranded)
         assert json.loads(b"".join(text)) == {"a": 1, "vms": plain, "z": []}
 
 
@@ -62,9 +66,9 @@ def test_the_uptime_follows_the_clock_of_the_node_without_a_new_encoding(monkeyp
     vm = {"id": "1", "name": "web", "state": "running", "uptime_seconds": 1.0, "started_at": 99.0}
     one = Neighbour(Node("b", "b"), "answers", vms=VmList([vm]), listed_at=100.0)
     encoded = EncodedVms()
-    encoded.encode((), [one], ())
+    encoded.encode([one], ())
     monkeypatch.setattr(remote_vms, "encode", None)
-    text = encoded.encode((), [one._replace(listed_at=160.5)], ())
+    text = encoded.encode([one._replace(listed_at=160.5)], ())
     assert json.loads(b"".join(text.parts)) == [{**vm, "node": "b", "uptime_seconds": 61.5}]
 
 

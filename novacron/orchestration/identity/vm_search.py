@@ -7,6 +7,7 @@ from typing import Final
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.identity.core import KnownVm, locate
 from novacron.orchestration.nodes.name_records import VM_NAMES
 from novacron.orchestration.nodes.neighbours import Neighbours, Search
 from novacron.orchestration.peers import Node
@@ -48,29 +49,36 @@ class VmSearch:
         await self._cluster.load(LOAD_SECONDS)
         await self._cluster.refresh()
         search = await self._neighbours.search(reference)
-        vms = self._on_record(reference, search)
+        own = self._neighbours.own
+        confirmed = [
+            _on_node(id, vm.name, own.id, own.name) for id, vm in self._inventory.vms.items()
+        ]
+        remembered: list[KnownVm] = []
         for id, (one, name) in search.found.items():
-            if one.state == "answers" or id not in vms:
-                vms[id] = FoundVm(id, name, one.node, one.state == "answers")
-        for id, vm in self._inventory.vms.items():
-            vms[id] = FoundVm(id, vm.name, self._neighbours.own, True)
-        found = [vms[id] for id in best_matches(reference, {id: vm.name for id, vm in vms.items()})]
+            claims = confirmed if one.state == "answers" else remembered
+            claims.append(_on_node(id, name, one.node.id, one.node.name))
+        vms = locate(confirmed, self._on_record(reference, search), remembered)
+        confirmed_ids = {vm.id for vm in confirmed}
+        found = [
+            FoundVm(id, vms[id].name, Node(vms[id].node, vms[id].node_name), id in confirmed_ids)
+            for id in best_matches(reference, {id: vm.name for id, vm in vms.items()})
+        ]
         if not self._cluster.is_complete and not any(is_name(reference, vm.name) for vm in found):
             self._check_all_answered(reference, search)
         return found
 
-    def _on_record(self, reference: str, search: Search) -> dict[str, FoundVm]:
+    def _on_record(self, reference: str, search: Search) -> dict[str, KnownVm]:
         """Return the VMs that no node has spoken for: theirs is silent, or has lost them."""
         name, answered = as_name(reference), {self._neighbours.own.id, *search.answered}
         records = self._cluster.view(VMS)
         # A name is reserved before the catalog has its VM.
         entry = self._cluster.view(VM_NAMES).get(name.lower())
         return {
-            id: FoundVm(id, name, Node(holder.node, holder.node_name), False)
+            id: _on_node(id, name, holder.node, holder.node_name)
             for id, holder in (entry.vms.items() if entry else ())
             if holder.node not in answered and id not in records
         } | {
-            id: FoundVm(id, record.name, Node(record.node, record.node_name), False)
+            id: _on_node(id, record.name, record.node, record.node_name)
             for id, record in records.items()
             if record.missing or record.node not in answered
         }
@@ -83,3 +91,7 @@ class VmSearch:
                 why=f"this node's records of the cluster may be outdated, and it cannot reach {', '.join(silent)}",
                 remedy="give the VM's name or its whole id, or try again once the cluster has a quorum",
             )
+
+
+def _on_node(id: str, name: str, node: str, node_name: str) -> KnownVm:
+    return KnownVm(id, name, (), node, node_name, {})
