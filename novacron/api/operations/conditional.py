@@ -13,6 +13,7 @@ from novacron.api.operations.resource_tags import record_tag
 from novacron.errors import StaleETagError, VmConflictError
 from novacron.parsing.entity_tags import ANY, parse_if_match
 from novacron.tasks.conditions import Condition, require_match
+from novacron.tasks.kinds import holding_of
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
@@ -146,8 +147,10 @@ def _check_may_force(vm: str, tags: tuple[str, ...], ahead: list[str]) -> None:
 
     It cuts a graceful shutdown short as soon as it is queued, before its turn and second check.
     """
-    shuts_down = any(kind in ("vm.stop", "vm.restart") for kind in ahead)
-    changes = [kind for kind in ahead if kind not in ("vm.start", "vm.stop", "vm.restart")]
+    shuts_down = any(
+        holding.changes_only_power and holding.ends_guest for holding in map(holding_of, ahead)
+    )
+    changes = [kind for kind in ahead if not holding_of(kind).changes_only_power]
     if shuts_down and changes and ANY not in tags:
         raise VmConflictError(
             f"cannot force {vm} off with If-Match now",
