@@ -128,6 +128,7 @@ class Tasks:
         self._entries: dict[str, TaskEntry] = {}
         self._unfinished: dict[str, TaskEntry] = {}  # waiting, running or to roll back; by age
         self._handlers: dict[str, Handler] = {}
+        self._classes: dict[str, type[TaskArguments]] = {}
         self._rollbacks = Rollbacks(self._save_task, missing_handlers)
         self._held: set[str] = set()
         self.unreadable: Sequence[UnreadableRecord] = ()
@@ -152,6 +153,11 @@ class Tasks:
         assert not despite_rollback or holding_of(kind.KIND).despite_rollback
         assert not (idle and traits_of(kind.KIND).takes_slot)
         self._handlers[kind.KIND] = call_task_handler
+        self._classes[kind.KIND] = kind
+
+    def class_of(self, task: Task) -> type[TaskArguments]:
+        """Return the class of a task's arguments; the base class until its feature has loaded."""
+        return self._classes.get(task.kind, TaskArguments)
 
     def register_undo(
         self,

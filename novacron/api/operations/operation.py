@@ -362,7 +362,7 @@ class Group:
         return await self._orchestration.feature(kind).use()
 
     def _task_response(self, task: Task) -> responses.TaskStarted:
-        from novacron.orchestration.storage.costs import task_started
+        from novacron.orchestration.host.costs import task_started
 
         return task_started(self._host, task)
 

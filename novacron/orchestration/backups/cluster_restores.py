@@ -25,12 +25,15 @@ from novacron.orchestration.backups.schedule_index import collection_of
 from novacron.orchestration.backups.schedule_store import ScheduleStore
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    cost_of_unread_disks,
+)
 from novacron.orchestration.networks.wiring import NetworkServices
 from novacron.orchestration.peers import Node
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.parsing.text import format_count
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Resource, Traits
 from novacron.vm.backups.index import Backup, Index, plausible
 from novacron.vm.backups.manifest import Lineage, Manifest
@@ -47,7 +50,7 @@ MAX_OUTLINE_ATTEMPTS: Final = 50
 MAX_PARALLEL_READS: Final = 4  # each restic takes up to 60 MiB to derive its key
 
 
-class RestoreAllTask(TaskArguments):
+class RestoreAllTask(CostlyTask):
     KIND = "backup.restore_all"
     TRAITS = Traits(
         resource=Resource("backup_target", id_at="", makes=None),
@@ -59,6 +62,9 @@ class RestoreAllTask(TaskArguments):
         holds=None,
     )
     request: RestoreAllBackups
+
+    def cost(self, host: Host) -> str:
+        return cost_of_unread_disks(host.pools, self.request.pool)
 
 
 class _Manifests:

@@ -19,6 +19,11 @@ from novacron.orchestration.backups.restores import run_subtask
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    cost_of_disks,
+    disks_of,
+)
 from novacron.orchestration.storage.restores import VmRestores
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_unprotected
@@ -47,7 +52,7 @@ if TYPE_CHECKING:
 Step = Callable[[TaskContext, Vm], Awaitable[None]]
 
 
-class ReplaceTask(TaskArguments):
+class ReplaceTask(CostlyTask):
     KIND = "backup.replace"
     TRAITS = Traits(
         resource=Resource("vm", id_at="vm", makes=None),
@@ -64,6 +69,13 @@ class ReplaceTask(TaskArguments):
     at: float | None
     usable: Projects = frozenset()
 
+    def cost(self, host: Host) -> str:
+        text = (
+            "the restore needs twice the full size of the backup's disks for a moment, "
+            "and the present disks keep {} until they are purged from the trash"
+        )
+        return cost_of_disks(host.pools, disks_of(host, self.vm), text)
+
 
 class AttachTask(ReplaceTask):
     KIND = "backup.attach"
@@ -77,6 +89,9 @@ class AttachTask(ReplaceTask):
         holds=None,
     )
     disk: str | None
+
+    def cost(self, host: Host) -> str:
+        return ""  # It leaves the VM's own disks as they are.
 
 
 class DetachTask(TaskArguments):

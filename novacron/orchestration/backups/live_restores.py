@@ -7,11 +7,15 @@ from typing import TYPE_CHECKING, cast
 from novacron.orchestration.backups.live_copies import RestoreCopies
 from novacron.orchestration.backups.requests import RestoreBackup
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    cost_of_task,
+)
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.views import summary
 from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.record import check_done
 from novacron.tasks.traits import Resource, Traits
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.devices.registry import writable_disks
@@ -21,7 +25,7 @@ if TYPE_CHECKING:
     from novacron import responses
 
 
-class LiveRestoreTask(TaskArguments):
+class LiveRestoreTask(CostlyTask):
     KIND = "backup.restore_live"
     TRAITS = Traits(
         resource=Resource("vm", id_at="", makes="vm"),
@@ -33,6 +37,10 @@ class LiveRestoreTask(TaskArguments):
         holds=None,
     )
     restore: str  # the task that creates the VM
+
+    def cost(self, host: Host) -> str:
+        restores = (task for task in host.tasks.unfinished() if task.id == self.restore)
+        return next((cost_of_task(host, task) for task in restores), "")
 
 
 class LiveRestores:

@@ -12,6 +12,10 @@ from novacron.orchestration.backups.network_definitions import create_command
 from novacron.orchestration.backups.requests import RestoreBackup
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    cost_of_unread_disks,
+)
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.identity.core import ancestors_of
 from novacron.orchestration.identity.restore_notes import Restore, notes_on_restore
@@ -50,7 +54,7 @@ class PlannedChanges(Stored):
     autostart: Literal["last", "always", "never"]
 
 
-class RestoreTask(TaskArguments):
+class RestoreTask(CostlyTask):
     KIND = "backup.restore"
     TRAITS = Traits(
         resource=Resource("vm", id_at="id", makes="vm"),
@@ -73,6 +77,9 @@ class RestoreTask(TaskArguments):
     request: RestoreBackup
     changes: PlannedChanges | None = None
     usable: Projects = frozenset()
+
+    def cost(self, host: Host) -> str:
+        return cost_of_unread_disks(host.pools, self.request.pool)
 
 
 class BackupRestores:

@@ -11,6 +11,10 @@ import trio
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    cost_of_new_vm,
+)
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.mixed_releases import note_on_generation_id
 from novacron.orchestration.imports.requests import ImportOptions, PlanImport, SendVm
@@ -20,7 +24,6 @@ from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.parsing.project_names import DEFAULT_PROJECT, in_project
 from novacron.parsing.text import format_count, format_size
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.units import MIB
 from novacron.vm.archive import UnpackedVm, disk_member_name
@@ -47,7 +50,7 @@ MAX_NOTES = 100
 MAX_NOTE_CHARACTERS = 300
 
 
-class ImportForeign(TaskArguments):
+class ImportForeign(CostlyTask):
     KIND = "vm.import.foreign"
     TRAITS = Traits(
         resource=Resource("vm", id_at="vm.id", makes="vm"),
@@ -69,6 +72,9 @@ class ImportForeign(TaskArguments):
     vm: Vm
     staged: staging.StagedFiles
     omitted: tuple[str, ...]
+
+    def cost(self, host: Host) -> str:
+        return cost_of_new_vm(host.pools, self.vm)
 
 
 class ForeignImports:

@@ -11,6 +11,10 @@ from novacron.cluster.state.errors import StateUnavailableError
 from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    cost_of_unread_disks,
+)
 from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.imports.project_moves import (
@@ -32,7 +36,7 @@ from novacron.parsing.project_names import (
     with_suffix,
 )
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.record import UndoStep
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm import archive
 from novacron.vm.cloud_init.seed import instance_id
@@ -68,7 +72,7 @@ class ImageNames(Protocol):
         """Reserve the image's name while it is stored; unless *exact*, number a taken name."""
 
 
-class Import(TaskArguments):
+class Import(CostlyTask):
     KIND = "vm.import"
     TRAITS = Traits(
         resource=Resource("vm", id_at="id", makes="vm"),
@@ -95,6 +99,11 @@ class Import(TaskArguments):
     received: archive.StoredUpload
     former_pools: bool = False
     """Whether disks return to their pools, and do not go to the one that has the archive."""
+
+    def cost(self, host: Host) -> str:
+        return cost_of_unread_disks(
+            host.pools, None if self.former_pools else str(self.received["pool"])
+        )
 
 
 class RemoveImport(UndoStep):

@@ -10,6 +10,10 @@ from novacron.errors import NovaCronError, RemoteProtocolError
 from novacron.files.stored import OMITTED_IF_EMPTY, Stored
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    task_started,
+)
 from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
 from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.nodes.wiring import NodeServices
@@ -21,19 +25,19 @@ from novacron.orchestration.scheduler.candidates import (
 from novacron.orchestration.scheduler.planner import CreatePlanner, FetchPlan
 from novacron.orchestration.scheduler.resolver import RequestResolver, ResolvedRequest
 from novacron.orchestration.scheduler.service import Ranking, Scheduler
-from novacron.orchestration.storage.costs import task_started
 from novacron.orchestration.vms.provisioner import CreatePlan, VmProvisioner
 from novacron.security.access.resources import is_member
 from novacron.tasks.children import run_child
 from novacron.tasks.kinds import future_vm_id
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.record import check_done
 from novacron.vm.errors import (
     ProjectQuotaError,
     ProjectRuleError,
     VmCapacityError,
     VmUnresponsiveError,
 )
+from novacron.vm.storage import allocation
 from novacron.vm.storage.images.names import is_catalog_name
 from novacron.vm.versions import IDENTITY_SPEC_VERSION
 
@@ -62,13 +66,18 @@ class _SourceImage(Stored):
     file_bytes: int
 
 
-class FetchAndCreate(TaskArguments):
+class FetchAndCreate(CostlyTask):
     """Fetch images from other nodes or the catalog, then create a VM from them."""
 
     KIND = "vm.fetch"
     wanted: CreateVm
     sources: tuple[tuple[_SourceNode, _SourceImage], ...]
     by_member: Annotated[bool, OMITTED_IF_EMPTY] = False
+
+    def cost(self, host: Host) -> str:
+        if not allocation.is_thick(host.pools, pool := self.wanted.pool):
+            return ""
+        return f"the VM's disk takes its full size in pool {pool} from the start"
 
 
 class VmCreation:

@@ -13,6 +13,10 @@ from pydantic import Field
 from novacron.files.stored import OMITTED_IF_EMPTY, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    cost_of_new_vm,
+)
 from novacron.orchestration.host.device_limits import remembering_removed
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.relations import renamed
@@ -26,7 +30,6 @@ from novacron.orchestration.vms.provisioner import UndoCreate
 from novacron.orchestration.vms.views import summary
 from novacron.parsing.project_names import name_beside
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices import registry, state_files
 from novacron.vm.errors import VmNotFoundError
@@ -40,7 +43,7 @@ if TYPE_CHECKING:
     from novacron import responses
 
 
-class CreateClone(TaskArguments):
+class CreateClone(CostlyTask):
     KIND = "vm.clone"
     TRAITS = Traits(
         resource=Resource("vm", id_at="machine.id", makes="vm"),
@@ -68,6 +71,12 @@ class CreateClone(TaskArguments):
     isolated: Annotated[bool, OMITTED_IF_EMPTY] = False
     sources: dict[str, tuple[str, str | None]] = Field(default_factory=dict)
     """Stored by earlier releases instead of the snapshot's id: pairs of disk id and volume."""
+
+    def cost(self, host: Host) -> str:
+        text = cost_of_new_vm(host.pools, self.machine)
+        if text and host.power.state(self.original).has_qemu and not self.snapshot:
+            text += "; a temporary snapshot of the running VM takes as much during the copy"
+        return text
 
 
 class Clones:

@@ -16,6 +16,12 @@ from novacron.files.stored import new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.claim_rules import Use
+from novacron.orchestration.host.costs import (
+    FULL_SIZE,
+    CostlyTask,
+    cost_of_disks,
+    disks_of,
+)
 from novacron.orchestration.storage.disks import (
     check_writable,
     find_disk,
@@ -32,7 +38,7 @@ from novacron.orchestration.vms.trash.entries import (
 )
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.record import UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.devices import registry, state_files
@@ -48,7 +54,7 @@ from novacron.vm.storage.volumes import Volume, new_name, owned_pools, volumes_o
 AnyHardware = TypeVar("AnyHardware", bound=Hardware)
 
 
-class MoveDiskTask(TaskArguments):
+class MoveDiskTask(CostlyTask):
     KIND = "vm.disk.move"
     TRAITS = Traits(
         resource=Resource("vm", id_at="id", makes=None),
@@ -70,6 +76,11 @@ class MoveDiskTask(TaskArguments):
     id: str
     disk: str
     pool: str
+
+    def cost(self, host: Host) -> str:
+        disks = (disk for disk in disks_of(host, self.id, self.disk) if disk.pool != self.pool)
+        moved = [disk.model_copy(update={"pool": self.pool}) for disk in disks]
+        return cost_of_disks(host.pools, moved, f"the disk takes {{}}, {FULL_SIZE}")
 
 
 class SettleDisk(UndoStep):

@@ -12,6 +12,13 @@ import trio
 from novacron.files.stored import OMITTED_IF_EMPTY, new_id
 from novacron.orchestration.host import Host, device_limits
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.costs import (
+    FULL_SIZE,
+    CostlyTask,
+    cost_of_bytes,
+    cost_of_disks,
+    disks_of,
+)
 from novacron.orchestration.storage.requests import AddDisk, LimitDisk, RemoveDisk, ResizeDisk
 from novacron.orchestration.storage.restores import VmRestores
 from novacron.orchestration.vms.overlays import Overlays
@@ -48,7 +55,7 @@ MAX_NAME_LENGTH = 20
 """The limit of a virtio serial number, which is how the guest sees the disk's name."""
 
 
-class AddDiskTask(TaskArguments):
+class AddDiskTask(CostlyTask):
     KIND = "vm.disk.add"
     TRAITS = Traits(
         resource=Resource("vm", id_at="id", makes="disk"),
@@ -76,8 +83,12 @@ class AddDiskTask(TaskArguments):
     managed_by: Annotated[str | None, OMITTED_IF_EMPTY] = None
     by_member: Annotated[bool, OMITTED_IF_EMPTY] = False
 
+    def cost(self, host: Host) -> str:
+        size_bytes = allocation.allocated_bytes(host.pools, self.pool, self.size)
+        return cost_of_bytes({self.pool: size_bytes}, f"the disk takes {{}}, {FULL_SIZE}")
 
-class ResizeDiskTask(TaskArguments):
+
+class ResizeDiskTask(CostlyTask):
     KIND = "vm.disk.resize"
     TRAITS = Traits(
         resource=Resource("vm", id_at="id", makes=None),
@@ -102,8 +113,17 @@ class ResizeDiskTask(TaskArguments):
     """The new size in bytes; 0: see *grow_bytes*."""
     grow_bytes: int = 0
 
+    def cost(self, host: Host) -> str:
+        growth = {
+            disk.pool: allocation.growth_bytes(
+                host.pools, disk, self.size or disk.size_bytes + self.grow_bytes
+            )
+            for disk in disks_of(host, self.id, self.disk)
+        }
+        return cost_of_bytes(growth, "the larger disk takes another {} at once")
 
-class RemoveDiskTask(TaskArguments):
+
+class RemoveDiskTask(CostlyTask):
     KIND = "vm.disk.remove"
     TRAITS = Traits(
         resource=Resource("vm", id_at="id", makes=None),
@@ -124,6 +144,10 @@ class RemoveDiskTask(TaskArguments):
     )
     id: str
     disk: str
+
+    def cost(self, host: Host) -> str:
+        text = "the disk keeps {} until it is purged from the trash"
+        return cost_of_disks(host.pools, disks_of(host, self.id, self.disk), text)
 
 
 class LimitDiskTask(TaskArguments):

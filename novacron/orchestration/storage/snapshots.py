@@ -13,6 +13,11 @@ import trio
 from novacron.files.stored import OMITTED_IF_EMPTY, new_id
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import reader_of
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    cost_of_disks,
+    disks_of,
+)
 from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
@@ -44,7 +49,7 @@ __all__ = ["Snapshots", "vm_at_snapshot"]
 log = logging.getLogger("novacron.vm")
 
 
-class SnapshotTask(TaskArguments):
+class SnapshotTask(CostlyTask):
     KIND = "vm.snapshot"
     TRAITS = Traits(
         resource=Resource("vm", id_at="id", makes="snapshot"),
@@ -68,8 +73,12 @@ class SnapshotTask(TaskArguments):
     name: str
     memory: bool = True
 
+    def cost(self, host: Host) -> str:
+        text = "the snapshot takes {}, the full size of its disks, until it is deleted"
+        return cost_of_disks(host.pools, disks_of(host, self.id), text)
 
-class RestoreTask(TaskArguments):
+
+class RestoreTask(CostlyTask):
     KIND = "vm.restore"
     TRAITS = Traits(
         resource=Resource("vm", id_at="id", makes=None),
@@ -91,6 +100,19 @@ class RestoreTask(TaskArguments):
     id: str
     snapshot: str
     discard: Annotated[bool, OMITTED_IF_EMPTY] = False
+
+    def cost(self, host: Host) -> str:
+        if (vm := host.inventory.vms.get(self.id)) is None:
+            return ""
+        earlier = (snapshot for snapshot in vm.snapshots if snapshot.id == self.snapshot)
+        disks = [disk for snapshot in earlier for disk in (snapshot.hardware or vm).disks]
+        text = "the restore takes {} more, until the present disks are purged from the trash"
+        if self.discard:
+            text = (
+                "the restore takes {} until the present disks are wiped; "
+                "without room for that, it reuses their space"
+            )
+        return cost_of_disks(host.pools, disks, text)
 
 
 class DeleteSnapshotTask(TaskArguments):

@@ -12,6 +12,11 @@ import trio
 from novacron.files.stored import OMITTED_IF_EMPTY
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.costs import (
+    CostlyTask,
+    cost_of_disks,
+    cost_of_new_vm,
+)
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_no_import_writes, check_unprotected
@@ -21,7 +26,7 @@ from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.record import UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.vm.cloud_init.conflicts import notes_on_user_data
 from novacron.vm.devices.registry import create_files, writable_disks
@@ -56,20 +61,33 @@ class AdmittedPlan(Record):
     plan: CreatePlan
 
 
-class CreateTask(TaskArguments):
+class CreateTask(CostlyTask):
     KIND = "vm.create"
     machine: Vm
     start: bool
     note: Annotated[str, OMITTED_IF_EMPTY] = ""
 
+    def cost(self, host: Host) -> str:
+        return cost_of_new_vm(host.pools, self.machine)
 
-class DeleteTask(TaskArguments):
+
+class DeleteTask(CostlyTask):
     KIND = "vm.delete"
     id: str
     force: bool = True
     trash: Annotated[bool, OMITTED_IF_EMPTY] = False
     discards_writes: Annotated[bool, OMITTED_IF_EMPTY] = False
     """Whether the operator gives up what the guest of an unfinished import has written."""
+
+    def cost(self, host: Host) -> str:
+        if (vm := host.inventory.vms.get(self.id)) is None or not self.trash:
+            return ""
+        volumes = {(disk.pool, disk.file): disk for disk in vm.disks}
+        for snapshot in vm.snapshots:
+            for disk in (snapshot.hardware or vm).disks:
+                volumes.setdefault((disk.pool, snapshot.disks.get(disk.id, disk.file)), disk)
+        text = "the VM's disks and snapshots keep {} until they are purged from the trash"
+        return cost_of_disks(host.pools, volumes.values(), text)
 
 
 class UndoCreate(UndoStep):

@@ -8,8 +8,8 @@ import trio
 from novacron.orchestration.backups.requests import CreateBackup, ReplaceFromBackup, RestoreBackup
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.host.claims import VIEW_MARKER, DiskClaims
+from novacron.orchestration.host.costs import cost_of_round, task_started
 from novacron.orchestration.sites.rounds import frames
-from novacron.orchestration.storage.costs import cost_of_round, task_started
 from novacron.orchestration.storage.requests import AddDisk, ResizeDisk, TakeSnapshot
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmError

@@ -10,8 +10,8 @@ from novacron.orchestration.backups.requests import (
     RestoreBackup,
 )
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.host.costs import task_started
 from novacron.orchestration.requests import DeleteVm, OfVm
-from novacron.orchestration.storage.costs import task_started
 from novacron.orchestration.storage.requests import (
     AddDisk,
     CloneVm,

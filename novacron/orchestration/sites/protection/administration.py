@@ -10,6 +10,7 @@ import trio
 
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.costs import cost_of_round
 from novacron.orchestration.identity.core import KnownVm
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import UnknownRequestError
@@ -39,7 +40,6 @@ from novacron.orchestration.sites.protection.requests import (
 from novacron.orchestration.sites.protection.round_requests import RoundRequests
 from novacron.orchestration.sites.protection.selection import Selection, applying
 from novacron.orchestration.sites.protection.status import SiteReport
-from novacron.orchestration.storage.costs import cost_of_round
 from novacron.parsing.project_names import project_of
 from novacron.record import Record
 from novacron.tasks import conditions

@@ -19,12 +19,12 @@ from pydantic import JsonValue
 
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import Use, snapshot_name
+from novacron.orchestration.host.costs import cost_of_round
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.sites.rounds.frames import Channel
 from novacron.orchestration.sites.rounds.transmission import Progress, transmitting
 from novacron.orchestration.storage.capture import Capture
-from novacron.orchestration.storage.costs import cost_of_round
 from novacron.orchestration.storage.disk_views import DiskViews, ViewEndedError
 from novacron.orchestration.storage.temporary_snapshots import TemporarySnapshots
 from novacron.orchestration.vms.overlays import Overlays
