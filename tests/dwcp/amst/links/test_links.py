@@ -16,6 +16,7 @@ from novacron.dwcp.amst.links.metrics import LINKS_ENDED, STREAMS
 from novacron.dwcp.errors import LinkLostError, LinkRefusedError, PeerUnreachableError
 from novacron.network.errors import PeerUnknownError
 from novacron.network.session import PeerSession
+from novacron.pacing.retry import backoff_delay
 from tests.clocks import slowed
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
@@ -376,15 +377,18 @@ async def test_a_link_without_connections_for_too_long_is_given_up(
 async def test_failures_slow_the_dialling_down_and_are_counted_once_a_round(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    def recorded_delay(failures: int, first_seconds: float, max_seconds: float) -> float:
+        pauses.append(backoff_delay(failures, first_seconds, max_seconds))
+        return pauses[-1]
+
+    pauses: list[float] = []
+    monkeypatch.setattr("novacron.dwcp.amst.links.supervisor.backoff_delay", recorded_delay)
     monkeypatch.setattr("novacron.dwcp.amst.links.supervisor.MIN_BACKOFF_SECONDS", 0.05)
     a, b = make_side(1, streams_start=8), make_side(2)
     async with sides(a, b):
         b.relay.refuses = True
         await a.links.link_to(b.node.address)
         supervisor = a.supervisor()
-        pauses = [0.05]
-        kept = property(lambda _: pauses[-1], lambda _, pause: pauses.append(pause))
-        monkeypatch.setattr(type(supervisor), "_backoff", kept, raising=False)
         await until(lambda: len(pauses) > 3)
         assert pauses[:4] == [0.05, 0.1, 0.2, 0.4]
         assert supervisor._last_failure
