@@ -12,7 +12,7 @@ from typing import Any
 
 import trio
 
-from novacron.orchestration.migration.destination import MigrationDestination
+from novacron.orchestration.migration.takeover import Takeover
 from novacron.vm.qemu import cpu_probe
 from novacron.vm.qemu.launcher import Launch, Launcher
 from tests.model.plants import _replace
@@ -46,7 +46,7 @@ def drop_a_page(pid: int) -> None:
 
 
 def plant(directory: Path) -> None:
-    take_over, start = MigrationDestination._take_over, Launcher.start_with_output
+    take_over, start = Takeover._take_over, Launcher.start_with_output
 
     async def without_a_page(self: Any, arrival: Any, vm: Any, guest: Any) -> None:
         if await trio.Path(directory, "dropped-page").exists():
@@ -59,7 +59,7 @@ def plant(directory: Path) -> None:
             argv[argv.index("-cpu") + 1] += ",-aes"
         return await start(self, launch._replace(argv=tuple(argv)), log)
 
-    _replace(MigrationDestination, "_take_over", without_a_page)
+    _replace(Takeover, "_take_over", without_a_page)
     _replace(Launcher, "start_with_output", without_aes)
     _replace(cpu_probe, "REMEMBERED_SECONDS", 0.0)
 

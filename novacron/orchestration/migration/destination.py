@@ -1,10 +1,9 @@
-"""The destination of a migration: prepares for the VM and takes it over at the handover."""
+"""The destination of a migration: serves the source's requests, and prepares disks and QEMU."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable
 from functools import partial
 
 import trio
@@ -16,6 +15,7 @@ from novacron.orchestration.images.local import Images
 from novacron.orchestration.migration import forecast
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.files import FileReceiver
+from novacron.orchestration.migration.incoming import IncomingMigration, race
 from novacron.orchestration.migration.memory_destination import IncomingMemory
 from novacron.orchestration.migration.messages import (
     FOUND,
@@ -35,19 +35,18 @@ from novacron.orchestration.migration.messages import (
     TakeResponse,
     WithdrawResponse,
 )
-from novacron.orchestration.migration.mirrors import exports_of, mirrored_disks, serve_disks
+from novacron.orchestration.migration.mirrors import exports_of, serve_disks
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.origins import Origin
 from novacron.orchestration.migration.preflight import MigrationPreflight
 from novacron.orchestration.migration.receipts import MigrationReceipts
 from novacron.orchestration.migration.records import Arrive, ArriveFromSite, EndArrival
+from novacron.orchestration.migration.takeover import Takeover, shares_devices
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.pacing import stalls
 from novacron.tasks.queue import ENDED, Task, TaskContext
 from novacron.tasks.record import check_done
-from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring, overlays
@@ -56,51 +55,16 @@ from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
 from novacron.vm.storage import transfer
-from novacron.vm.storage.drivers import driver_for, has_block_devices
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import LOCAL
-from novacron.vm.storage.write_back import WriteBack
 
 log = logging.getLogger("novacron.vm")
 
-PEER_TIMEOUT_SECONDS = 20.0
-"""An incoming migration is aborted when the source is unreachable for this long."""
-POLL_INTERVAL_SECONDS = 1.0
 REPORT_SECONDS = 2.0
-RELEASE_RETRY_SECONDS = 0.1
-EXIT_SECONDS = 0.5
-"""After a failure, for QEMU to exit: its last words name the cause better."""
+PAGE_WAIT_SECONDS = 1.0
 PAGE_POLL_INTERVAL_SECONDS = 0.015
-FLUSH_INTERVAL_SECONDS = 0.1
-"""The guest's mirrored writes wait for each flush, and so does the downtime: keep them small."""
-
-
-class _IncomingMigration:
-    """One incoming migration: the source's requests and their outcomes."""
-
-    def __init__(self, offer: Offer, files: FileReceiver, origin: Origin) -> None:
-        self.offer = offer
-        self.files = files
-        self.origin = origin
-        self.node = origin.node
-        self.node_name = offer.node_name or origin.node[:8]
-        self.prepare_requested, self.prepared = trio.Event(), trio.Event()
-        self.take_requested, self.taken = trio.Event(), trio.Event()
-        self.prepare_response: PrepareResponse | None = None
-        self.resumed_at = 0.0
-        self.was_running = False
-        """Whether the guest ran when it was handed over, rather than being paused or stopped."""
-        self.awaits_release = False
-        self.task = ""
-        self.lanes = 0
-        self.memory: IncomingMemory | None = None
-        self.images: list[str] = []
-        """Source ids of the images that the source has indexed; later, those readable here."""
-
-    def pages_from_images(self) -> int:
-        """Return how many guest RAM pages were found in local images instead of being sent."""
-        return self.memory.pages_from_images() if self.memory is not None else 0
 
 
 class MigrationDestination:
@@ -118,7 +82,8 @@ class MigrationDestination:
         self._preflight = MigrationPreflight(host)
         self._host = host
         self._receipts = MigrationReceipts(host.records)
-        self._arrivals: dict[str, _IncomingMigration] = {}
+        self._takeover = Takeover(host, self._receipts)
+        self._arrivals: dict[str, IncomingMigration] = {}
         # An arrival waits for its source and for image imports, which need a turn themselves.
         host.tasks.register(Arrive, self._receive_vm)
         host.tasks.register(ArriveFromSite, self._receive_vm)
@@ -155,7 +120,7 @@ class MigrationDestination:
         if offer.move in self._arrivals:
             raise VmConflictError(f"the migration of {vm.name} has been offered already")
         files = FileReceiver(self._host, self._images, offer, origin, response.missing)
-        arrival = _IncomingMigration(offer, files, origin)
+        arrival = IncomingMigration(offer, files, origin)
         self._arrivals[offer.move] = arrival
         arguments = origin.task_kind(id=vm.id, move=offer.move)
         try:
@@ -181,19 +146,19 @@ class MigrationDestination:
                 if not (await LEAVING.call(origin.peers, arrival.node, request)).under_way:
                     await self._abort_incoming_migration(arrival)
 
-    async def _abort_incoming_migration(self, arrival: _IncomingMigration) -> None:
+    async def _abort_incoming_migration(self, arrival: IncomingMigration) -> None:
         if arrival.task and self._tasks.view(arrival.task)["state"] not in ENDED:
             with contextlib.suppress(VmConflictError):
                 await self._tasks.cancel(arrival.task)
         # A task that was still waiting has not cleaned up.
         await self._clean_up_incoming(arrival)
 
-    async def _clean_up_incoming(self, arrival: _IncomingMigration) -> None:
+    async def _clean_up_incoming(self, arrival: IncomingMigration) -> None:
         with trio.CancelScope(shield=True):
             await arrival.files.close()
         self._arrivals.pop(arrival.offer.move, None)
 
-    def _get_incoming_migration(self, key: str, move: str) -> _IncomingMigration:
+    def _get_incoming_migration(self, key: str, move: str) -> IncomingMigration:
         arrival = self._arrivals.get(move)
         if arrival is None or arrival.origin.key != key:
             raise VmNotFoundError(
@@ -203,9 +168,9 @@ class MigrationDestination:
             )
         return arrival
 
-    async def _wait_for(self, arrival: _IncomingMigration, step: trio.Event) -> None:
+    async def _wait_for(self, arrival: IncomingMigration, step: trio.Event) -> None:
         """Wait for a *step* of an incoming migration. Raises VmError if the migration fails."""
-        task = await _race(step.wait, partial(self._tasks.wait_ended, arrival.task))
+        task = await race(step.wait, partial(self._tasks.wait_ended, arrival.task))
         if not step.is_set():
             assert isinstance(task, Task)
             check_done(task)
@@ -238,7 +203,7 @@ class MigrationDestination:
     async def count_found(self, key: str, request: FoundRequest) -> FoundResponse:
         """Respond once more pages have been read from images than the source knows of."""
         arrival = self._get_incoming_migration(key, request.move)
-        with trio.move_on_after(POLL_INTERVAL_SECONDS):
+        with trio.move_on_after(PAGE_WAIT_SECONDS):
             while arrival.pages_from_images() <= request.read:  # noqa: ASYNC110 - no event from C
                 await trio.sleep(PAGE_POLL_INTERVAL_SECONDS)
         return FoundResponse(read=arrival.pages_from_images())
@@ -281,13 +246,13 @@ class MigrationDestination:
             await self._receive(task, arrival, claims)
 
     async def _receive(
-        self, task: TaskContext, arrival: _IncomingMigration, claims: contextlib.AsyncExitStack
+        self, task: TaskContext, arrival: IncomingMigration, claims: contextlib.AsyncExitStack
     ) -> None:
         offer, origin = arrival.offer, arrival.origin
         disk_service = f"vm.disk.{offer.move}"
         try:
             task.progress(f"waiting for {arrival.node_name}")
-            await self._wait_on_source(arrival, arrival.prepare_requested.wait)
+            await arrival.wait_on_source(arrival.prepare_requested.wait)
             adaptation = origin.mapping(offer)
             # Sending images and snapshots may have taken hours.
             for check in await self._preflight.run(offer, adaptation, files_received=True):
@@ -323,7 +288,7 @@ class MigrationDestination:
                 guest = await self._power.start(vm, incoming=True)
                 offer.check_cpu(await query_guest_cpu(guest, vm.cpu_model))
                 await migration.enable_events(guest)
-                if self._shares_devices(move):
+                if shares_devices(self._pools, move):
                     await migration.defer_activation(guest)
             else:
                 guest = await self._power.open_disks(vm, incoming=True)
@@ -355,7 +320,7 @@ class MigrationDestination:
             )
             arrival.prepared.set()
             task.progress(f"migrating from {arrival.node_name}")
-            await self._take_over_when_released(arrival, vm, guest)
+            await self._takeover.run_when_released(arrival, vm, guest)
             arrival.resumed_at = guest.resumed_at
             arrival.taken.set()
             await self._release_directory_claims(vm, move)
@@ -374,15 +339,11 @@ class MigrationDestination:
                 arrival.memory.close()
             await self._clean_up_incoming(arrival)
 
-    async def _report_no_space(self, arrival: _IncomingMigration, what: str) -> None:
+    async def _report_no_space(self, arrival: IncomingMigration, what: str) -> None:
         """Tell the source why its writes are about to fail; QEMU only reports an I/O error."""
         request = LeavingRequest(move=arrival.offer.move, no_space=what)
         with trio.move_on_after(REPORT_SECONDS, shield=True), contextlib.suppress(NovaCronError):
             await LEAVING.call(arrival.origin.peers, arrival.node, request)
-
-    def _shares_devices(self, move: Move | None) -> bool:
-        """Return whether both QEMUs have volumes open whose image locks end at each host."""
-        return move is not None and any(has_block_devices(self._pools, one) for one in move.shared)
 
     def _target_pools(self, vm: Vm, move: Move) -> list[Pool]:
         names = transfer.owned_pools(vm).difference(move.shared)
@@ -406,150 +367,6 @@ class MigrationDestination:
                 found |= {id: node} if node else {}
         return found
 
-    async def _take_over_when_released(
-        self, arrival: _IncomingMigration, vm: Vm, guest: Guest
-    ) -> None:
-        """Take the VM over once all of it is safely here and the source has given it up."""
-        failure: VmError | None = None
-        edited = vm.with_hardware(arrival.origin.mapping(arrival.offer).next_hardware(vm))
-        waiting = trio.CancelScope()
-
-        async def end_the_wait_on_failure() -> None:
-            nonlocal failure
-            try:
-                await self._wait_on_source(arrival, guest.ended.wait)
-            except VmError as exc:
-                failure = failure or exc
-            waiting.cancel()
-
-        # The watch ends after the takeover, since its cancellation would add to the downtime.
-        async with trio.open_nursery() as watch:
-            watch.start_soon(end_the_wait_on_failure)
-            if arrival.offer.running and vm.move is not None:
-                watch.start_soon(WriteBack(self._pools, mirrored_disks(vm, vm.move.shared)).keep_up)
-            with waiting:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._wait_for_release, arrival)
-                    try:
-                        await self._secure_copy(arrival, vm, guest)
-                    except VmError as exc:
-                        failure = exc
-                        await trio.sleep(EXIT_SECONDS)
-                        waiting.cancel()
-            if is_ready := failure is None and not waiting.cancel_called:
-                await self._take_over(arrival, edited, guest)
-            watch.cancel_scope.cancel()
-        if is_ready:
-            return
-        if failure is None or guest.ended.is_set():
-            why = await trio.to_thread.run_sync(self._hypervisor.last_error, guest.id)
-            raise VmError(f"QEMU exited while waiting to receive {guest.name}", why=why)
-        raise failure
-
-    async def _wait_for_release(self, arrival: _IncomingMigration) -> None:
-        """Wait until the source has given the VM up. :meth:`_wait_on_source` limits the wait."""
-        await arrival.take_requested.wait()
-        request = LeavingRequest(move=arrival.offer.move, awaits_release=True)
-        while arrival.awaits_release:
-            with contextlib.suppress(NovaCronError):
-                if (await LEAVING.call(arrival.origin.peers, arrival.node, request)).released:
-                    return
-            await trio.sleep(RELEASE_RETRY_SECONDS)
-
-    async def _secure_copy(self, arrival: _IncomingMigration, vm: Vm, guest: Guest) -> None:
-        """Make the disks durable once the source has written its last, and await the memory."""
-        assert vm.move is not None
-        live, shared = arrival.offer.running, vm.move.shared
-        async with mirroring.flushing(guest, exports_of(vm, shared, live=live)) as flush:
-            while live and not arrival.take_requested.is_set():
-                await flush()
-                with trio.move_on_after(FLUSH_INTERVAL_SECONDS):
-                    await arrival.take_requested.wait()
-            await arrival.take_requested.wait()
-            # Once this node confirms, the source deletes its copy; its QEMU ignores a failed flush.
-            await flush()
-        if arrival.was_running:
-            # If the node crashes after saving the record, it resumes the guest on restart.
-            await trio.to_thread.run_sync((guest.directory / overlays.PAUSE_MARKER).touch)
-        if live and arrival.images:
-            # Even the last pages may have to be read from the images' exports.
-            await migration.wait_completed(guest)
-        await mirroring.close_exports(guest)
-        if live:
-            await migration.wait_completed(guest)
-            if vm.pool not in shared:
-                await state_files.flush(self._pools, vm)
-
-    async def _wait_on_source(
-        self, arrival: _IncomingMigration, wait: Callable[[], Awaitable[object]]
-    ) -> None:
-        """Await *wait*, but raise VmError if the source is unreachable or has aborted."""
-        why = f"no response from {arrival.node_name} for {PEER_TIMEOUT_SECONDS:g} s"
-
-        async def poll_source_until_lost() -> None:
-            nonlocal why
-            with stalls.move_on_after(PEER_TIMEOUT_SECONDS) as silence:
-                while True:
-                    await trio.sleep(POLL_INTERVAL_SECONDS)
-                    with contextlib.suppress(NovaCronError):
-                        request = LeavingRequest(move=arrival.offer.move)
-                        status = await LEAVING.call(arrival.origin.peers, arrival.node, request)
-                        if not status.under_way:
-                            why = f"{arrival.node_name} abandoned the migration"
-                            return
-                        silence.restart(PEER_TIMEOUT_SECONDS)
-
-        waited = trio.Event()
-
-        async def wait_and_set_event() -> None:
-            """Await the migration step, and record that it has finished."""
-            await wait()
-            waited.set()
-
-        await _race(wait_and_set_event, poll_source_until_lost)
-        if not waited.is_set():
-            raise VmError(f"incoming migration of {arrival.offer.machine.name} failed", why=why)
-
-    async def _take_over(self, arrival: _IncomingMigration, vm: Vm, guest: Guest) -> None:
-        """Take over the migrated VM and resume it. Saving its record is the commit point."""
-        move = vm.move
-        assert move is not None
-        wanted = arrival.offer.machine.wanted
-        arrived = {"wanted": wanted, "move": move.model_copy(update={"state": "arrived"})}
-        generation = arrival.origin.generation(arrival.offer)
-        vm = vm.model_copy(update=arrived | {"generation": generation})
-        receipt = arrival.origin.receipt(move.id, vm.id)
-        store = partial(self._receipts.store, receipt)
-        # The start of QEMU may have found the locks that the VM lacked.
-        await self._inventory.modify(
-            vm.id, lambda now: vm.model_copy(update={"taken": now.taken}), store=store
-        )
-        if arrival.was_running and arrival.offer.running:
-            # Until the announcement, the network sends the guest's traffic to the source.
-            await overlays.resume_marked(guest, migration.ANNOUNCEMENT)
-            await self._follow_up_resume(guest)
-        else:
-            await self._resume_guest_or_stop_qemu(guest, running=arrival.offer.running)
-
-    async def _follow_up_resume(self, guest: Guest) -> None:
-        if (ports := self._hypervisor.ports) is not None:
-            await ports.announce_trunks(self._inventory.vms[guest.id])
-        await guest.refresh_disks()
-
-    async def _resume_guest_or_stop_qemu(self, guest: Guest, *, running: bool) -> None:
-        if running:
-            await overlays.recover_guest(guest, on_resume=migration.ANNOUNCEMENT)
-            # Again, in case the guest had resumed before this node restarted.
-            await migration.announce_self(guest)
-            await self._follow_up_resume(guest)
-            if not (await guest.execute("query-status"))["running"]:
-                await guest.pause()
-                deferred = self._shares_devices(self._inventory.get(guest.id).move)
-                await guest.activate_disks(overlays.IO_TIMEOUT_SECONDS, deferred=deferred)
-        else:
-            await guest.terminate()
-            await guest.settled.wait()
-
     async def _end_arrival(self, step: EndArrival) -> None:
         """Roll back an incoming migration before the takeover, or complete it afterwards."""
         vm = self._inventory.vms.get(step.id)
@@ -559,7 +376,7 @@ class MigrationDestination:
             if (guest := self._power.state(step.id).guest) is not None:
                 with contextlib.suppress(VmUnresponsiveError):  # Its restart policy decides then.
                     await guest.wait_connected(overlays.IO_TIMEOUT_SECONDS)
-                    await self._resume_guest_or_stop_qemu(guest, running=step.running)
+                    await self._takeover.resume_guest_or_stop_qemu(guest, running=step.running)
             await self._release_directory_claims(vm, vm.move)
             if vm.wanted == "running" and not self._power.state(step.id).has_qemu:
                 start = StartTask(id=step.id)
@@ -577,18 +394,3 @@ class MigrationDestination:
         for pool in copied:
             await transfer.remove_claimed(self._pools, pool, step.id, step.move)
         await self._inventory.drop(step.id)
-
-
-async def _race(*waits: Callable[[], Awaitable[object]]) -> object:
-    """Return the result of the call that finishes first, and cancel the others."""
-    found: list[object] = []
-    async with trio.open_nursery() as nursery:
-
-        async def run_and_cancel_others(wait: Callable[[], Awaitable[object]]) -> None:
-            """Await one of the racing functions, keep its result, and cancel the rest."""
-            found.append(await wait())
-            nursery.cancel_scope.cancel()
-
-        for wait in waits:
-            nursery.start_soon(run_and_cancel_others, wait)
-    return found[0]

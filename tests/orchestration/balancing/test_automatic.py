@@ -147,7 +147,7 @@ async def test_a_failed_migration_is_not_repeated_also_after_a_restart(cluster, 
     async with cluster.node("b") as b:
         async with cluster.node("a") as a:
             await overload(a, b)
-            monkeypatch.setattr(a.migration, "_transfer_vm", fail)
+            monkeypatch.setattr(a.migration.outgoing, "_transfer_vm", fail)
             state = await check(b)
             assert state["outcome"] == "could not migrate web from a to b: the link broke"
         async with cluster.node("a") as a:

@@ -13,8 +13,8 @@ from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.failover.takeovers import STOPPED_REPLICA
 from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.host.locks import locked_volume
+from novacron.orchestration.migration.records import Settle
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.migration.source import Settle
 from novacron.orchestration.requests import DeleteVm, OfVm
 from novacron.orchestration.sites.copies.records import PRIMARIES, Primary
 from novacron.orchestration.storage.requests import AddDisk, TakeSnapshot
@@ -269,7 +269,9 @@ async def test_a_migration_that_is_settled_late_does_not_undo_a_recovery(cluster
 
         a.has_quorum = False
         await a.boot()
-        await a.parts.migration._reclaim_vm(Settle(id=db.id, stopped=False), overrule=cancelled)
+        await a.parts.migration.settlement._reclaim_vm(
+            Settle(id=db.id, stopped=False), overrule=cancelled
+        )
         assert await a.parts.ownership.new_owner_name(db.id) == "b"
 
 
@@ -294,7 +296,7 @@ async def test_a_cancelled_settlement_overrules_only_the_destinations_own_arriva
         )
         body = record.model_dump_json().encode()
         await driver_for(parts.pools, "team").write_record(db.id, node, body)
-        await parts.migration._reclaim_vm(Settle(id=db.id, stopped=False), overrule=True)
+        await parts.migration.settlement._reclaim_vm(Settle(id=db.id, stopped=False), overrule=True)
         assert (vm_named(parts.inventory, "db").generation > 9) == overruled
 
 

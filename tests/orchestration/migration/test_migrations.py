@@ -10,7 +10,11 @@ import trio
 
 from novacron.errors import NetworkError
 from novacron.orchestration.drains.requests import DrainNode
-from novacron.orchestration.migration import destination, source
+from novacron.orchestration.migration import (
+    incoming,
+    outgoing,
+    takeover,
+)
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.storage.requests import DeleteSnapshot, ResizeDisk, TakeSnapshot
@@ -194,7 +198,7 @@ async def test_a_node_that_dies_right_behind_the_arrival_finds_the_guest_running
         async with hosts[1].running() as b:
             await create(a, "web")
             with monkeypatch.context() as patched:
-                patched.setattr(destination.migration, "announce_self", hang)
+                patched.setattr(takeover.migration, "announce_self", hang)
                 task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
                 with trio.fail_after(DEADLINE):
                     while not await runs(b):
@@ -214,7 +218,7 @@ async def test_a_node_that_dies_right_behind_the_arrival_finds_the_guest_running
 @pytest.mark.parametrize("method", ["vm.offer", "vm.prepare", "vm.take"])
 @pytest.mark.parametrize("lost", ["request", "answer"])
 async def test_a_line_that_breaks_leaves_one_that_runs(hosts, monkeypatch, method, lost):
-    monkeypatch.setattr(destination, "PEER_TIMEOUT_SECONDS", 1.0)
+    monkeypatch.setattr(incoming, "PEER_TIMEOUT_SECONDS", 1.0)
     board = hosts[0].peers.board
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
@@ -262,7 +266,7 @@ async def test_a_node_that_is_gone_for_good_is_not_waited_for(hosts):
 
 @pytest.mark.slow
 async def test_a_guest_that_does_not_shut_down_runs_on(hosts, monkeypatch):
-    monkeypatch.setattr(source, "SHUTDOWN_SECONDS", 0.5)
+    monkeypatch.setattr(outgoing, "SHUTDOWN_SECONDS", 0.5)
     async with hosts[0].running() as a, hosts[1].running():
         await create(a, "web")
         error = await failure(
@@ -278,7 +282,7 @@ async def test_a_guest_that_does_not_shut_down_runs_on(hosts, monkeypatch):
 @pytest.mark.parametrize("method", ["vm.prepare", "vm.take"])
 @pytest.mark.parametrize("lost", ["request", "answer"])
 async def test_a_node_that_dies_leaves_one_that_runs(hosts, monkeypatch, dies, method, lost):
-    monkeypatch.setattr(destination, "PEER_TIMEOUT_SECONDS", 1.0)
+    monkeypatch.setattr(incoming, "PEER_TIMEOUT_SECONDS", 1.0)
     board = hosts[0].peers.board
     number = 0 if dies == "source" else 1
     async with contextlib.AsyncExitStack() as stack:

@@ -2,7 +2,9 @@
 
 import pytest
 
-from novacron.orchestration.migration import destination
+from novacron.orchestration.migration import (
+    incoming,
+)
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.errors import VmCapacityError
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
@@ -33,7 +35,7 @@ async def test_pages_that_are_kept_take_memory_that_no_machine_gets(hosts):
 
 @pytest.mark.parametrize("dies", [0, 1], ids=["source", "destination"])
 async def test_a_node_that_dies_meanwhile_leaves_the_guest_where_it_was(hosts, monkeypatch, dies):
-    monkeypatch.setattr(destination, "PEER_TIMEOUT_SECONDS", 1.0)
+    monkeypatch.setattr(incoming, "PEER_TIMEOUT_SECONDS", 1.0)
     async with hosts[1 - dies].running() as alive:
         async with hosts[dies].running() as dying:
             a = alive if dies else dying

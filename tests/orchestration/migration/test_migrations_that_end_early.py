@@ -7,7 +7,7 @@ import trio
 
 from novacron.errors import NetworkError
 from novacron.orchestration.drains.requests import DrainNode
-from novacron.orchestration.migration import source
+from novacron.orchestration.migration import offer_builder
 from novacron.orchestration.migration.memory_destination import IncomingMemory
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import StopVm
@@ -150,13 +150,13 @@ async def test_a_drain_that_is_cancelled_leaves_the_rest_where_they_run(hosts):
 
 @pytest.mark.parametrize("stopping", [True, False], ids=["by a task", "by itself"])
 async def test_a_migration_is_queued_behind_a_task_that_ends_qemu(hosts, monkeypatch, stopping):
-    cpu_of = source.query_guest_cpu
+    cpu_of = offer_builder.query_guest_cpu
 
     async def ends_meanwhile(guest, model):
         await guest.terminate()
         return await cpu_of(guest, model)
 
-    monkeypatch.setattr(source, "query_guest_cpu", ends_meanwhile)
+    monkeypatch.setattr(offer_builder, "query_guest_cpu", ends_meanwhile)
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web", restart="no")
         if not stopping:

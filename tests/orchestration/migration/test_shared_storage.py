@@ -4,7 +4,10 @@ import shutil
 
 import pytest
 
-from novacron.orchestration.migration import destination, messages
+from novacron.orchestration.migration import (
+    incoming,
+    messages,
+)
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm, StopVm
@@ -107,7 +110,7 @@ async def test_an_earlier_release_gets_no_vm_in_a_pool_that_it_mounts_undeclared
         return await is_staged(*arguments)
 
     hosts[0].peers.board.passing = lambda *place: calls.append(place)
-    monkeypatch.setattr(destination, "POLL_INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr(incoming, "POLL_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(transfer, "is_staged", after_the_destination_has_asked)
     mount(hosts[0], "team", tmp_path, declared=True)
     mount(hosts[1], "team", tmp_path, declared=False)

@@ -6,7 +6,10 @@ import pytest
 import trio
 
 from novacron.errors import NetworkError
-from novacron.orchestration.migration import destination
+from novacron.orchestration.migration import (
+    incoming,
+    takeover,
+)
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.routes import ClusterRoute
 from novacron.vm.live import migration, mirroring, overlays
@@ -76,10 +79,10 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
 
         with monkeypatch.context() as patched:
             patched.setattr(nbd.Export, "flush", die_in_a_flush)
-            patched.setattr(destination, "EXIT_SECONDS", 60.0)
+            patched.setattr(takeover, "EXIT_SECONDS", 60.0)
             # Or the source might withdraw the migration first.
             patched.setattr(ClusterRoute, "call_off", AsyncMock())
-            patched.setattr(destination, "POLL_INTERVAL_SECONDS", 60.0)
+            patched.setattr(incoming, "POLL_INTERVAL_SECONDS", 60.0)
             await failure(a, await migrate(a))
             assert await is_back_on(a, b)
         await until(lambda: not b.tasks.list("active"), "the end of the arrival")
@@ -103,7 +106,7 @@ async def test_a_failure_before_the_takeover_leaves_the_guest_at_the_source(host
 
 @pytest.mark.parametrize("dies", ["source", "destination"])
 async def test_a_node_that_dies_while_the_last_pages_travel(hosts, monkeypatch, dies):
-    monkeypatch.setattr(destination, "PEER_TIMEOUT_SECONDS", 1.0)
+    monkeypatch.setattr(incoming, "PEER_TIMEOUT_SECONDS", 1.0)
     wait_completed = migration.wait_completed
     reached, go_on, session = trio.Event(), trio.Event(), trio.CancelScope()
 

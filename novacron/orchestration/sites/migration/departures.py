@@ -50,7 +50,9 @@ class Departures:
     ) -> None:
         self.host, self.own, self.sites, self.source = host, own, sites, source
         self.hearing = hearing
-        sites.serve(LEAVING, lambda caller, request: source.report_status(caller.node.id, request))
+        sites.serve(
+            LEAVING, lambda caller, request: source.outgoing.report_status(caller.node.id, request)
+        )
 
     def route_to(self, target: SiteTarget) -> SiteRoute:
         return RouteToSite(self, target)
@@ -80,7 +82,7 @@ class Departures:
             route = RouteToSite(self, target)
             anywhere = Node(ANY_NODE, f"{pairing.name}/")
             vm = await self.source.find_steady_vm(vm.id)
-            offer = await self.source.build_offer(route, vm, anywhere, offline=request.offline)
+            offer = await self.source.offers.build(route, vm, anywhere, offline=request.offline)
             node = (await messages.CHOOSE.call(route.peers, ANY_NODE, route.wrap(offer))).node
         options = request.model_dump(include={"max_downtime", "limit_bps", "offline"})
         return MigrateVm(vm=vm.id, to=node, **options), target

@@ -7,7 +7,10 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from novacron.orchestration.migration import messages, source
+from novacron.orchestration.migration import (
+    messages,
+    outgoing,
+)
 from novacron.orchestration.migration.records import SiteTarget
 from novacron.orchestration.sites.copies.records import PRIMARIES
 from novacron.orchestration.sites.migration import reception
@@ -53,7 +56,7 @@ async def offering_beyond_the_limit(main, dr):
     route = departures.source.routes.to(SiteTarget(pairing=main.sites.pairing("dr").id))
     node, refusals = await route.find_node("dr-1"), []
     offers = [
-        await departures.source.build_offer(route, vm_of(main, name), node, offline=True)
+        await departures.source.offers.build(route, vm_of(main, name), node, offline=True)
         for name in "ab"
     ]
 
@@ -66,7 +69,7 @@ async def offering_beyond_the_limit(main, dr):
     under_way = dict.fromkeys(one.move for one in offers)
     with (
         patch.object(reception, "MAX_ARRIVALS", 1),
-        patch.dict(departures.source._migrations, under_way),
+        patch.dict(departures.source.outgoing._migrations, under_way),
     ):
         async with trio.open_nursery() as nursery:
             for offer in offers:
@@ -77,7 +80,7 @@ async def offering_beyond_the_limit(main, dr):
 
 async def arriving_together(main, dr):
     """Both are asked for their ISO, whose import needs the node's only turn for a task."""
-    accepted, turn, send_files = [], trio.Lock(), source.send_files
+    accepted, turn, send_files = [], trio.Lock(), outgoing.send_files
 
     async def send_in_turn(*arguments):
         accepted.append(arguments)
@@ -87,7 +90,7 @@ async def arriving_together(main, dr):
 
     tasks = host(dr).tasks
     with (
-        patch.object(source, "send_files", send_in_turn),
+        patch.object(outgoing, "send_files", send_in_turn),
         patch.object(tasks, "_settings", tasks._settings.model_copy(update={"parallel_tasks": 1})),
     ):
         ids = [await begin(main, f"vms/{name}/site-migration", site="dr") for name in "ab"]
