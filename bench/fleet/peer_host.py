@@ -19,7 +19,7 @@ from novacron.orchestration.nodes import reports
 from novacron.orchestration.nodes.calls import HostQuery, HostReport
 from novacron.orchestration.nodes.list_versions import ListVersions
 from novacron.orchestration.nodes.name_records import VM_NAMES, Holder, VmName
-from novacron.orchestration.nodes.neighbours import matches_vm
+from novacron.orchestration.nodes.vm_lookup import matches_vm
 from novacron.parsing.project_names import project_of
 from novacron.vm.storage.volumes import directory_of
 

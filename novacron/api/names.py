@@ -21,7 +21,7 @@ from novacron.orchestration.identity.census import away_vms
 from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.images.locator import resolve
 from novacron.orchestration.nodes.component import Nodes
-from novacron.orchestration.nodes.neighbours import ambiguous_name
+from novacron.orchestration.nodes.vm_lookup import ambiguous_name
 from novacron.orchestration.replication.component import VmReplication
 from novacron.orchestration.vms.component import Vms
 from novacron.parsing.project_names import SEPARATOR, project_of

@@ -19,7 +19,7 @@ from novacron.orchestration.failover.takeovers import Takeovers
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.nodes.neighbours import matches_vm
+from novacron.orchestration.nodes.vm_lookup import matches_vm
 from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
 from novacron.tasks.queue import Task, TaskContext

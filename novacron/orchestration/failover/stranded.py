@@ -19,12 +19,8 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.vm_references import matching_vms
 from novacron.orchestration.identity.census import away_vms
 from novacron.orchestration.nodes.headlines import AffectedVm
-from novacron.orchestration.nodes.neighbours import (
-    QUERY_TIMEOUT_SECONDS,
-    Neighbour,
-    Neighbours,
-    matches_vm,
-)
+from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbour, Neighbours
+from novacron.orchestration.nodes.vm_lookup import matches_vm
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.views import details, summary
 from novacron.parsing.project_names import short_name

@@ -8,8 +8,10 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.identity.core import KnownVm, locate
+from novacron.orchestration.nodes import vm_lookup
 from novacron.orchestration.nodes.name_records import VM_NAMES
-from novacron.orchestration.nodes.neighbours import Neighbours, Search
+from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.orchestration.nodes.vm_lookup import Search
 from novacron.orchestration.peers import Node
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
@@ -48,7 +50,7 @@ class VmSearch:
         """
         await self._cluster.load(LOAD_SECONDS)
         await self._cluster.refresh()
-        search = await self._neighbours.search(reference)
+        search = await vm_lookup.search_vms(self._neighbours, reference)
         own = self._neighbours.own
         confirmed = [
             _on_node(id, vm.name, own.id, own.name) for id, vm in self._inventory.vms.items()

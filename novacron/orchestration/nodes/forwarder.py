@@ -29,6 +29,7 @@ from novacron.errors import (
     UnansweredError,
 )
 from novacron.orchestration.host.vm_references import matching_vms
+from novacron.orchestration.nodes import vm_lookup
 from novacron.orchestration.nodes.calls import (
     CALL,
     IF_MATCH,
@@ -129,7 +130,9 @@ class Forwarder:
             if matching_vms(self._inventory, vm) or not self._peers.all_nodes():
                 return None
             holder = self._names.recorded_holder(vm)
-            if holder and (neighbour := await self._neighbours.confirm_owner(vm, holder)):
+            if holder and (
+                neighbour := await vm_lookup.confirm_owner(self._neighbours, vm, holder)
+            ):
                 return neighbour.node
             neighbour = await self._names.find_owner(vm)
             return neighbour.node if neighbour else None

@@ -22,9 +22,11 @@ from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.names import VmNameGuard
+from novacron.orchestration.nodes import vm_lookup
 from novacron.orchestration.nodes.name_records import VM_NAMES, Holder, VmName
-from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours, ambiguous_name
+from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.nodes.vm_absence import VmAbsence
+from novacron.orchestration.nodes.vm_lookup import ambiguous_name
 from novacron.orchestration.peers import Node, Peers
 from novacron.parsing.project_names import short_name
 from novacron.record import Record
@@ -198,8 +200,12 @@ class VmNameRegistry:
 
     async def find_owner(self, reference: str) -> Neighbour | None:
         """Like :meth:`Neighbours.find_owner`, but a VM is missing only if no node can have it."""
-        return await self._neighbours.find_owner(
-            reference, self.still_has_name, partial(self.check_absent, reference), self._deleted
+        return await vm_lookup.find_owner(
+            self._neighbours,
+            reference,
+            self.still_has_name,
+            partial(self.check_absent, reference),
+            self._deleted,
         )
 
     async def check_absent(self, reference: str, silent: Sequence[Neighbour]) -> None:
@@ -267,7 +273,7 @@ class VmNameRegistry:
         """Query all nodes for claims to a name, since an entry's VM may have moved."""
         # An entry of a silent node counts only while the catalog has its VM.
         await self._cluster.refresh()
-        search = await self._neighbours.search(name)
+        search = await vm_lookup.search_vms(self._neighbours, name)
         self._released = {pair for pair in self._released if pair[0] not in search.answered}
         claims = self._claims_of_recoverable_vms(name)
         for id, holder in record.vms.items() if record else ():

@@ -1,4 +1,4 @@
-"""Tracks the cluster's other hosts and locates VMs.
+"""Tracks the cluster's other hosts and their VMs.
 
 A VM's node is the authority on it, so peers are queried when it matters. Otherwise, and when they
 do not respond, their gossiped reports apply; nodes that send none are polled.
@@ -23,9 +23,8 @@ from novacron.orchestration.nodes.status import HostStatus, read_host
 from novacron.orchestration.nodes.vm_list import VmList
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
-from novacron.parsing.project_names import project_of, short_name
 from novacron.record import Record
-from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, as_name, is_within
+from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -79,17 +78,6 @@ class Neighbour(Record):
     def status(self) -> responses.Status:
         """The node's status as the API shows it: up, unknown or older."""
         return STATUS[self.state]
-
-
-class Search(Record):
-    """The VMs on other nodes that match a name or id."""
-
-    found: Mapping[str, tuple[Neighbour, str]]
-    """Node and name by VM id; from the last report if a node is unreachable."""
-    reserving: Mapping[str, Node]
-    """The nodes that are reserving the name, by VM id."""
-    answered: Collection[str]
-    """Ids of the nodes that responded."""
 
 
 class _Report(Record):
@@ -398,115 +386,29 @@ class Neighbours:
         except UnknownRequestError:
             return await ROOM.call(self._peers, id, Empty())
 
+    async def ask_for_vm(
+        self, reference: str, only: Collection[str] | None = None
+    ) -> Mapping[str, QueryResult]:
+        """Ask all nodes, or *only* those with these ids, for matching VMs. Caches nothing."""
+        ids = [node.id for node in self._peers.all_nodes() if only is None or node.id in only]
+        return await self._query_nodes(
+            dict.fromkeys(ids, HostQuery(find=reference)), QUERY_TIMEOUT_SECONDS
+        )
+
+    def is_connected(self, id: str) -> bool:
+        return id in self._peers.round_trips()
+
+    @property
+    def has_just_started(self) -> bool:
+        """Whether this node may not have heard from every peer yet."""
+        return time.monotonic() - self._started_at < START_SECONDS
+
     def find(self, reference: str) -> Node:
         """Return the node, possibly this one, with that name, id or id prefix.
 
         Raises VmNotFoundError if none matches, VmInvalidError if several do.
         """
         return find_node([self.own, *self._peers.all_nodes()], reference)
-
-    async def search(self, reference: str, only: Collection[str] | None = None) -> Search:
-        """Query all nodes, or *only* those with these ids, for the VMs that match a name or id."""
-        ids = [node.id for node in self._peers.all_nodes() if only is None or node.id in only]
-        responses = await self._query_nodes(
-            dict.fromkeys(ids, HostQuery(find=reference)), QUERY_TIMEOUT_SECONDS
-        )
-        found: dict[str, tuple[Neighbour, str]] = {}
-        reserving, answered = {}, set()
-        # A migrating VM may be on two nodes; the one that responds wins.
-        queried = [one for one in self.cached() if one.node.id in responses]
-        for one in sorted(
-            queried, key=lambda one: not isinstance(responses[one.node.id], NovaCronError)
-        ):
-            response = responses[one.node.id]
-            if isinstance(response, NovaCronError):
-                one = one._replace(state="silent", why=str(response))
-                matching = [vm for vm in one.vms if matches_vm(reference, vm["id"], vm["name"])]
-            elif isinstance(response, Room):
-                matching = []
-            else:
-                one, matching = one._replace(state="answers"), response.vms or []
-                answered.add(one.node.id)
-                if response.reserving is not None:
-                    reserving[response.reserving] = one.node
-            found |= {vm["id"]: (one, vm["name"]) for vm in matching}
-        return Search(found, reserving, answered)
-
-    async def confirm_owner(self, reference: str, holder: str) -> Neighbour | None:
-        """Return the node with the id *holder* if it has one VM with exactly that name or id."""
-        if self.why_down(holder):
-            return None
-        search = await self.search(reference, [holder])
-        exact = [
-            one
-            for id, (one, name) in search.found.items()
-            if name.lower() == as_name(reference).lower() or id == short_name(reference)
-        ]
-        return exact[0] if len(exact) == 1 and holder in search.answered else None
-
-    async def find_owner(
-        self,
-        reference: str,
-        still_has_name: Callable[[Neighbour, str, str], bool] = lambda *_: True,
-        check_absent: Callable[[Sequence[Neighbour]], Awaitable[None]] | None = None,
-        deleted: Collection[str] = (),
-    ) -> Neighbour | None:
-        """Return the node that has the VM *reference*, or None if no VM has a similar name.
-
-        Args:
-          still_has_name: Whether a VM (id, name) on an unreachable node still holds its name.
-          check_absent: Raises if one of these nodes, which did not respond, may have the VM.
-          deleted: Ids of VMs that were deleted, although a lost node's last report may have them.
-
-        Raises:
-          VmNotFoundError: No reachable node has the VM.
-          VmInvalidError: The name is ambiguous.
-          VmUnresponsiveError: The VM's node is unreachable, or this node has only just started.
-        """
-        search = await self.search(reference)
-        reference = as_name(reference)
-        found = {
-            id: (one, name)
-            for id, (one, name) in search.found.items()
-            if one.state == "answers" or id not in deleted
-        }
-        lowered = reference.lower()
-        found = {id: pair for id, pair in found.items() if pair[1].lower() == lowered} or found
-        found = {
-            id: (one, name)
-            for id, (one, name) in found.items()
-            if one.state == "answers" or still_has_name(one, id, name)
-        } or found
-        if not found:
-            mute = [one for one in self.cached() if one.node.id not in search.answered]
-            unheard = [one.node.name for one in mute if one.host is None]
-            if unheard and time.monotonic() - self._started_at < START_SECONDS:
-                # A client that waits out a restart must not conclude that its VM is deleted.
-                raise VmUnresponsiveError(
-                    f"cannot find VM {reference} yet",
-                    why=f"this node has just started, and has not heard from {', '.join(unheard)}",
-                    remedy="try again; `novacron nodes` shows which nodes are up",
-                )
-            if check_absent is not None:
-                await check_absent(mute)
-            from novacron.orchestration.nodes.vm_hints import raise_hint
-
-            nodes = self.cached([project_of(reference)])
-            known = ((vm["name"], one.node.name) for one in nodes for vm in one.vms)
-            raise_hint(reference, known, [one.node.name for one in mute])
-            return None
-        if len(found) > 1:
-            vms = [(id, name, one.node.name) for id, (one, name) in found.items()]
-            raise ambiguous_name(reference, vms)
-        [(one, name)] = found.values()
-        if one.state != "answers" and one.node.id not in self._peers.round_trips():
-            # A busy node with a session still gets the call, which has a longer timeout.
-            raise VmUnresponsiveError(
-                f"{name} is on {one.node.name}, which is unreachable",
-                why=one.why,
-                remedy="check which peers reach that node with `novacron nodes`",
-            )
-        return one
 
 
 def find_node(nodes: Sequence[Node], reference: str) -> Node:
@@ -534,14 +436,6 @@ def find_node(nodes: Sequence[Node], reference: str) -> Node:
         why=f"the known nodes are {', '.join(node.name for node in nodes)}",
         remedy="list the nodes with `novacron nodes`",
         missing="node",
-    )
-
-
-def matches_vm(reference: str, id: str, name: str) -> bool:
-    """Return whether *reference* is the VM's name, id or id prefix."""
-    start = short_name(reference).lower()
-    return name.lower() == as_name(reference).lower() or (
-        len(start) >= MIN_ID_PREFIX_LENGTH and id.startswith(start) and is_within(reference, name)
     )
 
 
@@ -581,18 +475,3 @@ def _neighbour_of_old_release(node: Node, room: Room) -> Neighbour:
     )
     why = f"release {LEGACY_RELEASE} does not report its VMs to other nodes"
     return Neighbour(node, "older", why, time.time(), host)
-
-
-def ambiguous_name(reference: str, vms: Sequence[tuple[str, str, str]]) -> VmInvalidError:
-    """Build the error for a name that matches several *vms*, each given as (id, name, node)."""
-    places = {id: f"{name}@{node}" for id, name, node in vms}
-    counts = Counter(place.lower() for place in places.values())
-    choices = sorted(
-        place if counts[place.lower()] == 1 else f"{place} ({id[:8]})"
-        for id, place in places.items()
-    )
-    return VmInvalidError(
-        f"the VM name {reference} is ambiguous",
-        why=f"it matches {', '.join(choices)}",
-        remedy="specify the VM as NAME@NODE, or by its id",
-    )

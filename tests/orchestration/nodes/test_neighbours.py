@@ -7,11 +7,12 @@ import pytest
 import trio
 
 from novacron.cluster.state.gossip.store import GossipStore
-from novacron.orchestration.nodes import neighbours
+from novacron.orchestration.nodes import neighbours, vm_lookup
 from novacron.orchestration.nodes.calls import HostQuery, HostReport
-from novacron.orchestration.nodes.neighbours import Neighbours, matches_vm
+from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.nodes.reports import HostGossip
 from novacron.orchestration.nodes.status import HostStatus, parse_cpuinfo, read_host
+from novacron.orchestration.nodes.vm_lookup import matches_vm
 from novacron.orchestration.peers import Node
 from novacron.tasks.events import Events
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
@@ -90,10 +91,10 @@ def board():
 async def test_a_machine_is_found_by_name_id_and_the_beginning_of_it(board):
     a, b = Host(board, "a", "web"), Host(board, "b", "db", "Mail")
     for reference in ("db", "DB", "db-on-b-0000", "db-o", "mail"):
-        found = await a.neighbours.find_owner(reference)
+        found = await vm_lookup.find_owner(a.neighbours, reference)
         assert found.node.name == "b", reference
-    assert await a.neighbours.find_owner("printer") is None
-    assert (await b.neighbours.find_owner("web")).node.name == "a"
+    assert await vm_lookup.find_owner(a.neighbours, "printer") is None
+    assert (await vm_lookup.find_owner(b.neighbours, "web")).node.name == "a"
     assert b.asked[-1] == {"find": "printer"}
 
 
@@ -101,14 +102,14 @@ async def test_equal_names_are_refused_with_all_that_may_be_meant(board):
     a = Host(board, "a")
     Host(board, "b", "web"), Host(board, "c", "web")
     with pytest.raises(VmInvalidError) as caught:
-        await a.neighbours.find_owner("web")
+        await vm_lookup.find_owner(a.neighbours, "web")
     assert "web@b, web@c" in caught.value.why
 
 
 async def test_a_machine_that_moves_is_one_machine(board):
     a, b, c = Host(board, "a"), Host(board, "b", "web"), Host(board, "c", "web")
     c.vms = b.vms
-    assert (await a.neighbours.find_owner("web")).node.name in ("b", "c")
+    assert (await vm_lookup.find_owner(a.neighbours, "web")).node.name in ("b", "c")
 
 
 async def test_a_node_that_hangs_keeps_its_machines_and_holds_nobody_up(board, autojump_clock):
@@ -121,7 +122,9 @@ async def test_a_node_that_hangs_keeps_its_machines_and_holds_nobody_up(board, a
         neighbours.SHORT_TIMEOUT_SECONDS,
     ):
         if patience == neighbours.SHORT_TIMEOUT_SECONDS:
-            assert (await a.neighbours.find_owner("db")).node.name == "b", "it may be busy"
+            assert (await vm_lookup.find_owner(a.neighbours, "db")).node.name == "b", (
+                "it may be busy"
+            )
             board.nodes["a"].round_trips = dict
         began = trio.current_time()
         hangs, answers = await a.neighbours.query_all()
@@ -129,12 +132,12 @@ async def test_a_node_that_hangs_keeps_its_machines_and_holds_nobody_up(board, a
         assert (hangs.state, answers.state) == ("silent", "answers")
         assert [vm["name"] for vm in hangs.vms] == ["db"]
     with pytest.raises(VmUnresponsiveError, match="db is on b"):
-        await a.neighbours.find_owner("db")
+        await vm_lookup.find_owner(a.neighbours, "db")
     with pytest.raises(VmNotFoundError) as caught:
-        await a.neighbours.find_owner("mail")
+        await vm_lookup.find_owner(a.neighbours, "mail")
     assert "unreachable: b" in caught.value.why
     b.hangs = False
-    assert (await a.neighbours.find_owner("db")).state == "answers"
+    assert (await vm_lookup.find_owner(a.neighbours, "db")).state == "answers"
     assert len(c.asked) > 1
 
 
@@ -142,10 +145,10 @@ async def test_a_node_that_has_just_started_calls_no_vm_unknown(board, autojump_
     a, b = Host(board, "a"), Host(board, "b", "db")
     b.hangs = True
     with pytest.raises(VmUnresponsiveError):
-        await a.neighbours.find_owner("db")
+        await vm_lookup.find_owner(a.neighbours, "db")
     monkeypatch.setattr(neighbours, "START_SECONDS", 0.0)
     with pytest.raises(VmNotFoundError):
-        await a.neighbours.find_owner("db")
+        await vm_lookup.find_owner(a.neighbours, "db")
 
 
 async def test_what_has_not_changed_is_not_told_again(board, autojump_clock):
