@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
@@ -13,7 +12,7 @@ import trio
 
 from novacron.cluster.collections.local_copy import REPLICA_FILE
 from novacron.cluster.collections.service import Collections
-from novacron.cluster.members import CERTIFICATES, MemberSync
+from novacron.cluster.members import MemberSync
 from novacron.cluster.state.backup import ClusterBackups
 from novacron.cluster.state.bootstrap import (
     START_OVER_COMMAND,
@@ -52,32 +51,22 @@ from novacron.cluster.state.remote import RemoteEngine
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.succession import outdates_etcd, same_store
 from novacron.cluster.state.voter_list import VoterList
-from novacron.cluster.state.voters import maintenance
 from novacron.cluster.state.voters.addresses import PeerUrlUpdater
 from novacron.cluster.state.voters.eligibility import Eligibility, EligibilityProbe
 from novacron.cluster.state.voters.handover import copy_to_etcd
+from novacron.cluster.state.voters.maintenance import EtcdMaintenance, use_second_address
 from novacron.cluster.state.voters.process import EtcdProcess
-from novacron.cluster.state.voters.reconciler import VOTER_LIST_KEY, MembershipReconciler
+from novacron.cluster.state.voters.reconciler import MembershipReconciler
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
 from novacron.errors import NovaCronError
 from novacron.network import Network
 from novacron.network.session import PeerSession, RequestHandler
-from novacron.observe import Gauge
-from novacron.pacing.retry import seconds_to_tick
 from novacron.security import Security
 
 logger = logging.getLogger("novacron.state")
 
-_VOTES: Final = Gauge(
-    "novacron_state_votes",
-    "1 if this node's etcd is serving the cluster state, 0 if it should be but is not.",
-)
 DATA_MISSING: Final = "its data is missing"
-POLL_INTERVAL_SECONDS: Final = 3.0
-STATUS_TIMEOUT_SECONDS: Final = 10.0
-UNLISTED_GRACE_SECONDS: Final = 60.0
-"""A member that is being added is briefly missing from the voter list."""
 
 
 class ClusterStateService:
@@ -100,9 +89,9 @@ class ClusterStateService:
         self.state_file = directory.state / "state.db"
         self._eligibility_probe = EligibilityProbe(security, address, settings.port)
         self.eligibility = Eligibility("", "", "the node is still starting")
-        self.voter = EtcdProcess(directory, node_id, security, self._write_deny_list)
-        self._serials: dict[str, str] = {}
-        self._pending_learner = ("", 0.0)
+        self.voter = EtcdProcess(
+            directory, node_id, security, lambda: self._maintenance.write_deny_list()
+        )
         self.embedded: EmbeddedState | None = None
         self.file_epoch = 0
         self.external: list[EtcdEngine] = []
@@ -144,14 +133,12 @@ class ClusterStateService:
             ASSIGN_MEMBER_METHOD: self.handle_member_request,
             **self._gossip.exchange.handlers,
         }
-        self._has_leader = False
-        self._revision = 0
+        self._maintenance: EtcdMaintenance = EtcdMaintenance(
+            self, self.collections, self._local, self._eligibility_probe
+        )
         self._etcd_data_verified = False
         self._reconcile_scope = trio.CancelScope()
         self._reconcile_lock = trio.Lock()
-        self._etcd_migration_failure = ""
-        self._crl_failure = ""
-        self._unlisted_since: float | None = None
         self._nursery: trio.Nursery | None = None
         network.watch_expulsions(self._record_expelled_node)
 
@@ -277,10 +264,10 @@ class ClusterStateService:
             self.eligibility = await trio.to_thread.run_sync(self._eligibility_probe.check)
             nursery.start_soon(self.voter_list.run)
             nursery.start_soon(find_cluster_state, self)
-            await nursery.start(maintenance.use_second_address, self, self._security)
+            await nursery.start(use_second_address, self, self._security)
             await self._start_voter(nursery)
             nursery.start_soon(self._run_membership_reconciler)
-            nursery.start_soon(self._monitor_etcd)
+            nursery.start_soon(self._maintenance.run)
             nursery.start_soon(PeerUrlUpdater(self, self._security).run)
 
     async def _start_voter(self, nursery: trio.Nursery) -> None:
@@ -364,56 +351,8 @@ class ClusterStateService:
         if self.embedded is not None:
             await self.embedded.close()
 
-    async def _monitor_etcd(self) -> None:
-        """Poll and maintain the local etcd, and recheck whether this node can vote."""
-        while True:
-            if self.voter.running:
-                await self._update_deny_list()
-                try:
-                    # An etcd started without a quorum accepts connections but does not respond.
-                    with trio.fail_after(STATUS_TIMEOUT_SECONDS):
-                        status = await self.voter.member.get_etcd_status()
-                    self._has_leader, self._revision = status.leader != 0, status.revision
-                    self._etcd_migration_failure = ""
-                    await maintenance.run_maintenance(self.voter, status)
-                except (StateError, trio.TooSlowError) as exc:
-                    self._has_leader, self._revision = False, 0
-                    logger.debug("local etcd check failed: %s", exc)
-                await maintenance.restart_if_outdated(
-                    self.voter, self.node_id, self.voter_list.current
-                )
-            if self.voter.member_config is not None:
-                _VOTES.set(float(self._has_leader))
-            await self._remove_if_unlisted()
-            pause = seconds_to_tick(trio.current_time(), POLL_INTERVAL_SECONDS)
-            await trio.sleep(pause if self._has_leader or not self.voter.running else 0.2)
-            self.eligibility = await trio.to_thread.run_sync(self._eligibility_probe.check)
-
     async def admit_learner(self, node_id: str) -> None:
-        """Let a new learner connect to this node's etcd before it appears on the voter list."""
-        self._pending_learner = node_id, time.monotonic() + UNLISTED_GRACE_SECONDS
-        await self._update_deny_list()
-
-    def _write_deny_list(self) -> None:
-        """Write the list of certificates that etcd must reject. Blocks."""
-        voter_set, (admitted, until) = self.voter_list.current, self._pending_learner
-        allowed = {self.node_id, *((*voter_set.nodes, *voter_set.copies) if voter_set else ())}
-        if time.monotonic() < until:
-            allowed.add(admitted)
-        self.voter.deny_list.update(allowed, self._serials)
-
-    async def _update_deny_list(self) -> None:
-        issued = self.collections.view(CERTIFICATES).values()
-        self._serials = {one.serial: one.node_id for one in issued}
-        self._serials |= {one.serial: one.node_id for one in self.network.sessions()}
-        try:
-            await trio.to_thread.run_sync(self._write_deny_list)
-        except OSError as exc:
-            if exc.strerror != self._crl_failure:
-                logger.warning("cannot update etcd's certificate deny list: %s", exc)
-            self._crl_failure = exc.strerror or ""
-        else:
-            self._crl_failure = ""
+        await self._maintenance.admit_learner(node_id)
 
     @property
     def health_problem(self) -> str:
@@ -428,12 +367,12 @@ class ClusterStateService:
         if voter_set is None or self.node_id not in voter_set.nodes:
             return ""
         if self.voter.running:
-            return "" if self._has_leader else "cannot reach a quorum"
+            return "" if self._maintenance.has_leader else "cannot reach a quorum"
         return f"etcd is not running on this node: {self._why_etcd_fails() or 'still starting'}"
 
     def _why_etcd_fails(self) -> str:
         if self.active_file is not None:
-            return self.voter.failure or self._etcd_migration_failure
+            return self.voter.failure or self._maintenance.migration_failure
         voter_set = self.voter_list.current
         if (
             voter_set is not None
@@ -452,33 +391,6 @@ class ClusterStateService:
             f"{failure}; {why_not}" if failure and why_not and not self.eligibility.url else failure
         )
 
-    async def _remove_if_unlisted(self) -> None:
-        """Delete the local etcd member if the cluster removed it while this node was down."""
-        voter_set = self.voter_list.current
-        now = trio.current_time()
-        if (
-            voter_set is None
-            or self.active_file is not None
-            or self.node_id in (*voter_set.nodes, *voter_set.copies)
-            or self.voter.member_config is None
-        ):
-            self._unlisted_since = None
-        elif self._has_leader:
-            self._unlisted_since = None
-            try:
-                _, revision = await self._local.get(VOTER_LIST_KEY, eventual=True)
-            except StateError:
-                return
-            if revision.epoch < voter_set.epoch:
-                # The cluster was recovered without this member, and any that returned with it.
-                logger.warning("removing this node's outdated copy of the cluster state")
-                await self.voter.remove_member()
-        elif self._unlisted_since is None:
-            self._unlisted_since = now
-        elif now - self._unlisted_since > UNLISTED_GRACE_SECONDS:
-            logger.info("this node is no longer an etcd member; removing its data")
-            await self.voter.remove_member()
-
     @property
     def member(self) -> Member | None:
         """The client for the local etcd; None while the state is in this node's file."""
@@ -491,7 +403,9 @@ class ClusterStateService:
     def status_report(self) -> VoterReport:
         """Return this node's report on its etcd member and its ability to vote."""
         member_config = None if self.voter.has_lost_data else self.voter.member_config
-        state = ("serves" if self._has_leader else "runs") if self.voter.running else "down"
+        state = (
+            ("serves" if self._maintenance.has_leader else "runs") if self.voter.running else "down"
+        )
         url, version, why_not = self.eligibility
         member = 0 if member_config is None else member_config.id
         return VoterReport(
@@ -504,7 +418,7 @@ class ClusterStateService:
             self.reconciler.is_leader,
             self.reconciler.pending_change if self.reconciler.is_leader else "",
             self._why_etcd_fails(),
-            self._revision if self.voter.running else 0,
+            self._maintenance.revision if self.voter.running else 0,
             "" if member_config is None else member_config.url,
             self.voter.is_restart_announced,
             self.voter.network_problem,
@@ -543,9 +457,9 @@ class ClusterStateService:
         try:
             await self.voter.wait_started()
         except VoterError as exc:
-            self._etcd_migration_failure = f"no response ({exc.why})"
+            self._maintenance.migration_failure = f"no response ({exc.why})"
             raise
-        self._etcd_migration_failure = ""
+        self._maintenance.migration_failure = ""
         await self.voter.save_config(
             member_config._replace(id=(await self.voter.member.get_etcd_status()).id)
         )
@@ -560,7 +474,7 @@ class ClusterStateService:
             raise
         self.embedded = None
         await embedded.close()
-        self._has_leader = True
+        self._maintenance.has_leader = True
         logger.info("migrated the cluster state from the local file to etcd")
 
     async def handle_member_request(self, session: PeerSession, body: bytes) -> bytes:
@@ -587,7 +501,7 @@ class ClusterStateService:
     async def _start_new_etcd_member(self, member_config: MemberConfig) -> None:
         assert self._nursery is not None
         await self.voter.init_member(member_config)
-        self._has_leader = False
+        self._maintenance.has_leader = False
         self._nursery.start_soon(self.voter.run)
 
     def statistics(self) -> dict[str, Any]:
