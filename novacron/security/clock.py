@@ -7,14 +7,25 @@ time seen is a lower bound.
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable
 
+import trio
+
 from novacron.data_directory import DataDirectory
 from novacron.files import documents
+from novacron.observe import Gauge
 from novacron.security.storage import read_document, write_document
 
 MIN_STEP_SECONDS = 30.0  # smaller steps are treated as normal NTP adjustment
+STEP_REPORT_SECONDS = 3600.0  # how long status, health and metrics show a clock step
+
+_LOG = logging.getLogger("novacron.security")
+_CLOCK_STEP = Gauge(
+    "novacron_clock_step_seconds",
+    "Latest host clock step within the past hour; negative if backwards, 0 if none.",
+)
 
 
 class ClockRecord:
@@ -57,6 +68,24 @@ class ClockStepDetector:
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._offset = self._wall_clock_minus_boottime()
+        self._reported_until = 0.0
+        self.warning = ""
+        """Describes the latest step for STEP_REPORT_SECONDS after it; otherwise empty."""
+
+    def check(self) -> None:
+        """Log a step since the last call, and update :attr:`warning` and the metric."""
+        if step := self.measure_step():
+            self.warning = (
+                f"The host's clock jumped {format_duration(abs(step))} {'ahead' if step > 0 else 'back'}, to "
+                f"{documents.format_time(self._now())}. Check it with timedatectl; see the runbook "
+                "clock-set-back."
+            )
+            _LOG.warning("%s", self.warning, extra={"step_seconds": round(step)})
+            self._reported_until = trio.current_time() + STEP_REPORT_SECONDS
+            _CLOCK_STEP.set(round(step))
+        elif trio.current_time() >= self._reported_until:
+            self.warning = ""
+            _CLOCK_STEP.set(0)
 
     def measure_step(self) -> float:
         """Return the clock step since the last call in seconds: negative if back, 0 if none."""
@@ -66,3 +95,10 @@ class ClockStepDetector:
 
     def _wall_clock_minus_boottime(self) -> float:
         return self._now() - time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def format_duration(seconds: float) -> str:
+    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.0f} seconds"

@@ -38,10 +38,9 @@ from novacron.data_directory import DataDirectory
 from novacron.environment.identity import Identity
 from novacron.files import documents
 from novacron.files.disk_full import RETRY_SECONDS, has_been_ready, is_disk_full
-from novacron.observe import Gauge
 from novacron.security.access.tokens import NodeTokens
 from novacron.security.audit.log import AuditLog
-from novacron.security.clock import ClockRecord, ClockStepDetector
+from novacron.security.clock import ClockRecord, ClockStepDetector, format_duration
 from novacron.security.errors import AuditUnavailableError, ClockSetBackError, StorageFailedError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.master import Pkcs11Options
@@ -58,15 +57,10 @@ MAINTENANCE_INTERVAL_SECONDS = 3600.0
 """Renewal windows span days, and an hour keeps the clock record fresh enough."""
 FILE_POLL_INTERVAL_SECONDS = 60.0
 """How often to ``stat`` the certificate to detect an external replacement."""
-STEP_REPORT_SECONDS = 3600.0  # how long status, health and metrics show a clock step
 
 _STALE_TEMP_FILE_SECONDS = 3600.0
 
 _LOG = logging.getLogger("novacron.security")
-_CLOCK_STEP = Gauge(
-    "novacron_clock_step_seconds",
-    "Latest host clock step within the past hour; negative if backwards, 0 if none.",
-)
 
 
 class Security(ObservableComponent, ReloadableComponent):
@@ -115,7 +109,6 @@ class Security(ObservableComponent, ReloadableComponent):
         self.audit = AuditLog.from_settings(settings, directory, now=now)
         self.clock = ClockRecord(directory, now=now)
         self._steps = ClockStepDetector(now)
-        self._step_reported_until = 0.0
         self._warned: set[str] = set()
         self._active_warnings: dict[str, str] = {}
         """Warnings that are withdrawn once their cause is resolved, by subject."""
@@ -220,14 +213,14 @@ class Security(ObservableComponent, ReloadableComponent):
                 raise
             raise ClockSetBackError(
                 "the clock was set back",
-                why=f"the clock is {_format_duration(behind)} behind the latest time this node has seen, and certificates are not yet valid ({exc.why})",
+                why=f"the clock is {format_duration(behind)} behind the latest time this node has seen, and certificates are not yet valid ({exc.why})",
                 remedy="set the clock (timedatectl set-ntp true) and start the node again; see the "
                 "runbook clock-set-back",
                 key="security.clock_tolerance",
             ) from exc
         self._set_back_warning = ""
         if behind > self._settings.clock_tolerance:
-            self._set_back_warning = f"The clock was set back: it is {_format_duration(behind)} behind the latest time this node has seen. Tokens and certificates expire late until it is corrected; set it with timedatectl, and see the runbook clock-set-back."
+            self._set_back_warning = f"The clock was set back: it is {format_duration(behind)} behind the latest time this node has seen. Tokens and certificates expire late until it is corrected; set it with timedatectl, and see the runbook clock-set-back."
             warnings.append(self._set_back_warning)
         created, more = self.tokens.open_blocking()
         warnings += more
@@ -290,20 +283,9 @@ class Security(ObservableComponent, ReloadableComponent):
 
         Health checks call it, so it needs no timer of its own.
         """
-        step, invalid = self._steps.measure_step(), bool(self._certificate_problem())
-        if step:
-            message = (
-                f"The host's clock jumped {_format_duration(abs(step))} {'ahead' if step > 0 else 'back'}, to "
-                f"{documents.format_time(self.now())}. Check it with timedatectl; see the runbook "
-                "clock-set-back."
-            )
-            _LOG.warning("%s", message, extra={"step_seconds": round(step)})
-            self._set_warning("step", message)
-            self._step_reported_until = trio.current_time() + STEP_REPORT_SECONDS
-            _CLOCK_STEP.set(round(step))
-        elif trio.current_time() >= self._step_reported_until:
-            self._set_warning("step", "")
-            _CLOCK_STEP.set(0)
+        self._steps.check()
+        invalid = bool(self._certificate_problem())
+        self._set_warning("step", self._steps.warning)
         if self.clock.seconds_behind() <= self._settings.clock_tolerance:
             self._set_warning("set back", "")
         if invalid != self._was_invalid:
@@ -321,7 +303,7 @@ class Security(ObservableComponent, ReloadableComponent):
         for whose, end in (("node's", material.not_after), ("CA's", material.ca_not_after)):
             if now >= end:
                 return (
-                    f"the {whose} certificate expired {_format_duration(now - end)} ago; see the runbook "
+                    f"the {whose} certificate expired {format_duration(now - end)} ago; see the runbook "
                     "expired-certificate"
                 )
         return ""
@@ -334,7 +316,7 @@ class Security(ObservableComponent, ReloadableComponent):
                 await self.record("key.rotate", f"key:{rotated}")
             await self.renew_certificate(force=False)
             # A clock that has just jumped may be wrong, and neither of these can be undone.
-            if not self._active_warnings.get("step"):
+            if not self._steps.warning:
                 await trio.to_thread.run_sync(self.clock.advance)
                 await trio.to_thread.run_sync(self.audit.prune_blocking)
             await self._retire_old_master_key()
@@ -481,7 +463,7 @@ class Security(ObservableComponent, ReloadableComponent):
         if self._maintenance_error:
             return Health(HealthState.DEGRADED, self._maintenance_error)
         # A step may be a correction, and does not degrade service.
-        return Health(HealthState.HEALTHY, self._active_warnings.get("step", ""))
+        return Health(HealthState.HEALTHY, self._steps.warning)
 
     def statistics(self) -> Mapping[str, Any]:
         """Return the status of the certificate, the data keys and the audit log."""
@@ -518,7 +500,7 @@ class Security(ObservableComponent, ReloadableComponent):
                     "node",
                     details={"boot_id": self._node.boot_id},
                 )
-                if not self._active_warnings.get("step"):  # as in run_maintenance
+                if not self._steps.warning:  # as in run_maintenance
                     self.clock.advance()
         except (AuditUnavailableError, StorageFailedError) as exc:
             _LOG.error("cannot record the node stop audit event", extra={"why": str(exc)})
@@ -573,10 +555,3 @@ def _preload_x509() -> Iterator[None]:
         yield
     finally:
         thread.join()
-
-
-def _format_duration(seconds: float) -> str:
-    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds:.0f} seconds"

@@ -19,11 +19,10 @@ from novacron.component import HealthDepth, HealthState
 from novacron.data_directory import DataDirectory
 from novacron.security import Security
 from novacron.security.audit.log import AuditLog
-from novacron.security.clock import ClockRecord
+from novacron.security.clock import STEP_REPORT_SECONDS, ClockRecord
 from novacron.security.component import (
     FILE_POLL_INTERVAL_SECONDS,
     MAINTENANCE_INTERVAL_SECONDS,
-    STEP_REPORT_SECONDS,
 )
 from novacron.security.errors import AuditUnavailableError, ClockSetBackError, StorageFailedError
 from tests.chaos.faults import no_room
