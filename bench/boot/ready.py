@@ -7,7 +7,8 @@ strict bound, because a node overlaps imports with I/O.
 - `ratio_p50`, `ratio_p99`: boot / the floor's median; p99 needs 100 runs
 - `ratio_to_trio_pydantic`: boot / all of `python -c "import trio, pydantic"`, medians
 - `serving`: from just before the fork to the last byte of the first response that lists the VM
-- `serving_to_trio_pydantic`, `serving_to_ready`: `serving` / that import, and / `boot`, medians
+- `serving_to_trio_pydantic`, `serving_to_ready`: `serving` / that import, and / `boot`, medians;
+  the first should stay within `MAX_SERVING_RATIO`
 - `all_loaded`: from process start, like `boot`, until the last feature has loaded; this includes
   the second for which the node leaves the CPU to the first requests
 - `cpu_ms.vm_list`: CPU time of that command, without the node's
@@ -52,6 +53,8 @@ from bench.harness import (
 )
 from bench.nodes.node import BootedNode, cpu_seconds
 
+MAX_SERVING_RATIO = 2.9
+"""The budget of the first answer, in multiples of `import trio, pydantic`."""
 _WARM_UP_RUNS = 2
 _MIN_SAMPLES = 3
 """Minimum number of first-boot and idle samples; a large ``--runs`` raises it."""
@@ -314,7 +317,8 @@ def as_text(result: dict[str, Any]) -> str:
         f"boot p50 / floor p50: {result['ratio_p50']:.3f}   "
         f"boot p99 / floor p50: {result['ratio_p99']:.3f}   idle: {result['rss_mib']:.1f} MiB",
         f"boot p50 / import trio, pydantic p50: {result['ratio_to_trio_pydantic']:.3f}",
-        f"first VM list p50 / import trio, pydantic p50: {result['serving_to_trio_pydantic']:.3f}   "
+        f"first VM list p50 / import trio, pydantic p50: {result['serving_to_trio_pydantic']:.3f} "
+        f"(at most {MAX_SERVING_RATIO})   "
         f"first VM list p50 / boot p50: {result['serving_to_ready']:.3f}",
     ]
     for name, peer in result["peers"].items():

@@ -25,7 +25,6 @@ async def shaped(
     perform: Callable[[Any], Awaitable[Response]],
 ) -> Response:
     """Return the response of *perform*, which gets *request* without the parameters of lists."""
-    # Imported lazily: a list of VMs without parameters needs neither.
     if operation.method == "GET" and type(request) is not operation.handler_record():
         response = await select(operation, caller, request, perform)
     else:

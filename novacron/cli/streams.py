@@ -1,4 +1,4 @@
-"""WebSocket streams to a node: consoles, guest ports and exports. Trio is imported lazily."""
+"""WebSocket streams to a node: consoles, guest ports and exports."""
 
 from __future__ import annotations
 

@@ -147,7 +147,7 @@ class Environment(ObservableComponent):
         return None if devices is None else bool(devices)
 
     def _mode_tracker(self) -> NetworkModeMonitor:
-        """Return the network mode tracker, importing it on first use to keep boot fast."""
+        """Return the network mode tracker, which loads on first use."""
         if self._watch is None:
             from novacron.environment.modes.watch import NetworkModeMonitor
 

@@ -124,7 +124,7 @@ class Node(Group):
 
 
 class Addresses(Group):
-    """The cluster's two networks. The handlers import late, to keep the boot fast."""
+    """The cluster's two networks."""
 
     orchestrated = True
 

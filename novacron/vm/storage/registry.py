@@ -1,4 +1,4 @@
-"""The pool drivers. Each is imported when a pool first needs it, to keep boot fast."""
+"""The pool drivers. Each is imported when a pool first needs it."""
 
 from functools import cache
 from importlib import import_module

@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 import trio
 
@@ -19,13 +19,16 @@ from novacron.config.schema import HdeSettings
 from novacron.dwcp.chunks import Descriptor, open_regular, take
 from novacron.dwcp.hde.blocks.chunking import BATCH_BLOCKS, Chunker, iter_blocks
 from novacron.dwcp.hde.blocks.core import MAX_BLOCKS, FileStamp
-from novacron.dwcp.hde.blocks.index import index_file_name, open_index, read_tenant, remove_index
+from novacron.dwcp.hde.blocks.index import (
+    BlockIndex,
+    IndexStatistics,
+    index_file_name,
+    open_index,
+    read_tenant,
+    remove_index,
+)
 from novacron.errors import DwcpError, UnavailableError
 from novacron.observe import Counter, Gauge
-
-if TYPE_CHECKING:
-    # SQLite takes 5 ms to import, and most boots do not need it.
-    from novacron.dwcp.hde.blocks.index import BlockIndex, IndexStatistics
 
 logger = logging.getLogger("novacron.dwcp.blocks")
 

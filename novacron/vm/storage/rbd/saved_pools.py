@@ -1,6 +1,6 @@
 """The node's copy of the cluster's Ceph pools, with which its VMs start without a quorum.
 
-The Ceph client is imported with the first pool, to keep the boot of other nodes fast.
+The Ceph client is imported with the first pool.
 """
 
 from __future__ import annotations
