@@ -78,7 +78,6 @@ class VmOperations(Group):
         vms, projects = (await self._use(Vms)).vms, caller.scope.listed
         if caller.page is None:
             return {"vms": list(vms.list(projects))}
-        # Imported lazily to keep boot fast.
         from novacron.api.operations.vm_pages import local_page
 
         return {"vms": local_page(caller.page, vms, self._host.inventory, projects)}
@@ -116,7 +115,6 @@ class VmOperations(Group):
         scheduler = (await self._use(Scheduling)).scheduler
         if request.name is None:
             return await scheduler.edit(request, str(caller))
-        # Imported lazily to keep boot fast.
         from novacron.orchestration.backups.schedule_notes import notes_on_move
 
         before = self._host.inventory.get(request.vm)

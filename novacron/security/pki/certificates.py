@@ -28,7 +28,7 @@ from novacron.security.errors import (
     StorageFailedError,
 )
 from novacron.security.keys.keyring import Keyring
-from novacron.security.pki import key_files, trust_bundle
+from novacron.security.pki import key_files, lineage, trust_bundle
 from novacron.security.pki.join_journal import finish
 from novacron.security.pki.joined_material import JoinedMaterial, JoinRecord, read_joined
 from novacron.security.pki.material import Material, MaterialSource
@@ -342,7 +342,7 @@ class Certificates:
           PeerRejectedError: The certificate is untrusted, outside its validity period, revoked, has
             no node id, or was renewed after expiry by a node that has been removed.
         """
-        from novacron.security.pki import inspection, lineage
+        from novacron.security.pki import inspection
 
         try:
             certificate = inspection.load_der(der)

@@ -12,6 +12,7 @@ from novacron.data_directory import DataDirectory
 from novacron.security.errors import CertificateError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.references import read_secret_file, register
+from novacron.security.pki import lineage
 from novacron.security.pki.material import Material, MaterialSource
 from novacron.security.pki.trust_bundle import TrustBundle, own_chain
 from novacron.security.storage import disk_errors, write_file
@@ -105,7 +106,7 @@ class OwnMaterial(MaterialSource):
 
     def _serials_for_successor(self, data: bytes, now: float) -> tuple[str, ...]:
         """Return the serials that a new certificate inherits from the PEM *data*, if it is usable."""
-        from novacron.security.pki import inspection, lineage
+        from novacron.security.pki import inspection
 
         with contextlib.suppress(CertificateError):
             old = inspection.load_certificates(data, str(self.path))[0]
