@@ -31,7 +31,7 @@ from novacron.orchestration.nodes.condition import (
 )
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.vms.component import Vms
-from novacron.vm.storage.pool import LOCAL, read_pool_write_fault
+from novacron.vm.storage.pool import LOCAL
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -148,9 +148,8 @@ async def _measure_storage(services: Services, orchestration: Orchestration | No
         try:
             space = await orchestration.host.pools.space(pool)
             record(index, space.size_bytes, space.free_bytes)
-            if pool.capabilities.on_file_system:
-                fault = await orchestration.host.pools.in_thread(pool, read_pool_write_fault)
-                stores[index] = stores[index]._replace(fault=fault)
+            fault = await orchestration.host.pools.storage(pool).write_fault()
+            stores[index] = stores[index]._replace(fault=fault)
         except NovaCronError:
             stores[index] = Store(pool.name, "pool", pool.shared)
 

@@ -44,7 +44,7 @@ from novacron.vm.storage import transfer
 from novacron.vm.storage.driver import FormerHosts, Writers, stay_of
 from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.pool import pool_timeout_error
-from novacron.vm.storage.pools import TIMEOUT_SECONDS
+from novacron.vm.storage.pool_threads import TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from novacron.placement.core import Fleet

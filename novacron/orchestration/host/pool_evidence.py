@@ -24,7 +24,7 @@ INCOMPLETE_DURING = frozenset(
 
 
 class NodeEvidence:
-    """Implements :class:`novacron.vm.storage.pools.PoolEvidence`."""
+    """Implements :class:`novacron.vm.storage.pool_presence.PoolEvidence`."""
 
     def __init__(self, inventory: Inventory, tasks: Tasks, peers: Peers) -> None:
         self._inventory = inventory

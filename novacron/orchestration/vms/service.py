@@ -43,7 +43,7 @@ from novacron.vm.live import hot_plug
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import allocation
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import TIMEOUT_SECONDS
+from novacron.vm.storage.pool_threads import TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from novacron import responses

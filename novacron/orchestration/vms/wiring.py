@@ -33,6 +33,7 @@ from novacron.orchestration.vms.stalled_guests import StalledGuests
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.vm.errors import VmError
 from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pool_monitor import monitor_pools
 from novacron.vm.storage.pools import pools_of
 
 SETTLE_SECONDS: Final = 0.5
@@ -127,7 +128,7 @@ class VmServices(FeatureServices):
 
     async def _monitor_pools(self) -> None:
         await self._pools_prepared.wait()
-        await self._host.pools.monitor(self._notify_vms_of_pool_change, _report_poll)
+        await monitor_pools(self._host.pools, self._notify_vms_of_pool_change, _report_poll)
 
     def _notify_vms_of_pool_change(self, pool: Pool) -> None:
         inventory = self._host.inventory

@@ -154,9 +154,8 @@ async def convert_disk(
         )
     await trio.Path(plain).unlink()
     await trio.to_thread.run_sync(shutil.rmtree, folder)
-    if not pool.capabilities.publishes_by_rename:
-        converted_bytes = await trio.to_thread.run_sync(extents.data_bytes, target)
-        await pools.require_space(pool, converted_bytes, SUBJECT, staged=False)
+    converted_bytes = await trio.to_thread.run_sync(extents.data_bytes, target)
+    await pools.storage(pool).require_room_to_publish(converted_bytes, SUBJECT)
     return size_bytes
 
 

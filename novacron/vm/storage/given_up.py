@@ -14,7 +14,8 @@ from novacron.pacing import stalls
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.pool import given_up_error
 from novacron.vm.storage.pool_identity import PoolMismatchError, read_identity
-from novacron.vm.storage.pools import TIMEOUT_SECONDS, Pools, pools_of
+from novacron.vm.storage.pool_threads import TIMEOUT_SECONDS
+from novacron.vm.storage.pools import Pools, pools_of
 
 log = logging.getLogger("novacron.vm")
 

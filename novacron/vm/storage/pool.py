@@ -9,14 +9,13 @@ import re
 import secrets
 import shutil
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
 from novacron.durable import fsync_directory
-from novacron.parsing.text import format_size
 from novacron.record import Record
-from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmUnavailableError
 
 LOCAL = "local"
 GIVEN_UP_RECORD = "given_up_pool"  # the kind of host record; its id is the name of the pool
@@ -41,7 +40,6 @@ class Capabilities(Record):
     qcow2_volumes: bool = False  # disks are qcow2 with backing chains; else QEMU sees raw disks
     qcow2_files: bool = False  # each is the file ``Pool.path_of`` its name, which others may write
     block_devices: bool = False  # QEMU gets volumes as descriptors, which the node maps
-    publishes_by_rename: bool = False  # a staged file needs no further space to become a volume
     stores_seeds: bool = False  # else each start writes the seed into the pool's directory
     atomic_reads: bool = False  # a state file is read whole, even while QEMU writes it
     fences_writers: bool = False  # it can lock out another node's QEMU; see ``driver.Writers``
@@ -56,7 +54,6 @@ _DIRECTORY = Capabilities(
     on_file_system=True,
     qcow2_volumes=True,
     qcow2_files=True,
-    publishes_by_rename=True,
     stores_seeds=True,
     switches_in_qemu=True,
 )
@@ -260,51 +257,6 @@ def pool_unavailable_error(
     remedy: str = "correct the pool's configuration, or remove the pool from it",
 ) -> PoolUnavailableError:
     return PoolUnavailableError(f"cannot use pool {name}", why=why, remedy=remedy, key="vm.pools")
-
-
-async def admit_any_write(path: Path, size_bytes: int, what: str) -> None:
-    """The check of the node's own disk, for pools that are used without a node."""
-
-
-def pool_full_error(
-    what: str, pool: str, size: int, space: Space, reserved: int, remedy: str
-) -> VmCapacityError:
-    why = (
-        f"{format_size(size)} needed; {format_size(space.free_bytes)} free, of which "
-        f"{format_size(reserved)} is reserved"
-    )
-    what = f"not enough space for {what} in pool {pool}"
-    wiping = f"{format_size(space.wiping_bytes)} of deleted volumes"
-    # A wipe can take hours, in which nobody should be told to delete more than is needed.
-    if size + reserved <= space.free_bytes + space.wiping_bytes:
-        wait = f"try again once {wiping} are wiped"
-        return VmCapacityError(what, why=why, remedy=wait, key="vm.wipe_bytes_per_second")
-    if space.wiping_bytes:
-        why += f"; {wiping} will be free once they are wiped"
-    return VmCapacityError(what, why=why, remedy=remedy, key="vm.reserved_disk_bytes")
-
-
-def pool_full_remedy(trash_entries: int) -> str:
-    remedy = "delete unused images, snapshots or VMs, or use another pool"
-    if not trash_entries:
-        return remedy
-    entries = "1 entry" if trash_entries == 1 else f"{trash_entries} entries"
-    return f"purge the trash, which has {entries} in this pool (novacron trash list); or {remedy}"
-
-
-@contextlib.contextmanager
-def naming_way_around_staging(pool: Pool) -> Iterator[None]:
-    """Enclose the check that this host has space for a file on its way to or from *pool*."""
-    try:
-        yield
-    except VmCapacityError as exc:
-        if pool.capabilities.block_devices:
-            exc.remedy = (
-                "free space on this node's own disk; or do this in a directory pool that has the "
-                f"space, and move the disks between that and pool {pool.name} with "
-                "`novacron vm disk move`, which needs no temporary copy"
-            )
-        raise
 
 
 def pool_timeout_error(pool: Pool) -> PoolUnavailableError:

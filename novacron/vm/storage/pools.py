@@ -4,29 +4,23 @@ A pool is self-contained and uses relative paths, so it can be mounted elsewhere
 contains ``pool.json`` (its identity), ``images/``, ``machines/`` and ``incoming/``. Unfinished
 files are only in the last, and are removed at the node's next start.
 
-A pool is *available* while its directory has the identity that the node remembers, else *absent*.
-An unknown empty directory is *new*, and gets its identity with the first change. So a node that
-boots before its file server writes nothing into the mount point, and adopts the pool later.
+Whether a pool is available, new or absent is decided in :mod:`novacron.vm.storage.pool_presence`.
 A pool that is *given up* is never touched, even if it returns, and counts as empty for deletions.
 """
 
 from __future__ import annotations
 
 import contextlib
-import logging
-from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping
-from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 import trio
 
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.pacing import stalls
-from novacron.pacing.retry import seconds_to_tick
-from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
+from novacron.parsing.text import format_size
+from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import pool_identity
 from novacron.vm.storage.pool import LOCAL as LOCAL
@@ -34,53 +28,36 @@ from novacron.vm.storage.pool import (
     Pool,
     PoolStatus,
     Space,
-    admit_any_write,
     copy_error,
     ensure_writable_pool_directories,
     give_up_hint,
     given_up_error,
-    naming_way_around_staging,
-    pool_full_error,
-    pool_full_remedy,
-    pool_timeout_error,
     pool_unavailable_error,
     read_pool_disk_space,
-    remove_leftovers,
-    revalidate_directories,
+    read_pool_write_fault,
 )
 from novacron.vm.storage.pool import PoolUnavailableError as PoolUnavailableError
-from novacron.vm.storage.pool_identity import KnownPool, KnownPools, PoolMismatchError
+from novacron.vm.storage.pool_identity import KnownPool, KnownPools
+from novacron.vm.storage.pool_presence import PoolEvidence, PoolPresence
+from novacron.vm.storage.pool_threads import PoolThreads
 from novacron.vm.storage.qemu_img import kill_orphans
 from novacron.vm.storage.registry import DRIVERS, load_driver
 from novacron.vm.storage.working_copies import WorkingCopies
 
-log = logging.getLogger("novacron.vm")
-
 Result = TypeVar("Result")
 
-TIMEOUT_SECONDS = 10.0  # an unreachable file server would otherwise block the caller forever
-POLL_INTERVAL_SECONDS = 5.0
-ABSENT_POLL_INTERVAL_SECONDS = 1.0
 PEER_POLL_INTERVAL_SECONDS = 30.0
 CLEAN_UP_INTERVAL_SECONDS = 60.0
-MAX_VOLUME_THREADS = 32
 _ADD_HINT = (
     "add it to the configuration, or with `novacron pool add` if it is shared, in Ceph or on a SAN"
 )
 
 
-class PoolEvidence(Protocol):
-    """Outside knowledge about a pool whose identity the node has not seen yet."""
-
-    def recorded(self, pool: str) -> Mapping[str, str]:
-        """Map the relative path of each VM and image recorded in *pool* to its name."""
-
-    async def identity_on_peers(self, pool: str) -> str:
-        """Return the identity that another node knows for the shared *pool*, if any."""
-
-
 class PoolStorage:
-    """The part of ``PoolDriver`` that :class:`Pools` calls. A file system gets this very class."""
+    """The part of ``PoolDriver`` that concerns the storage as a whole, and that :class:`Pools` calls.
+
+    The defaults suit storage behind a server, which files reach by way of this host's own disk.
+    """
 
     def __init__(self, pools: Pools, pool: Pool) -> None:
         self._pools, self.pool, self.capabilities = pools, pool, pool.capabilities
@@ -102,6 +79,84 @@ class PoolStorage:
     async def fetch_image(self, name: str) -> None:
         """Make sure that an image is also the file of that name in the pool's directory."""
 
+    async def poll(self, *, ask_peers: bool = False) -> PoolStatus:
+        """Find out the pool's status now, even if that waits for a server that is down."""
+        return await self._pools.presence.probe(self.pool, self.probe)
+
+    async def first_poll(self) -> None:
+        """Find out the status that :meth:`Pools.prepare` has left open, so as not to delay the boot."""
+        await self.poll()
+
+    async def read_status(self, *, ask_peers: bool, initialize: bool) -> PoolStatus:
+        """Return the status for an operation. Only the monitor waits for a server that is down."""
+        known = self._pools.status(self.pool)
+        return known if known.error else await self.poll()
+
+    async def accept(self) -> None:
+        """Take the storage that is there now as the pool's. Raises PoolUnavailableError."""
+        if error := (await self.poll()).error:
+            raise copy_error(error)
+
+    async def keep_clean(self) -> None:
+        """Call :meth:`clean_up` regularly, until the pool is removed or given up."""
+        while self.pool in self._pools.all():
+            with contextlib.suppress(VmError):
+                await self._pools.require_present([self.pool.name])
+                await self.clean_up()
+            await trio.sleep(CLEAN_UP_INTERVAL_SECONDS)
+
+    async def require_room_to_stage(self, size_bytes: int, what: str) -> None:
+        """Raise VmCapacityError unless this host has space for a file on its way to or from the pool."""
+        local = self._pools.get(LOCAL)
+        await self._pools.require_space(local, size_bytes, f"a temporary copy of {what}")
+
+    async def require_room_to_publish(self, size_bytes: int, what: str) -> None:
+        """Raise VmCapacityError unless a file that is staged already can become a volume."""
+        await self._pools.require_space(self.pool, size_bytes, what, staged=False)
+
+    async def write_fault(self) -> str:
+        """Return why the pool can take no file although it has space, if so."""
+        return ""
+
+    async def guard_own_disk(self, size_bytes: int, what: str) -> None:
+        """Raise VmCapacityError if a write to the pool would fill the node's own disk."""
+
+
+class FileSystemStorage(PoolStorage):
+    """The storage of a pool that is its directory. Files are staged in the pool, and then renamed."""
+
+    async def poll(self, *, ask_peers: bool = False) -> PoolStatus:
+        return await self.read_status(ask_peers=ask_peers, initialize=False)
+
+    async def first_poll(self) -> None:
+        """The boot has checked the directory."""
+
+    async def read_status(self, *, ask_peers: bool, initialize: bool) -> PoolStatus:
+        presence = self._pools.presence
+        return await presence.identify(self.pool, ask_peers=ask_peers, initialize=initialize)
+
+    async def accept(self) -> None:
+        await self._pools.presence.trust(self.pool)
+
+    async def keep_clean(self) -> None:
+        """Unfinished files are all in ``incoming/``, which the node's next start empties."""
+
+    async def require_room_to_stage(self, size_bytes: int, what: str) -> None:
+        pass
+
+    async def require_room_to_publish(self, size_bytes: int, what: str) -> None:
+        pass
+
+    async def write_fault(self) -> str:
+        return await self._pools.in_thread(self.pool, read_pool_write_fault)
+
+    async def guard_own_disk(self, size_bytes: int, what: str) -> None:
+        await self._pools.admit_write(self.pool.path, size_bytes, what)
+
+
+async def _admit_any_write(path: Path, size_bytes: int, what: str) -> None:
+    """The check of the node's own disk, for pools that are used without a node."""
+
 
 class Pools:
     """The configured pools of this host."""
@@ -113,7 +168,7 @@ class Pools:
         evidence: PoolEvidence | None = None,
         trash_entries: Callable[[str], int] = lambda pool: 0,
         node_name: str = "this node",
-        admit_write: Callable[[Path, int, str], Awaitable[None]] = admit_any_write,
+        admit_write: Callable[[Path, int, str], Awaitable[None]] = _admit_any_write,
     ) -> None:
         """*trash_entries* counts those in a named pool; *admit_write* guards the node's own disk."""
         self._node_name, self.admit_write = node_name, admit_write
@@ -121,7 +176,6 @@ class Pools:
         self.settings, self._reserved_bytes = settings, settings.reserved_disk_bytes
         self._node_identity = data.identity
         self._evidence = evidence
-        self._known = KnownPools(data.root / "vm" / "pools.json")
         self._pools = {LOCAL: Pool(LOCAL, data.root / "vm" / "pool")}
         self.working_copies = WorkingCopies(data.root / "vm" / "run")
         self._misconfigured: list[VmError] = []
@@ -135,27 +189,17 @@ class Pools:
             if name not in settings.pools:
                 why = "the pool is in vm.shared_pools, but not in vm.pools"
                 self._misconfigured.append(pool_unavailable_error(name, why))
-        self._status = {name: PoolStatus("new", pool.id) for name, pool in self._pools.items()}
-        self._ever_present: set[str] = set()
+        self._known = KnownPools(data.root / "vm" / "pools.json")
+        self._threads = PoolThreads()
+        self.presence = PoolPresence(self._pools, self._known, self._threads, evidence)
         self.is_first_run_since_boot = False
         self.unusable_at_start: dict[str, VmError] = {}
-        self._stamps: dict[str, str] = {}
-        self._status_changed = trio.Event()
-        self._limiters = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(2))
-        self._volume_limiters = defaultdict[str, trio.CapacityLimiter](
-            lambda: trio.CapacityLimiter(MAX_VOLUME_THREADS)
-        )
-        self._locks = {name: trio.Lock() for name in self._pools}
-        self._with_leftovers = {pool.name for pool in self._pools.values() if pool.id}
         self.given_up: set[str] = set()
 
     def add(self, pool: Pool) -> None:
-        """Add a pool of the cluster, which is not in the configuration; :meth:`monitor` polls it."""
+        """Add a pool of the cluster, which is not in the configuration; the monitor polls it."""
         self._pools[pool.name] = pool
-        self._status[pool.name] = PoolStatus("new", pool.id)
-        self._locks[pool.name] = trio.Lock()
-        self._with_leftovers.add(pool.name)
-        self._signal_change()
+        self.presence.add(pool)
 
     async def expect_identity(self, pool: Pool, id: str) -> None:
         """Remember the identity of a pool's directory, which is absent while it lacks that."""
@@ -165,11 +209,7 @@ class Pools:
 
     def remove(self, name: str) -> None:
         del self._pools[name]
-        self._signal_change()
-
-    def _signal_change(self) -> None:
-        self._status_changed.set()
-        self._status_changed = trio.Event()
+        self.presence.signal_change()
 
     def all(self) -> list[Pool]:
         """Return the configured pools, including unavailable ones, unless they are given up."""
@@ -182,7 +222,7 @@ class Pools:
     def give_up(self, name: str) -> None:
         """Stop using a pool until :meth:`accept`. The caller saves that."""
         self.given_up.add(name)
-        self._signal_change()
+        self.presence.signal_change()
 
     def get(self, name: str) -> Pool:
         """Return the pool called *name*. Raises VmNotFoundError, PoolUnavailableError."""
@@ -214,8 +254,10 @@ class Pools:
         node = await trio.to_thread.run_sync(pool_identity.read_node_id, self._node_identity)
         await trio.to_thread.run_sync(kill_orphans)
         problems = list(self._misconfigured)
-        for pool in [one for one in self._pools.values() if one.capabilities.on_file_system]:
-            self._with_leftovers.add(pool.name)
+        # An unreachable Ceph must not delay the start of other pools' VMs.
+        directories = [name for name, one in self._pools.items() if one.capabilities.on_file_system]
+        for pool in [self._pools[name] for name in directories]:
+            self.presence.expect_leftovers(pool)
             self._pools[pool.name] = pool._replace(node=node) if pool.shared else pool
         task_status.started()
 
@@ -227,8 +269,7 @@ class Pools:
                 self.unusable_at_start[pool.name] = exc
 
         async with trio.open_nursery() as nursery:
-            # An unreachable Ceph must not delay the start of other pools' VMs.
-            for pool in (one for one in self.all() if one.capabilities.on_file_system):
+            for pool in (one for one in self.all() if one.name in directories):
                 nursery.start_soon(check_pool_at_startup, pool)
         return problems
 
@@ -257,15 +298,15 @@ class Pools:
 
     def status(self, pool: Pool) -> PoolStatus:
         """Return the pool's state at the last poll, without I/O."""
-        return self._status[pool.name]
+        return self.presence.status(pool.name)
 
     def is_absent_since_boot(self, name: str) -> bool:
         """Return whether it is certain that no node has found the pool since the host's boot."""
-        return self.is_first_run_since_boot and name not in self._ever_present
+        return self.is_first_run_since_boot and name not in self.presence.ever_present
 
     def stamp(self, pool: Pool) -> str:
         """Return the stamp that distinguishes a shared pool from a copy of its files."""
-        return self._stamps.get(pool.name, "")
+        return self.presence.stamp(pool.name)
 
     def absence_error(self, names: Iterable[str]) -> PoolUnavailableError | None:
         """Return the error of a pool that is unconfigured or was absent at the last poll, if any."""
@@ -275,114 +316,40 @@ class Pools:
             if name not in self._pools:
                 why = "the pool is not in vm.pools"
                 return pool_unavailable_error(name, why, self._add_hint(name))
-            if error := self._status[name].error:
+            if error := self.presence.status(name).error:
                 return error
         return None
 
     async def wait_available(self, names: Iterable[str]) -> None:
-        """Wait until none of these pools is absent, unless given up. Needs :meth:`monitor`."""
+        """Wait until none of these pools is absent, unless given up. Needs the monitor."""
         names = set(names)
         while self.absence_error(names - self.given_up):
-            await self._status_changed.wait()
+            await self.presence.wait_changed()
 
     async def wait_changed(self) -> None:
         """Wait until the state or identity of any pool changes."""
-        await self._status_changed.wait()
-
-    async def monitor(
-        self,
-        on_change: Callable[[Pool], None],
-        on_poll: Callable[[VmError | None], None] = lambda error: None,
-    ) -> None:
-        """Poll every pool, and report each that became absent or returned.
-
-        *on_poll* is called after each poll, with the reason if the pool is absent.
-        """
-
-        async def poll_pool_availability(pool: Pool) -> None:
-            was_absent = self.status(pool).state == "absent"
-            peers_asked_at = float("-inf")
-            if not pool.capabilities.on_file_system:
-                await self._probe(pool)
-            while True:
-                period = ABSENT_POLL_INTERVAL_SECONDS if was_absent else POLL_INTERVAL_SECONDS
-                await trio.sleep(seconds_to_tick(trio.current_time(), period))
-                if pool not in self.all():
-                    return
-                waited = trio.current_time() - peers_asked_at
-                ask_peers = waited > PEER_POLL_INTERVAL_SECONDS - period / 2
-                if ask_peers:
-                    peers_asked_at = trio.current_time()
-                status = await (
-                    self._refresh_pool_status(pool, ask_peers=ask_peers, initialize=False)
-                    if pool.capabilities.on_file_system
-                    else self._probe(pool)
-                )
-                on_poll(status.error if status.state == "absent" else None)
-                if was_absent != (status.state == "absent"):
-                    was_absent = not was_absent
-                    if was_absent:
-                        log.warning("%s", status.error)
-                    else:
-                        log.info("pool %s is available again", pool.name)
-                    on_change(pool)
-
-        async def clean_up(pool: Pool) -> None:
-            while not pool.capabilities.on_file_system and pool in self.all():
-                with contextlib.suppress(VmError):
-                    await self.require_present([pool.name])
-                    await self._storage(pool).clean_up()
-                await trio.sleep(CLEAN_UP_INTERVAL_SECONDS)
-
-        monitored: set[Pool] = set()
-        async with trio.open_nursery() as nursery:
-            while True:
-                for pool in set(self.all()) - monitored:
-                    nursery.start_soon(poll_pool_availability, pool)
-                    nursery.start_soon(clean_up, pool)
-                monitored = set(self.all())
-                await self.wait_changed()
+        await self.presence.wait_changed()
 
     async def probe_new_servers(self, names: Container[str]) -> None:
         """Find out the state of those of these pools whose servers have not been probed yet."""
         for pool in self.all():
             is_new = pool.name in names and self.status(pool).state == "new"
-            if is_new and not pool.capabilities.on_file_system:
-                await self.refresh(pool)
+            if is_new and pool.name not in self.given_up:
+                await self.storage(pool).first_poll()
 
-    def _storage(self, pool: Pool) -> PoolStorage:
+    def storage(self, pool: Pool) -> PoolStorage:
+        """Return the part of the pool's driver that concerns its storage as a whole."""
         # Every boot uses file systems, and must not import their driver for that.
         if pool.capabilities.on_file_system:
-            return PoolStorage(self, pool)
+            return FileSystemStorage(self, pool)
         driver: type[PoolStorage] = load_driver(pool.driver_name)
         return driver(self, pool)
-
-    async def _probe(self, pool: Pool) -> PoolStatus:
-        try:
-            async with self._locks[pool.name]:
-                if pool.name in self._with_leftovers:
-                    await self.in_thread(pool, remove_leftovers)
-                    self._with_leftovers.discard(pool.name)
-            await self._storage(pool).probe()
-        except PoolUnavailableError as exc:
-            return self._set_status(pool, PoolStatus("absent", pool.id, exc))
-        return self._set_status(pool, PoolStatus("available", pool.id))
-
-    def _set_status(self, pool: Pool, status: PoolStatus) -> PoolStatus:
-        if status.error and pool.name != LOCAL:
-            remedy = "; ".join(filter(None, (status.error.remedy, give_up_hint(pool.name))))
-            status = status._replace(error=copy_error(status.error, remedy))
-        self._ever_present.update(() if status.error else [pool.name])
-        before, self._status[pool.name] = self._status[pool.name], status
-        if (status.state, status.id) != (before.state, before.id):
-            self._signal_change()
-        return status
 
     async def local_file(self, pool_name: str, name: str) -> Path:
         """Return the path on this host of an image's file, in any kind of pool."""
         pool = self.get(pool_name)
         await self.require_present([pool_name])
-        await self._storage(pool).fetch_image(name)
+        await self.storage(pool).fetch_image(name)
         return pool.path_of(name)
 
     async def refresh(self, pool: Pool) -> PoolStatus:
@@ -421,13 +388,9 @@ class Pools:
 
     async def accept(self, pool: Pool) -> PoolStatus:
         """Adopt the directory's current identity as the pool's, also if that was given up."""
-        if pool.capabilities.on_file_system:
-            async with self._locks[pool.name]:
-                await self.in_thread(pool, self._known.trust)
-        elif error := (await self._probe(pool)).error:
-            raise copy_error(error)
+        await self.storage(pool).accept()
         self.given_up.discard(pool.name)
-        self._signal_change()
+        self.presence.signal_change()
         await self.check(pool)
         return self.status(pool)
 
@@ -465,7 +428,7 @@ class Pools:
     async def space(self, pool: Pool) -> Space:
         """Return the size and free space of *pool*. Raises PoolUnavailableError."""
         await self.require_present([pool.name])
-        return await self._storage(pool).space()
+        return await self.storage(pool).space()
 
     async def require_space(self, pool: Pool, size: int, what: str, *, staged: bool = True) -> None:
         """Raise VmCapacityError unless *size* more bytes fit into *pool* outside its reserve.
@@ -474,16 +437,15 @@ class Pools:
         *staged* bytes reach a pool's server through a file on this host.
         """
         await self.check(pool)
-        if staged and size and not pool.capabilities.on_file_system:
-            with naming_way_around_staging(pool):
-                await self.require_space(self.get(LOCAL), size, f"a temporary copy of {what}")
-        space = await self._storage(pool).space()
+        storage = self.storage(pool)
+        if staged and size:
+            await storage.require_room_to_stage(size, what)
+        space = await storage.space()
         fits = size + self._reserved_bytes <= space.free_bytes
-        if pool.capabilities.on_file_system:
-            await self.admit_write(pool.path, size if fits else 0, what)
+        await storage.guard_own_disk(size if fits else 0, what)
         if not fits:
             where, remedy = f"{pool.name} on {self._node_name}", self.how_to_free_space(pool)
-            raise pool_full_error(what, where, size, space, self._reserved_bytes, remedy)
+            raise _pool_full_error(what, where, size, space, self._reserved_bytes, remedy)
 
     @property
     def reserved_bytes(self) -> int:
@@ -492,94 +454,46 @@ class Pools:
 
     def how_to_free_space(self, pool: Pool) -> str:
         """Return the remedy text for a full pool."""
-        return pool_full_remedy(self._trash_entries(pool.name))
+        return _pool_full_remedy(self._trash_entries(pool.name))
 
     async def in_thread(
         self, pool: Pool, function: Callable[[Pool], Result], *, on_volumes: bool = False
     ) -> Result:
-        """Run a short blocking *function* on *pool* in a thread, with a timeout.
-
-        A hung call cannot starve other pools. Raises PoolUnavailableError on timeout or OSError.
-        Calls *on_volumes* have their own threads: an NFS server holds them up while a dead host's
-        lease lasts, and that must not make the whole pool absent.
-        """
-        limiter = (self._volume_limiters if on_volumes else self._limiters)[pool.name]
-        if not pool.path.is_absolute():
-            raise pool_unavailable_error(pool.name, f"{pool.path} is not an absolute path")
-        try:
-            with stalls.fail_after(TIMEOUT_SECONDS):
-                return await trio.to_thread.run_sync(
-                    function, pool, abandon_on_cancel=True, limiter=limiter
-                )
-        except trio.TooSlowError:
-            raise pool_timeout_error(pool) from None
-        except PoolMismatchError as exc:
-            raise pool_unavailable_error(
-                pool.name,
-                str(exc),
-                f"mount the pool; if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
-            ) from exc
-        except FileNotFoundError as exc:
-            why = f"directory {pool.path} does not exist; it may not be mounted"
-            raise pool_unavailable_error(
-                pool.name, why, "mount the pool, or create the directory"
-            ) from exc
-        except OSError as exc:
-            raise pool_unavailable_error(
-                pool.name, f"{exc.filename or pool.path}: {exc.strerror}"
-            ) from exc
+        """Run a short blocking *function* on *pool*. Raises PoolUnavailableError if it hangs or fails."""
+        return await self._threads.run(pool, function, on_volumes=on_volumes)
 
     async def _refresh_pool_status(
         self, pool: Pool, *, ask_peers: bool, initialize: bool
     ) -> PoolStatus:
         if pool.name in self.given_up:
             return PoolStatus("absent", self.status(pool).id, given_up_error(pool.name))
-        if not pool.capabilities.on_file_system:
-            # Only the monitor waits for a server that is known to be down.
-            known = self.status(pool)
-            return known if known.error else await self._probe(pool)
-        status = await self._identify_once(pool, "", initialize=False)
-        if status.state == "new":
-            on_peers = ""
-            if ask_peers and pool.shared and self._evidence is not None:
-                on_peers = await self._evidence.identity_on_peers(pool.name)
-            if on_peers or initialize:
-                status = await self._identify_once(pool, on_peers, initialize=initialize)
-        return status
+        return await self.storage(pool).read_status(ask_peers=ask_peers, initialize=initialize)
 
-    async def _identify_once(self, pool: Pool, on_peers: str, *, initialize: bool) -> PoolStatus:
-        """Read the pool's identity with a timeout, store its status and signal any change."""
-        before = self._status[pool.name]
-        status = PoolStatus("absent", before.id, pool_timeout_error(pool))
-        # The lock blocks changes until leftovers are removed, and orders the results.
-        with stalls.move_on_after(TIMEOUT_SECONDS):
-            async with self._locks[pool.name]:
-                status = await self._identify_locked(pool, on_peers, initialize)
-        return self._set_status(pool, status)
 
-    async def _identify_locked(self, pool: Pool, on_peers: str, initialize: bool) -> PoolStatus:
-        """Verify or adopt the pool's identity and remove leftovers. The pool's lock is held."""
-        pool = self._pools.get(pool.name, pool)
-        try:
-            if pool.shared:
-                await self.in_thread(pool, revalidate_directories)
-            status = await self.in_thread(pool, self._known.verify)
-            if status is None:
-                recorded = self._evidence.recorded(pool.name) if self._evidence else {}
-                status = await self.in_thread(
-                    pool, partial(self._known.adopt, recorded, on_peers, initialize)
-                )
-            if status.state == "available" and pool.shared:
-                self._stamps[pool.name] = await self.in_thread(
-                    pool, lambda pool: pool_identity.read_stamp(pool.path)
-                )
-            # Also in a new pool: later, its unfinished files may be those of a twin's first write.
-            if pool.name in self._with_leftovers:
-                await self.in_thread(pool, remove_leftovers)
-                self._with_leftovers.discard(pool.name)
-        except PoolUnavailableError as exc:
-            return PoolStatus("absent", self._known.identity(pool.name), exc)
-        return status
+def _pool_full_error(
+    what: str, pool: str, size: int, space: Space, reserved: int, remedy: str
+) -> VmCapacityError:
+    why = (
+        f"{format_size(size)} needed; {format_size(space.free_bytes)} free, of which "
+        f"{format_size(reserved)} is reserved"
+    )
+    what = f"not enough space for {what} in pool {pool}"
+    wiping = f"{format_size(space.wiping_bytes)} of deleted volumes"
+    # A wipe can take hours, in which nobody should be told to delete more than is needed.
+    if size + reserved <= space.free_bytes + space.wiping_bytes:
+        wait = f"try again once {wiping} are wiped"
+        return VmCapacityError(what, why=why, remedy=wait, key="vm.wipe_bytes_per_second")
+    if space.wiping_bytes:
+        why += f"; {wiping} will be free once they are wiped"
+    return VmCapacityError(what, why=why, remedy=remedy, key="vm.reserved_disk_bytes")
+
+
+def _pool_full_remedy(trash_entries: int) -> str:
+    remedy = "delete unused images, snapshots or VMs, or use another pool"
+    if not trash_entries:
+        return remedy
+    entries = "1 entry" if trash_entries == 1 else f"{trash_entries} entries"
+    return f"purge the trash, which has {entries} in this pool (novacron trash list); or {remedy}"
 
 
 def _configured(name: str, value: str, shared: bool, data: DataDirectory) -> Pool:

@@ -279,7 +279,7 @@ async def test_saved_memory_takes_only_the_space_that_the_pool_has(host, monkeyp
 
     async with host.running() as parts:
         await create(parts, "web", memory_bytes=memory_bytes)
-        storage = type(parts.pools._storage(parts.pools.get("local")))
+        storage = type(parts.pools.storage(parts.pools.get("local")))
         real_space, real_execute = storage.space, Guest.execute
         reserved_bytes = parts.pools._reserved_bytes
         monkeypatch.setattr(storage, "space", space)

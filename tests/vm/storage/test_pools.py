@@ -15,6 +15,7 @@ from novacron.environment.identity import encode_identity
 from novacron.parsing.text import format_size
 from novacron.units import GIB, NodeId
 from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError
+from novacron.vm.storage import pool_threads
 from novacron.vm.storage import pools as module
 from novacron.vm.storage.pools import Pools
 from tests.vm.disk_files import imported, raw_disk, ready_pools, settings
@@ -128,7 +129,7 @@ async def test_a_directory_that_does_not_answer_holds_nobody_for_ever(
 
     pools = await ready_pools(data_directory)
     over = threading.Event()
-    monkeypatch.setattr(module, "TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(pool_threads, "TIMEOUT_SECONDS", 0.05)
     monkeypatch.setattr(module, "read_pool_disk_space", lambda pool: over.wait(DEADLINE))
     try:
         for _ in range(4):

@@ -57,6 +57,7 @@ from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import pool_unavailable_error, publish, sync
+from novacron.vm.storage.pools import FileSystemStorage
 from novacron.vm.storage.qemu_img import Progress, Sandbox
 from novacron.vm.storage.table_cache import table_cache_options
 from novacron.vm.storage.volumes import (
@@ -69,7 +70,7 @@ from novacron.vm.storage.volumes import (
 )
 
 
-class DirectoryDriver(PoolDriver):
+class DirectoryDriver(FileSystemStorage, PoolDriver):
     trash = DirectoryTrash
 
     async def check(

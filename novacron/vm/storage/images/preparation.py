@@ -162,8 +162,7 @@ async def prepare(
         await trio.Path(received.path).unlink(missing_ok=True)
         stored = await trio.Path(disk.path).rename(received.path)
         size_bytes = (await stored.stat()).st_size
-        if not pool.capabilities.publishes_by_rename:
-            await pools.require_space(pool, size_bytes, name, staged=False)
+        await pools.storage(pool).require_room_to_publish(size_bytes, name)
         return received._replace(sha256=disk.sha256, size_bytes=size_bytes)
     except OSError as exc:
         raise storage_error(pool, name, exc) from exc

@@ -103,6 +103,17 @@ class LvmStorage(PoolDriver):
         state = await self._group.client.state(self._group.uuid)
         return Space(state.size_bytes, state.free_bytes, state.freed_bytes)
 
+    async def require_room_to_stage(self, size_bytes: int, what: str) -> None:
+        try:
+            await super().require_room_to_stage(size_bytes, what)
+        except VmCapacityError as exc:
+            exc.remedy = (
+                "free space on this node's own disk; or do this in a directory pool that has the "
+                f"space, and move the disks between that and pool {self.pool.name} with "
+                "`novacron vm disk move`, which needs no temporary copy"
+            )
+            raise
+
     async def _require_room(self, size_bytes: int, what: str) -> None:
         """Raise VmCapacityError unless an LV fits outside the reserve, if need be after a wipe."""
         group, size_bytes = self._group, direct_io.round_up(size_bytes, EXTENT_BYTES)

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from novacron.vm.storage.directory import image_locks
-from novacron.vm.storage.pools import MAX_VOLUME_THREADS
+from novacron.vm.storage.pool_threads import MAX_VOLUME_THREADS
 from tests.waiting import DEADLINE
 
 NAME = "machines/vm/root.qcow2"
