@@ -10,7 +10,7 @@ from novacron.vm.devices.device import LaunchContext, StateFile
 from novacron.vm.qemu.command_line import FIRST_DEVICE_DESCRIPTOR, DeviceOptions
 from novacron.vm.qemu.passed_devices import InheritedDevices
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage.drivers import driver_for, has_block_devices
+from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.pools import Pools
 
 
@@ -29,8 +29,9 @@ async def device_options(
 @contextlib.asynccontextmanager
 async def mapped(pools: Pools, files: Iterable[Disk | StateFile]) -> AsyncIterator[None]:
     """Keep those of *files* that are block devices at their paths during the block."""
+    usable = {pool.name: pool for pool in pools.all()}
     async with contextlib.AsyncExitStack() as stack:
         for file in files:
-            if has_block_devices(pools, file.pool):
-                await stack.enter_async_context(driver_for(pools, file.pool).mapped(file.file))
+            if pool := usable.get(file.pool):
+                await stack.enter_async_context(pool_driver(pools, pool).mapped(file.file))
         yield

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +19,7 @@ from novacron.vm.devices import registry
 from novacron.vm.qemu.allowances import OpenDisk
 from novacron.vm.spec import BackupChain, Image, Vm
 from novacron.vm.storage.driver import PoolDriver
-from novacron.vm.storage.drivers import driver_for, has_block_devices, pool_driver
+from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.files import remove_directory_tree
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import Pools
@@ -59,12 +60,8 @@ class PoolAccess:
             await fence_other_nodes(pools, vm)
         for driver in fencing_drivers(pools, vm):
             await driver.writers(vm.id).release()
-        for home in pools.all():
-            if home.name == vm.pool and not home.capabilities.stores_seeds:
-                await pools.check(home)
-                await trio.Path(home.vms / vm.id).mkdir(0o770, exist_ok=True)
-                if any(disk.kind == "seed" for disk in vm.disks):
-                    await write_seed(home, vm)
+        for home in _drivers(pools, [vm.pool]):
+            await home.prepare_home(vm, partial(write_seed, home.pool, vm))
         opened = [(one.pool, one.file) for one in registry.cdrom_drives(vm) if one.file]
         for pool, name in opened + [(one.pool, one.file) for one in registry.state_files(vm)]:
             for driver in _drivers(pools, [pool]):
@@ -81,8 +78,7 @@ class PoolAccess:
         for disk in registry.writable_disks(vm):
             driver = driver_for(self._pools, disk.pool)
             files = [] if disk.restoring else await driver.backing_files(disk.file)
-            if not has_block_devices(self._pools, disk.pool):
-                paths |= {file.path for file in files if file.is_image}
+            paths |= {file.path for file in files if file.is_image}
             count = len(disk.restoring.files if isinstance(disk.restoring, BackupChain) else files)
             disks.append(OpenDisk(disk.size_bytes, 1, count))
         # Of a missing file, QEMU says what it is needed for.
@@ -92,12 +88,7 @@ class PoolAccess:
     async def before_open(self, vm: Vm, run_directory: Path, pools: Collection[str]) -> None:
         for driver in _drivers(self._pools, pools):
             await driver.require_not_full()
-            if text := driver.client_config():
-                config = run_directory / driver.pool.client_config
-                await trio.to_thread.run_sync(write_atomically, config, text.encode())
-                await self._grant_access(str(config))
-            elif driver.capabilities.block_devices:
-                await trio.Path(run_directory / driver.pool.client_config).touch()  # for after_exit
+            await driver.write_client_config(run_directory, self._grant_access)
             await driver.writers(vm.id).note_foreign_clients()
 
     @contextlib.asynccontextmanager
@@ -118,11 +109,10 @@ class PoolAccess:
         a thread, so that no other opening can begin meanwhile.
         """
         for pool in () if self._opening[run_directory] else self._pools.all():
-            if not pool.capabilities.on_file_system:
-                config = run_directory / pool.client_config
-                with contextlib.suppress(OSError):  # `novacron doctor` reports what remains.
-                    if config.lstat().st_size:
-                        write_atomically(config, b"")
+            config = run_directory / pool.client_config
+            with contextlib.suppress(OSError):  # `novacron doctor` reports what remains.
+                if config.lstat().st_size:
+                    write_atomically(config, b"")
 
     async def after_open(self, vm: Vm, pools: Collection[str]) -> None:
         """Call this before QEMU writes. Raises VmConflictError if another node has taken the VM."""

@@ -18,6 +18,8 @@ from novacron.vm.storage.volumes import Volume, directory_of, new_name
 from tests.vm.disk_files import CONTENT, qcow2_disk
 from tests.vm.storage.volume_owner import BLOCK, VM, Owner
 
+THIN_CLONES = ("directory", "rbd")
+"""The drivers whose clone of an image in the same pool initially takes no space."""
 CASES = []
 
 
@@ -52,7 +54,7 @@ async def a_clone_has_the_content_of_its_image(driver, image):
         await driver.create_disk_from_image(owner.disk, image, image.size_bytes // 2)
     assert await driver.create_disk_from_image(owner.disk, image, 10 * MIB) == 10 * MIB
     assert owner.content(owner.disk)[MIB : 2 * MIB] == CONTENT
-    if driver.capabilities.thin_clones:
+    if driver.pool.driver_name in THIN_CLONES:
         assert await driver.used_bytes([owner.disk]) < MIB
         assert await driver.vms_using_image(image_file(image)) == [VM]
 

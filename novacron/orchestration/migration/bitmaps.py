@@ -84,9 +84,7 @@ class BitmapTransfer:
         """QEMU stores its bitmaps at the switchover, which fails if there is no space for them."""
         for disk in writable_disks(vm):
             driver = driver_for(self._pools, disk.pool)
-            if not driver.capabilities.thin_overlays:
-                continue  # The volume has room for them.
-            if (await self._pools.space(driver.pool)).free_bytes < MIN_FREE_BYTES:
+            if not await driver.can_grow(MIN_FREE_BYTES):
                 for name in await driver.bitmaps(disk.file, guest):
                     await driver.remove_bitmap(disk.file, name, guest)
 

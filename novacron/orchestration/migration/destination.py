@@ -55,7 +55,7 @@ from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
 from novacron.vm.storage import transfer
-from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import LOCAL
@@ -283,7 +283,7 @@ class MigrationDestination:
             )
             await arrival.files.publish(vm, move.shared)
             for pool in self._target_pools(vm, move):
-                await transfer.make_durable(self._pools, pool, vm.id)
+                await pool_driver(self._pools, pool).make_durable(vm.id)
             if offer.running:
                 guest = await self._power.start(vm, incoming=True)
                 offer.check_cpu(await query_guest_cpu(guest, vm.cpu_model))

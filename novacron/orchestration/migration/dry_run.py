@@ -31,7 +31,6 @@ from novacron.vm.devices.registry import writable_disks
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import ram_blocks
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.storage import bitmaps
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
@@ -149,10 +148,8 @@ async def estimate_switchover(
     for disk in writable_disks(offer.machine):
         # Within the cluster, the bitmaps of a mirrored disk travel before the pause.
         if disk.pool in (offer.same_storage or ()) or not isinstance(route, ClusterRoute):
-            driver = driver_for(pools, disk.pool)
-            block_node = await driver.node_name(guest, disk.file)
-            if block_node and driver.capabilities.qcow2_volumes:
-                tracked_bytes += disk.size_bytes * await bitmaps.count(guest, block_node)
+            count = await driver_for(pools, disk.pool).count_qemu_bitmaps(guest, disk.file)
+            tracked_bytes += disk.size_bytes * count
     return switchover_seconds(route.peers.round_trips().get(node.id) or 0.0, tracked_bytes)
 
 

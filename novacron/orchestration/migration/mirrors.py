@@ -14,7 +14,7 @@ from novacron.vm.live import mirroring
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage.disk_survey import DiskSurvey, survey, tables_to_create
+from novacron.vm.storage.disk_survey import DiskSurvey
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
@@ -68,7 +68,8 @@ async def mirrors_of(
     """
     found = []
     for disk in mirrored_disks(vm, shared):
-        node = await driver_for(pools, disk.pool).node_name(guest, disk.file)
+        driver = driver_for(pools, disk.pool)
+        node = await driver.node_name(guest, disk.file)
         if node is None:
             raise VmConflictError(
                 f"cannot migrate {vm.name}",
@@ -76,12 +77,12 @@ async def mirrors_of(
                 remedy="restart the VM, or migrate it with --offline",
             )
         whole = disk.name not in changes_only
-        tables = await tables_to_create(pools, disk, whole=whole) if live else ()
+        tables = await driver.tables_to_create(disk.file, whole=whole) if live else ()
         if not whole:
             found.append(Mirror(disk.name, node, "backed", tables=tables))
         else:
             # Every release creates a new volume for such a disk, whatever else it has of the VM.
-            content = await survey(pools, disk, whole=True)
+            content = await driver.survey(disk, whole=True)
             found.append(Mirror(disk.name, node, "empty", content, tables))
     # A new state file is a copy of a template.
     return found + [
@@ -108,18 +109,14 @@ async def survey_offered_disks(
 
 async def _survey_overlays(pools: Pools, offer: Offer, disk: Disk) -> DiskSurvey:
     """Survey a disk down to its offered backing file, so with the snapshots to be merged first."""
-    driver, names = driver_for(pools, disk.pool), [disk.file]
-    tree = (
-        await driver.list_vm_volumes(offer.machine.id) if driver.capabilities.qcow2_volumes else {}
-    )
-    while (below := tree.get(names[-1])) and below not in (*names, offer.above.get(disk.id)):
-        names.append(below)
+    driver = driver_for(pools, disk.pool)
+    names = await driver.overlay_chain(offer.machine.id, disk.file, offer.above.get(disk.id))
     overlays = (disk.model_copy(update={"file": name}) for name in names)
-    found = [await survey(pools, overlay, whole=False) for overlay in overlays]
+    found = [await driver.survey(overlay, whole=False) for overlay in overlays]
     return DiskSurvey(*map(sum, zip(*found, strict=True)))
 
 
 async def survey_copy(pools: Pools, disk: Disk, *, whole: bool) -> DiskSurvey:
     """Survey a disk without the zeroes that a migration skips."""
-    content = await survey(pools, disk, whole=whole)
+    content = await driver_for(pools, disk.pool).survey(disk, whole=whole)
     return content._replace(zero_bytes=0) if whole and content.is_mostly_zeroes else content

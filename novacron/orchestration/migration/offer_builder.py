@@ -29,7 +29,7 @@ from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.spec import Vm
 from novacron.vm.storage import transfer
 from novacron.vm.storage.backup_chains import check_restored
-from novacron.vm.storage.disk_survey import merged_bytes
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools, pools_of
 from novacron.vm.storage.volumes import Volume, volumes_of
 
@@ -144,6 +144,7 @@ async def _after_displacement(pools: Pools, offer: Offer, use: Use) -> Offer:
             above[disk.id] = lowest.below
         elif lowest.image:
             stands_on[disk.id] = lowest.image
-        used_bytes[disk.id] = await merged_bytes(pools, disk, [file.file for file in merged])
+        below = [file.file for file in merged]
+        used_bytes[disk.id] = await driver_for(pools, disk.pool).merged_bytes(disk, below)
     changes = {"above": above, "stands_on": stands_on, "used_bytes": used_bytes}
     return offer.model_copy(update={"machine": vm, "files": tuple(files.values()), **changes})

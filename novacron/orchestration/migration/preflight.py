@@ -25,6 +25,7 @@ from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import bootable_machine_type
 from novacron.vm.spec import Vm
 from novacron.vm.storage import transfer
+from novacron.vm.storage.drivers import pool_driver
 
 log = logging.getLogger("novacron.vm")
 
@@ -175,8 +176,9 @@ class MigrationPreflight:
         if missing := await transfer.missing_volume(self._pools, vm, owned & stays):
             raise pool_mismatch_error(missing.pool)
         for pool in map(self._pools.get, sorted(owned - stays)):
-            if await transfer.has_files(self._pools, pool, vm.id):
-                raise transfer.vm_files_already_exist_error(pool, vm)
+            driver = pool_driver(self._pools, pool)
+            if await driver.has_files(vm.id):
+                raise driver.occupied_error(vm)
 
     async def _describe_network(self, offer: Offer, adaptation: StorageMapping, vm: Vm) -> str:
         found = [f"network {nic.network}: ready" for nic in vm.nics if nic.network]

@@ -49,7 +49,7 @@ from novacron.vm.errors import (
 from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import NAME_PATTERN, Disk, Vm
 from novacron.vm.storage import replica_files, transfer, volumes
-from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.drivers import driver_for, pool_driver
 from novacron.vm.storage.images.names import content_reference
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import LOCAL
@@ -202,7 +202,7 @@ class ReplicaStore:
                 await self._pools.require_present([pool.name])
                 # The pool may be shared without being declared so. A fail-over would then put the
                 # replica into the directory that the old node moves to its trash.
-                if not await transfer.has_files(self._pools, pool, vm.id):
+                if not await pool_driver(self._pools, pool).has_files(vm.id):
                     private[pool.name] = pool.name
         disks = [one.model_copy(update={"pool": private.get(one.pool, LOCAL)}) for one in vm.disks]
         here = {"pool": private.get(vm.pool, LOCAL), "disks": tuple(disks)}

@@ -302,7 +302,7 @@ class DiskMoves:
         names = [file.file for file in registry.state_files(vm)]
         names += [name for one in vm.snapshots for name in one.saved_files()]
         seeds = [disk.file for disk in vm.disks if disk.kind == "seed"]
-        seedless = {one.name for one in self._pools.all() if not one.capabilities.stores_seeds}
+        seedless = {one.name for one in self._pools.all() if not one.capabilities.on_file_system}
         for name in seeds + names:
             spare, kept = Volume(pool, name), Volume(vm.pool, name)
             is_rewritten = name in seeds and vm.pool in seedless  # by each start

@@ -100,10 +100,8 @@ async def _read(pools: Pools, file: StateFile) -> bytes:
     try:
         if file.working_copy and (newer := await pools.working_copies.unsaved(file.working_copy)):
             return newer
-        # Until two reads agree, because a running QEMU may be writing it.
         for _ in range(MAX_ATTEMPTS):
-            content = await driver.read_file(file.file)
-            if driver.capabilities.atomic_reads or content == await driver.read_file(file.file):
+            if (content := await driver.read_settled_file(file.file)) is not None:
                 return content
             await trio.sleep(RETRY_SECONDS)
     except OSError as exc:

@@ -31,9 +31,8 @@ from novacron.vm.storage import (
     job_exports,
     missed_writes,
     qemu_img,
-    whole_tables,
 )
-from novacron.vm.storage.driver import BackingFile, PoolDriver
+from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.qemu_img import Progress
@@ -54,47 +53,12 @@ def _node_of(new: Disk) -> str:
     return hot_plug.moved_node_prefix(new) + _digest(new.file)
 
 
-def _spell_out_chain(node: dict[str, Any], files: list[BackingFile]) -> None:
-    """Put *files* below *node* and end the chain, so QEMU takes no name or format from a header.
-
-    No option overrides an external data file, so the check of the chain refuses those.
-    """
-    for file in files:
-        below = {"driver": file.format, "file": {"driver": "file", "filename": file.path}}
-        node["backing"] = node.get("backing", {}) | below
-        node = node["backing"]
-    if node["driver"] == "qcow2":
-        node["backing"] = None
-
-
 async def copy_stopped(pools: Pools, old: Disk, new: Disk, progress: Progress) -> None:
     source, target = driver_for(pools, old.pool), driver_for(pools, new.pool)
-    async with source.mapped(old.file) as source_path, target.mapped(new.file) as target_path:
-        ours, theirs = source.blockdev(old.file), target.blockdev(new.file)
-        for driver, path, node in ((source, source_path, ours), (target, target_path, theirs)):
-            if driver.capabilities.qcow2_files:
-                node |= await whole_tables.options_of(path)
-        if not source.capabilities.block_devices:
-            _spell_out_chain(ours, await source.backing_files(old.file))
+    async with source.mapped(old.file), target.filling(new.file) as (theirs, path, cache):
+        ours = await source.copy_source_node(old.file)
         # A copy to or from Ceph needs the network. No QEMU runs that could change the checked chain.
-        sandbox = None
-        if source.capabilities.qcow2_volumes and target.capabilities.qcow2_volumes:
-            sandbox = await source.sandbox(old.file, target_path)
-        await _copy_nodes(source, ours, target, theirs, new, progress, sandbox)
-
-
-async def _copy_nodes(
-    source: PoolDriver,
-    ours: dict[str, Any],
-    target: PoolDriver,
-    theirs: dict[str, Any],
-    new: Disk,
-    progress: Progress,
-    sandbox: qemu_img.Sandbox | None,
-) -> None:
-    # QEMU would flush three times for each new table of a file that a crash discards anyway.
-    is_file = target.capabilities.qcow2_files
-    async with files.synced_after(target.pool, new.file) if is_file else contextlib.nullcontext():
+        sandbox = await source.sandbox(old.file, path) if path else None
         with source.copying(), target.copying():
             await qemu_img.copy_into(
                 f"json:{json.dumps(ours)}",
@@ -102,7 +66,7 @@ async def _copy_nodes(
                 f"json:{json.dumps(theirs)}",
                 theirs["driver"],
                 progress,
-                "unsafe" if is_file else "writeback",
+                cache,
                 sandbox=sandbox,
             )
 
@@ -113,8 +77,7 @@ async def check_pools(pools: Pools, old: Disk, new: Disk) -> None:
     for pool in (old.pool, new.pool):
         await driver_for(pools, pool).require_not_full()
     # Give up at the reserve, since a full Ceph pool also stops the guests that are in it.
-    if (target := pools.get(new.pool)).capabilities.thin_overlays:  # Else the copy has its space.
-        await pools.require_space(target, 0, f"disk {old.name}", staged=False)
+    await driver_for(pools, new.pool).require_room_to_fill(f"disk {old.name}")
 
 
 @contextlib.asynccontextmanager
@@ -160,14 +123,14 @@ async def mirror(
     """
     source, target = (await disk_setup.block_backend(guest, new))["node-name"], _node_of(new)
     await disk_setup.open_disk(hypervisor, guest, vm, new, target)
-    is_qcow2 = driver_for(pools, new.pool).capabilities.qcow2_volumes
+    driver = driver_for(pools, new.pool)
     try:
         is_direct = await block_nodes.query_version(guest) >= DIRECT_MIRROR_VERSION
         async with _checking(check):
             if is_direct:
                 await _start_mirror(guest, source, {"target": target, **DIRECT_MIRROR}, progress)
             else:
-                await _copy_beside_mirror(guest, source, target, progress, in_order=is_qcow2)
+                await _copy_beside_mirror(guest, source, target, driver, progress)
         await check()  # To pause, all of QEMU waits for the requests that a full pool holds.
         with trio.CancelScope(shield=True):
             async with contextlib.AsyncExitStack() as pause:
@@ -195,12 +158,12 @@ async def _start_mirror(
 
 
 async def _copy_beside_mirror(
-    guest: Guest, source: str, target: str, progress: Progress, *, in_order: bool
+    guest: Guest, source: str, target: str, driver: PoolDriver, progress: Progress
 ) -> None:
     """Bring *target* in sync, and leave a job that keeps it so but cannot switch the guest."""
     await _add_sharing_nodes(guest, target)
     await missed_writes.start_recording(guest, source)
-    await _copy_data(guest, source, target, progress, in_order=in_order)
+    await _copy_data(guest, source, target, driver, progress)
     await _start_mirror(guest, source, {"target": MIRROR_NODE, "auto-finalize": True})
     await missed_writes.stop_recording(guest, source)
     await missed_writes.copy(guest, source, target)
@@ -221,22 +184,21 @@ async def _complete_by_second_mirror(guest: Guest, disk: Disk, source: str, targ
 
 
 async def _copy_data(
-    guest: Guest, source: str, target: str, progress: Progress, *, in_order: bool
+    guest: Guest, source: str, target: str, driver: PoolDriver, progress: Progress
 ) -> None:
     """Copy the data of a block node and its backing files, regardless of the guest's writes.
 
-    A mirror job would first zero the whole target. Writes out of order fragment a qcow2 file.
+    A mirror job would first zero the whole target, which is a volume of *driver*.
     """
     await job_exports.start(guest, source, target)
     async with (
         await job_exports.connect_to_server(guest) as ours,
         await job_exports.connect_to_server(guest) as theirs,
     ):
-        await qemu_img.copy_export(
+        await driver.fill_export(
             (ours.socket.fileno(), job_exports.SOURCE),
             (theirs.socket.fileno(), job_exports.TARGET),
             progress,
-            in_order=in_order,
         )
     await job_exports.stop(guest)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 
 import trio
 
@@ -95,12 +96,11 @@ async def switch_overlays(guest: Guest, switches: Sequence[OverlaySwitch]) -> No
     """Atomically switch the disks of a running VM to their new overlays."""
     if not switches:
         return
-    # Ceph takes its snapshots one by one, yet all disks must be of the same instant.
-    atomic = len(switches) == 1 or all(one.driver.capabilities.switches_in_qemu for one in switches)
-    async with (
-        contextlib.nullcontext() if atomic else paused(guest),
-        block_nodes.closing_unused_on_error(guest),
-    ):
+    async with contextlib.AsyncExitStack() as stack:
+        if len(switches) > 1:
+            for driver in {one.driver.pool.name: one.driver for one in switches}.values():
+                await stack.enter_async_context(driver.switching_together(partial(paused, guest)))
+        await stack.enter_async_context(block_nodes.closing_unused_on_error(guest))
         actions = []
         for driver, current, overlay in switches:
             actions += await driver.switch_actions(guest, current, overlay)

@@ -23,11 +23,12 @@ from novacron.durable import fsync_directory
 from novacron.files.hung_mounts import open_in_thread
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from novacron.vm.spec import Image, Vm
+from novacron.vm.spec import Disk, Image, Vm
 from novacron.vm.storage import files, qemu_img
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import RunningVm
 from novacron.vm.storage.disk_faults import DiskFault
+from novacron.vm.storage.disk_survey import DiskSurvey
 from novacron.vm.storage.host_fence import HostFence
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.nbd import DiskReader
@@ -98,6 +99,18 @@ class StagedVolume(Record):
 
     publish: Callable[[], Awaitable[None]]
     discard: Callable[[], Awaitable[None]]  # harmless after publish
+
+
+class CopyTarget(Record):
+    """How qemu-img writes a disk into a new volume."""
+
+    node: dict[str, Any]
+    path: Path | None = None  # for its sandbox; None if it needs the network instead
+    cache: Literal["writeback", "unsafe"] = "writeback"
+
+
+Pause = Callable[[], contextlib.AbstractAsyncContextManager[None]]
+"""Pauses the guest during a block."""
 
 
 def stay_of(node: str, generation: int) -> str:
@@ -215,9 +228,21 @@ class PoolDriver(PoolStorage, ABC):
         confirm()
         await self.write_file(name, content)
 
-    def client_config(self) -> str:
-        """Return the text of the file ``Pool.client_config``, if QEMU needs one."""
-        return ""
+    async def prepare_home(self, vm: Vm, write_seed: Callable[[], Awaitable[object]]) -> None:
+        """Before a start, give a VM of this pool its directory on this host, with its seed."""
+        await self._pools.check(self.pool)
+        await trio.Path(self.pool.vms / vm.id).mkdir(0o770, exist_ok=True)
+        if any(disk.kind == "seed" for disk in vm.disks):
+            await write_seed()
+
+    async def write_client_config(
+        self, run_directory: Path, grant_access: Callable[[str], Awaitable[None]]
+    ) -> None:
+        """Create ``Pool.client_config`` before QEMU opens a volume, empty unless QEMU needs a key.
+
+        After QEMU's exit, the file shows that the VM's :meth:`writers` must be released.
+        """
+        await trio.Path(run_directory / self.pool.client_config).touch()
 
     @abstractmethod
     async def publish(self, path: Path, name: str, *, written: bool, replace: bool = False) -> None:
@@ -339,6 +364,51 @@ class PoolDriver(PoolStorage, ABC):
             total += info.used_bytes
         return min(total, top.size_bytes)
 
+    async def content_bytes(self, names: Sequence[str]) -> int:
+        """Return how much of these disk volumes a migration sends."""
+        return await self.used_bytes(names)
+
+    async def merged_bytes(self, disk: Disk, below: Sequence[str]) -> int:
+        """Return the space that a disk takes once the volumes *below* it, top first, are merged."""
+        return await self.used_bytes([disk.file])
+
+    async def overlay_chain(self, vm_id: str, name: str, above: str | None = None) -> list[str]:
+        """Return *name*, and the VM's volumes that QEMU reads through it, stopping *above* that one."""
+        return [name]
+
+    async def survey(self, disk: Disk, *, whole: bool) -> DiskSurvey:
+        """Estimate a copy of the disk's active volume; if *whole*, also of its backing volumes."""
+        # To QEMU, all of a raw volume is allocated.
+        used_bytes = await (self.chain_bytes(disk.file) if whole else self.used_bytes([disk.file]))
+        return DiskSurvey(used_bytes, used_bytes, max(0, disk.size_bytes - used_bytes))
+
+    async def tables_to_create(self, name: str, *, whole: bool) -> tuple[int, ...]:
+        """Return an offset for each qcow2 table that a copy needs, or none if they are few."""
+        return ()
+
+    async def can_grow(self, size_bytes: int) -> bool:
+        """Return whether an existing volume can store that much more, if need be in the reserve."""
+        return (await self._pools.space(self.pool)).free_bytes >= size_bytes
+
+    async def require_room_to_fill(self, what: str) -> None:
+        """Raise VmCapacityError if a copy into an existing volume has reached the pool's reserve."""
+        await self._pools.require_space(self.pool, 0, what, staged=False)
+
+    async def copy_source_node(self, name: str) -> dict[str, Any]:
+        """Return the options with which qemu-img reads a :meth:`mapped`, idle disk volume."""
+        return self.blockdev(name)
+
+    @contextlib.asynccontextmanager
+    async def filling(self, name: str) -> AsyncIterator[CopyTarget]:
+        """Enclose a qemu-img that writes a disk into the new volume *name*; that is durable afterwards."""
+        yield CopyTarget(self.blockdev(name))
+
+    async def fill_export(
+        self, source: tuple[int, str], target: tuple[int, str], progress: Progress
+    ) -> None:
+        """Copy an NBD export to that of a new volume of this pool. Each is a socket and a name."""
+        await qemu_img.copy_export(source, target, progress, in_order=False)
+
     def copying(self) -> contextlib.AbstractContextManager[None]:
         """Enclose a qemu-img that opens :meth:`blockdev`, to end it if the pool is lost."""
         return contextlib.nullcontext()
@@ -379,10 +449,22 @@ class PoolDriver(PoolStorage, ABC):
         async with self._changing():
             await trio.to_thread.run_sync(remove_vm_directory)
 
-    async def claim_vm(self, vm_id: str, mark: str) -> bool:
+    async def has_files(self, vm_id: str) -> bool:
+        """Return whether the pool holds anything of the VM."""
+        return await self.has_vm_directory(vm_id)
+
+    def occupied_error(self, vm: Vm) -> VmConflictError:
+        """Return the refusal of a migration into this pool, which :meth:`has_files` of *vm*."""
+        return VmConflictError(
+            f"pool {self.pool.name} on the destination already holds files of {vm.name}",
+            why="it has volumes of the VM, and is not known to be shared with the VM's node",
+            remedy="run `novacron pool check --repair` there",
+        )
+
+    async def claim_vm(self, vm: Vm, mark: str) -> bool:
         """Atomically create the volume *mark* if the VM has none; return whether it did.
 
-        Only for a pool with ``qcow2_volumes`` that is not ``on_file_system``.
+        The mark is in the pool and not on this host: it must bar other nodes, and go with the volumes.
         """
         raise VmConflictError(
             f"cannot copy a migrating VM's disks into pool {self.pool.name}",
@@ -391,6 +473,9 @@ class PoolDriver(PoolStorage, ABC):
 
     async def delete_claimed_vm(self, vm_id: str, mark: str) -> None:
         """Delete the VM's volumes, but only while *mark* is among them. It goes last."""
+
+    async def make_durable(self, vm_id: str) -> None:
+        """Flush the VM's new volumes, unless the driver has created each of them durably."""
 
     def _vm_directory_path(self, vm_id: str) -> Path:
         if not re.fullmatch(r"[0-9A-Za-z-]+", vm_id):
@@ -440,12 +525,12 @@ class PoolDriver(PoolStorage, ABC):
         """
         return contextlib.nullcontext(self.pool.path_of(name))
 
-    async def sandbox(self, name: str, *written: Path) -> qemu_img.Sandbox:
-        """Return the sandbox for reading a :meth:`mapped` disk volume, and writing *written*."""
-        if not self.capabilities.block_devices:
-            return qemu_img.Sandbox.of_volume(self.pool, name, *written)
-        below = [Path(file.path) for file in await self.backing_files(name)]
-        return qemu_img.Sandbox([Path(self.blockdev(name)["file"]["filename"]), *below], written)
+    async def sandbox(self, name: str, *written: Path) -> qemu_img.Sandbox | None:
+        """Return the sandbox for reading a :meth:`mapped` disk volume, and writing *written*.
+
+        There is none if qemu-img needs the network for that.
+        """
+        return None
 
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
         """Return a new or prepared volume's ``-blockdev`` options, without node name or per-disk options.
@@ -484,8 +569,19 @@ class PoolDriver(PoolStorage, ABC):
     async def switch_actions(self, guest: RunningVm, current: str, overlay: str) -> list[Action]:
         """Return the QMP actions that move the guest's writes and dirty bitmaps to *overlay*.
 
-        A driver without ``switches_in_qemu`` switches at once.
+        A driver may instead switch at once, and return none.
         """
+
+    def switching_together(self, pause: Pause) -> contextlib.AbstractAsyncContextManager[None]:
+        """Enclose the :meth:`switch_actions` of several disks, and the transaction that follows.
+
+        All disks must be of one instant. Where they switch one by one, that needs the *pause*.
+        """
+        return pause()
+
+    async def count_qemu_bitmaps(self, guest: RunningVm, name: str) -> int:
+        """Return how many dirty bitmaps QEMU has to store when it closes the volume."""
+        return 0
 
     @abstractmethod
     async def bitmaps(self, name: str, guest: RunningVm | None = None) -> set[str]:
@@ -528,11 +624,9 @@ class PoolDriver(PoolStorage, ABC):
         source, needed = await self._copy_source(name)
         path, format = self.pool.new_temp_path(), self.blockdev(name)["driver"]
         await self._pools.require_space(self.pool, needed, "a compressed copy of a disk")
-        sandbox = None
         try:
-            if self.capabilities.qcow2_volumes:
-                await trio.Path(path).touch(0o600)
-                sandbox = await self.sandbox(name, path)
+            if sandbox := await self.sandbox(name, path):
+                await trio.Path(path).touch(0o600)  # A sandbox allows only files that exist.
             with self.copying():
                 await qemu_img.convert(
                     source,
@@ -593,6 +687,11 @@ class PoolDriver(PoolStorage, ABC):
     @abstractmethod
     async def read_file(self, name: str) -> bytes:
         """Read a small state file, such as UEFI variables. Raises VmNotFoundError."""
+
+    async def read_settled_file(self, name: str) -> bytes | None:
+        """Read a state file that a running QEMU may be writing; None if it changed meanwhile."""
+        content = await self.read_file(name)
+        return content if content == await self.read_file(name) else None
 
     @abstractmethod
     async def write_file(self, name: str, content: bytes) -> None:

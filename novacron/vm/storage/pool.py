@@ -33,29 +33,20 @@ class PoolUnavailableError(VmUnavailableError):
 class Capabilities(Record):
     """How pools differ. Code outside a driver asks these, and never which driver a pool has."""
 
-    max_chain_length: int  # the most volumes in one backing chain
-    thin_clones: bool = False  # a clone of an image in the same pool initially takes no space
     thin_overlays: bool = True  # else each disk and each overlay takes its full size at once
     on_file_system: bool = False  # the pool's directory is its storage, not only for staging
     qcow2_volumes: bool = False  # disks are qcow2 with backing chains; else QEMU sees raw disks
     qcow2_files: bool = False  # each is the file ``Pool.path_of`` its name, which others may write
     block_devices: bool = False  # QEMU gets volumes as descriptors, which the node maps
-    stores_seeds: bool = False  # else each start writes the seed into the pool's directory
-    atomic_reads: bool = False  # a state file is read whole, even while QEMU writes it
     fences_writers: bool = False  # it can lock out another node's QEMU; see ``driver.Writers``
-    switches_in_qemu: bool = False  # a live snapshot joins a QMP transaction
     bitmaps_keep_blocks: bool = False  # a dirty bitmap keeps what the guest overwrites
     late_moves: bool = False  # a move to the trash may take effect after it has failed
 
 
 _DIRECTORY = Capabilities(
-    max_chain_length=300,  # QEMU's memory, open files and replies all grow with the chain.
-    thin_clones=True,
     on_file_system=True,
     qcow2_volumes=True,
     qcow2_files=True,
-    stores_seeds=True,
-    switches_in_qemu=True,
 )
 
 

@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
-import errno
 import os
-import shutil
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
-import trio
-
-from novacron.durable import fsync_directory
 from novacron.files.hung_mounts import run_or_abandon
 from novacron.files.stored import Stored
-from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Disk, Image, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.driver import PoolDriver, StagedVolume
@@ -22,7 +15,7 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import page_index as image_index
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.store import image_file, index_file
-from novacron.vm.storage.pool import DIRECTORY_MODE, Pool, sync
+from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import Volume, volumes_of
 from novacron.vm.storage.volumes import owned_pools as owned_pools
@@ -97,15 +90,10 @@ async def disk_usage(
         names = [disk.file]
         if image is not None and await is_backed_by(pools, disk, image):
             stands_on[disk.id] = image.id
-        elif disk.id not in above and driver.capabilities.qcow2_volumes:
+        elif disk.id not in above:
             # Overlays that are not merged yet travel as part of the disk.
-            tree = await driver.list_vm_volumes(vm.id)
-            while (below := tree.get(names[-1])) and below not in names:
-                names.append(below)
-        if driver.capabilities.thin_overlays:
-            used_bytes[disk.id] = await driver.used_bytes(names)
-        else:  # Only the data travels.
-            used_bytes[disk.id] = sum([(await driver.info(name)).used_bytes for name in names])
+            names = await driver.overlay_chain(vm.id, disk.file)
+        used_bytes[disk.id] = await driver.content_bytes(names)
     return used_bytes, stands_on
 
 
@@ -143,14 +131,6 @@ async def is_staged(pools: Pools, pool: Pool, file: str) -> bool:
     return await pools.in_thread(pool, lambda pool: any(pool.incoming.glob(pattern)))
 
 
-async def has_files(pools: Pools, pool: Pool, vm_id: str) -> bool:
-    """Return whether *pool* holds any file of this VM."""
-    if not pool.capabilities.on_file_system:
-        return await driver_for(pools, pool.name).has_vm_directory(vm_id)
-    directory = pool.path_of(volumes.directory_of(vm_id))
-    return await pools.in_thread(pool, lambda _: directory.is_dir() and any(directory.iterdir()))
-
-
 async def missing_volume(pools: Pools, vm: Vm, names: Iterable[str]) -> Volume | None:
     """Return a disk or snapshot volume of *vm* that is missing from these pools, if any."""
     wanted = set(names)
@@ -170,89 +150,20 @@ async def claim(pools: Pools, pool: Pool, vm: Vm, migration: str) -> None:
 
     Raises VmConflictError: the directory already holds files, as the source's own does.
     """
-    if not pool.capabilities.on_file_system:
-        # In the pool and not on this host: the mark must bar other nodes, and go with the volumes.
-        name = _migration_marker_path(vm.id, migration)
-        if not await driver_for(pools, pool.name).claim_vm(vm.id, name):
-            raise vm_files_already_exist_error(pool, vm)
-        return
-    mark = pool.path_of(_migration_marker_path(vm.id, migration))
-
-    def create_marked_vm_directory() -> None:
-        """Atomically create the VM's directory with this migration's marker file in it."""
-        place = pool.new_temp_path()
-        place.mkdir(0o770 if pool.name == vm.pool else DIRECTORY_MODE)
-        try:
-            (place / mark.name).touch(0o600)
-            fsync_directory(place)
-            place.rename(mark.parent)
-        except OSError as exc:
-            shutil.rmtree(place, ignore_errors=True)
-            if exc.errno in (errno.ENOTEMPTY, errno.EEXIST):
-                raise vm_files_already_exist_error(pool, vm) from exc
-            raise
-        fsync_directory(pool.vms)
-
-    async with pools.changing(pool):
-        await trio.to_thread.run_sync(create_marked_vm_directory)
-
-
-def vm_files_already_exist_error(pool: Pool, vm: Vm) -> VmConflictError:
-    if not pool.capabilities.on_file_system:
-        return VmConflictError(
-            f"pool {pool.name} on the destination already holds files of {vm.name}",
-            why="it has volumes of the VM, and is not known to be shared with the VM's node",
-            remedy="run `novacron pool check --repair` there",
-        )
-    return VmConflictError(
-        f"pool {pool.name} on the destination already holds files of {vm.name}",
-        why=f"{pool.path_of(volumes.directory_of(vm.id))} exists, and is not known to be shared",
-        remedy="if both nodes mount this directory, upgrade both, or give the pool the same name and "
-        "add it to vm.shared_pools on both; otherwise run `novacron pool check --repair` there",
-        key="vm.shared_pools",
-    )
+    driver = driver_for(pools, pool.name)
+    if not await driver.claim_vm(vm, _migration_marker_path(vm.id, migration)):
+        raise driver.occupied_error(vm)
 
 
 async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -> None:
     """Remove the VM's directory if this migration created it. Idempotent: the mark goes last."""
-    if not pool.capabilities.on_file_system:
-        name = _migration_marker_path(vm_id, migration)
-        await driver_for(pools, pool.name).delete_claimed_vm(vm_id, name)
-        return
-    mark = pool.path_of(_migration_marker_path(vm_id, migration))
-
-    def remove_marked_vm_directory() -> None:
-        """Delete the VM's directory if it holds this migration's marker file."""
-        if mark.exists():
-            for path in set(mark.parent.iterdir()) - {mark}:
-                path.unlink()
-            mark.unlink()
-        with contextlib.suppress(OSError):  # Not ours, or already removed.
-            mark.parent.rmdir()
-        fsync_directory(pool.vms)
-
-    async with pools.changing(pool):
-        await trio.to_thread.run_sync(remove_marked_vm_directory)
+    mark = _migration_marker_path(vm_id, migration)
+    await driver_for(pools, pool.name).delete_claimed_vm(vm_id, mark)
 
 
 async def release_claim(pools: Pools, pool: Pool, vm_id: str, migration: str) -> None:
     """Remove the migration's mark from the directory of a VM that has arrived."""
     await driver_for(pools, pool.name).delete(_migration_marker_path(vm_id, migration))
-
-
-async def make_durable(pools: Pools, pool: Pool, vm_id: str) -> None:
-    """Flush the VM's directory and every file in it."""
-    if not pool.capabilities.on_file_system:
-        return  # Its driver creates each volume durably.
-    directory = pool.path_of(volumes.directory_of(vm_id))
-
-    def fsync_vm_files() -> None:
-        for path in directory.iterdir():
-            sync(path)
-        fsync_directory(directory)
-
-    async with pools.changing(pool):
-        await trio.to_thread.run_sync(fsync_vm_files)
 
 
 class StagedSnapshotFiles:

@@ -2,6 +2,7 @@
 
 import itertools
 import math
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +10,8 @@ import trio
 
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmError
+from novacron.vm.storage.directory.driver import DirectoryDriver
+from novacron.vm.storage.pool import Pool
 
 FILE = SimpleNamespace(name="uefi-variables.fd", file="vars", pool="local", working_copy=None)
 
@@ -19,7 +22,8 @@ def write_until(monkeypatch, end):
     async def read_file(name):
         return b"%d" % next(writes) if trio.current_time() < end else b"settled"
 
-    driver = SimpleNamespace(read_file=read_file, capabilities=SimpleNamespace(atomic_reads=False))
+    driver = DirectoryDriver(None, Pool("local", Path()))
+    driver.read_file = read_file
     monkeypatch.setattr(state_files, "driver_for", lambda pools, name: driver)
 
 

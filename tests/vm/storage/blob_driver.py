@@ -155,7 +155,7 @@ class BlobDriver(PoolDriver):
     @classmethod
     def configure(cls, pool):
         return pool._replace(
-            capabilities=Capabilities(max_chain_length=100, bitmaps_keep_blocks=True),
+            capabilities=Capabilities(bitmaps_keep_blocks=True),
             id=str(uuid.uuid5(uuid.NAMESPACE_URL, pool.location)),
             product="Blobs",
         )

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import chain
 from pathlib import Path
+from typing import Any
 
 import trio
 
 from novacron.durable import fsync_directory
 from novacron.files.hung_mounts import run_or_abandon
 from novacron.vm.errors import VmConflictError, VmInvalidError
-from novacron.vm.spec import Image, Vm
+from novacron.vm.spec import Disk, Image, Vm
 from novacron.vm.storage import (
     bitmaps,
     block_jobs,
@@ -46,8 +49,8 @@ from novacron.vm.storage.directory.trash import DirectoryTrash
 from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.driver import (
     BackingFile,
+    CopyTarget,
     Finding,
-    PoolDriver,
     StagedVolume,
     VolumeInfo,
     VolumeOwner,
@@ -56,8 +59,9 @@ from novacron.vm.storage.images import extents
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pool import pool_unavailable_error, publish, sync
+from novacron.vm.storage.pool import DIRECTORY_MODE, pool_unavailable_error, publish, sync
 from novacron.vm.storage.pools import FileSystemStorage
+from novacron.vm.storage.qcow2_driver import Qcow2Driver
 from novacron.vm.storage.qemu_img import Progress, Sandbox
 from novacron.vm.storage.table_cache import table_cache_options
 from novacron.vm.storage.volumes import (
@@ -70,8 +74,9 @@ from novacron.vm.storage.volumes import (
 )
 
 
-class DirectoryDriver(FileSystemStorage, PoolDriver):
+class DirectoryDriver(FileSystemStorage, Qcow2Driver):
     trash = DirectoryTrash
+    max_chain_length = 300  # QEMU's memory, open files and replies all grow with the chain.
 
     async def check(
         self, vms: Sequence[Vm], images: Sequence[Image], twins: Collection[str]
@@ -103,6 +108,14 @@ class DirectoryDriver(FileSystemStorage, PoolDriver):
     ) -> None:
         async with self._changing():
             await late_writes.replace_content(self.pool, vm_id, name, content, confirm)
+
+    async def prepare_home(self, vm: Vm, write_seed: Callable[[], Awaitable[object]]) -> None:
+        """The VM's directory is in the pool, and has had its seed since it was created."""
+
+    async def write_client_config(
+        self, run_directory: Path, grant_access: Callable[[str], Awaitable[None]]
+    ) -> None:
+        """QEMU needs no key, and its exit leaves nothing to release."""
 
     async def publish(self, path: Path, name: str, *, written: bool, replace: bool = False) -> None:
         move = partial(publish, self.pool, path, name, written=written, replace=replace)
@@ -170,7 +183,7 @@ class DirectoryDriver(FileSystemStorage, PoolDriver):
     async def create_overlay(self, name: str, backing: str, size_bytes: int = 0) -> None:
         async with self._creating_volume_file(name, EMPTY_VOLUME_BYTES, "a new overlay") as path:
             links = await run_or_abandon(chains.read_chain, self.pool, backing)
-            if len(links) >= (limit := self.capabilities.max_chain_length):
+            if len(links) >= (limit := self.max_chain_length):
                 raise VmConflictError(
                     f"cannot create another overlay of {backing}",
                     why=f"the backing chain has {len(links)} files; the limit is {limit}",
@@ -223,6 +236,22 @@ class DirectoryDriver(FileSystemStorage, PoolDriver):
                 sandbox=Sandbox.of_volume(origin, source.name, path.parent),
             )
 
+    async def sandbox(self, name: str, *written: Path) -> Sandbox:
+        return Sandbox.of_volume(self.pool, name, *written)
+
+    async def copy_source_node(self, name: str) -> dict[str, Any]:
+        node = self.blockdev(name) | await whole_tables.options_of(self.pool.path_of(name))
+        _spell_out_chain(node, await self.backing_files(name))
+        return node
+
+    @contextlib.asynccontextmanager
+    async def filling(self, name: str) -> AsyncIterator[CopyTarget]:
+        path = self.pool.path_of(name)
+        node = self.blockdev(name) | await whole_tables.options_of(path)
+        # QEMU would flush three times for each new table of a file that a crash discards anyway.
+        async with files.synced_after(self.pool, name):
+            yield CopyTarget(node, path, "unsafe")
+
     async def _copy_source(self, name: str) -> tuple[str, int]:
         links = await merging.prepare_chain(self.pool, name)
         names = [link.name for link in links]
@@ -245,7 +274,7 @@ class DirectoryDriver(FileSystemStorage, PoolDriver):
                 await guest.execute("block_resize", arguments, within=DISK_TIMEOUT_SECONDS)
             else:
                 await merging.prepare_chain(self.pool, name)
-                await stored_bitmaps.remove_unusable(self.pool, path)
+                await stored_bitmaps.remove_unusable(self._run_qemu_img, path)
                 sandbox = Sandbox.around(self.pool, path)
                 await qemu_img.resize_disk_file(
                     path, size_bytes, format="qcow2", what=what, sandbox=sandbox
@@ -302,6 +331,16 @@ class DirectoryDriver(FileSystemStorage, PoolDriver):
     async def used_bytes(self, names: Iterable[str]) -> int:
         return await files.used_bytes(self.pool, names)
 
+    async def merged_bytes(self, disk: Disk, below: Sequence[str]) -> int:
+        *overlays, lowest = map(self.pool.path_of, (disk.file, *below))
+
+        def measure_growth() -> int:
+            return sum(qcow2.growth_bytes(overlay, lowest, overwrite=False) for overlay in overlays)
+
+        with files.translate_pool_os_errors(self.pool):
+            growth_bytes = await trio.to_thread.run_sync(measure_growth, abandon_on_cancel=True)
+        return await self.used_bytes(below[-1:]) + growth_bytes
+
     async def rename_file(self, name: str, target: str) -> None:
         def replace() -> None:
             with contextlib.suppress(FileNotFoundError):
@@ -338,6 +377,68 @@ class DirectoryDriver(FileSystemStorage, PoolDriver):
 
     async def has_vm_directory(self, vm_id: str) -> bool:
         return await run_or_abandon(self._vm_directory_path(vm_id).is_dir)
+
+    async def has_files(self, vm_id: str) -> bool:
+        directory = self.pool.path_of(directory_of(vm_id))
+        return await self._pools.in_thread(
+            self.pool, lambda _: directory.is_dir() and any(directory.iterdir())
+        )
+
+    def occupied_error(self, vm: Vm) -> VmConflictError:
+        return VmConflictError(
+            f"pool {self.pool.name} on the destination already holds files of {vm.name}",
+            why=f"{self.pool.path_of(directory_of(vm.id))} exists, and is not known to be shared",
+            remedy="if both nodes mount this directory, upgrade both, or give the pool the same name and "
+            "add it to vm.shared_pools on both; otherwise run `novacron pool check --repair` there",
+            key="vm.shared_pools",
+        )
+
+    async def claim_vm(self, vm: Vm, mark: str) -> bool:
+        pool, path = self.pool, self.pool.path_of(mark)
+
+        def create_marked_vm_directory() -> bool:
+            place = pool.new_temp_path()
+            place.mkdir(0o770 if pool.name == vm.pool else DIRECTORY_MODE)
+            try:
+                (place / path.name).touch(0o600)
+                fsync_directory(place)
+                place.rename(path.parent)
+            except OSError as exc:
+                shutil.rmtree(place, ignore_errors=True)
+                if exc.errno in (errno.ENOTEMPTY, errno.EEXIST):
+                    return False
+                raise
+            fsync_directory(pool.vms)
+            return True
+
+        async with self._pools.changing(pool):
+            return await trio.to_thread.run_sync(create_marked_vm_directory)
+
+    async def delete_claimed_vm(self, vm_id: str, mark: str) -> None:
+        path = self.pool.path_of(mark)
+
+        def remove_marked_vm_directory() -> None:
+            if path.exists():
+                for other in set(path.parent.iterdir()) - {path}:
+                    other.unlink()
+                path.unlink()
+            with contextlib.suppress(OSError):  # Not ours, or already removed.
+                path.parent.rmdir()
+            fsync_directory(self.pool.vms)
+
+        async with self._pools.changing(self.pool):
+            await trio.to_thread.run_sync(remove_marked_vm_directory)
+
+    async def make_durable(self, vm_id: str) -> None:
+        directory = self.pool.path_of(directory_of(vm_id))
+
+        def fsync_vm_files() -> None:
+            for path in directory.iterdir():
+                sync(path)
+            fsync_directory(directory)
+
+        async with self._pools.changing(self.pool):
+            await trio.to_thread.run_sync(fsync_vm_files)
 
     async def delete_empty_vm_directory(self, vm_id: str) -> None:
         def remove_directory_if_empty() -> None:
@@ -423,6 +524,10 @@ class DirectoryDriver(FileSystemStorage, PoolDriver):
         copies = await bitmaps.overlay_actions(guest, data["node-name"], node)
         return [{"type": "blockdev-snapshot-sync", "data": data}, *copies]
 
+    @property
+    def _run_qemu_img(self) -> stored_bitmaps.Run:
+        return partial(stored_bitmaps.run_on_files, self.pool)
+
     async def bitmaps(self, name: str, guest: RunningVm | None = None) -> set[str]:
         if guest is not None:
             return await bitmaps.usable(guest, await self.require_node(guest, name))
@@ -434,20 +539,20 @@ class DirectoryDriver(FileSystemStorage, PoolDriver):
             await bitmaps.add(guest, await self.require_node(guest, name), bitmap)
             return
         async with self._changing():
-            await stored_bitmaps.add(self.pool, self.pool.path_of(name), bitmap)
+            await stored_bitmaps.add(self._run_qemu_img, self.pool.path_of(name), bitmap)
 
     async def remove_bitmap(self, name: str, bitmap: str, guest: RunningVm | None = None) -> None:
         if guest is not None:
             await bitmaps.remove(guest, await self.require_node(guest, name), bitmap)
             return
         async with self._changing():
-            await stored_bitmaps.remove(self.pool, self.pool.path_of(name), bitmap)
+            await stored_bitmaps.remove(self._run_qemu_img, self.pool.path_of(name), bitmap)
 
     async def copy_bitmaps(self, current: str, overlay: str) -> None:
         async with self._changing():
-            await stored_bitmaps.remove_unusable(self.pool, self.pool.path_of(current))
+            await stored_bitmaps.remove_unusable(self._run_qemu_img, self.pool.path_of(current))
             await stored_bitmaps.copy(
-                self.pool, self.pool.path_of(current), self.pool.path_of(overlay)
+                self._run_qemu_img, self.pool.path_of(current), self.pool.path_of(overlay)
             )
 
     @contextlib.asynccontextmanager
@@ -530,3 +635,16 @@ class DirectoryDriver(FileSystemStorage, PoolDriver):
     async def write_file(self, name: str, content: bytes) -> None:
         async with self._changing(), files.creating(self.pool, name, replace=True) as path:
             await run_or_abandon(path.write_bytes, content)
+
+
+def _spell_out_chain(node: dict[str, Any], backing: list[BackingFile]) -> None:
+    """Put the *backing* files below *node* and end the chain, so QEMU takes no name or format from a header.
+
+    No option overrides an external data file, so the check of the chain refuses those.
+    """
+    for file in backing:
+        below = {"driver": file.format, "file": {"driver": "file", "filename": file.path}}
+        node["backing"] = node.get("backing", {}) | below
+        node = node["backing"]
+    if node["driver"] == "qcow2":
+        node["backing"] = None

@@ -97,6 +97,7 @@ class OverlayMerger:
         self._pools = pools
         self._pool = pool
         self._paths: chains.VolumePaths = pool
+        self._run_on_bitmaps: stored_bitmaps.Run = partial(stored_bitmaps.run_on_files, pool)
         self._directory = directory
         self._owner = owner
         self._progress = progress
@@ -294,13 +295,13 @@ class OverlayMerger:
         """Write an overlay into its backing file with qemu-img; no QEMU has them open."""
         lower, upper = (self._paths.path_of(name) for name in merge)
         name = await self._prepare_idle(merge.upper)
-        await stored_bitmaps.prepare_commit(self._pool, upper, lower)
+        await stored_bitmaps.prepare_commit(self._run_on_bitmaps, upper, lower)
         # Even with nothing to commit, qemu-img would rewrite all bitmaps of both files.
         if not await self._is_free_commit(merge):
             await qemu_img.commit(
                 name, what=ACTION, progress=self._progress, sandbox=self._sandbox(merge)
             )
-        await stored_bitmaps.copy(self._pool, upper, lower)
+        await stored_bitmaps.copy(self._run_on_bitmaps, upper, lower)
         await self._replace_overlay(merge)
 
     async def _prepare_idle(self, name: str) -> Path | str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from novacron.files.hung_mounts import run_or_abandon
@@ -16,14 +17,18 @@ log = logging.getLogger("novacron.vm")
 ACTION = "update the dirty bitmaps of a disk"
 
 
-async def _run(pool: Pool, path: Path, *arguments: str | Path) -> str:
-    sandbox = qemu_img.Sandbox.around(pool, path)
-    if pool.capabilities.block_devices:
-        sandbox = qemu_img.Sandbox([one for one in arguments if isinstance(one, Path)], [path])
-        arguments = tuple(
-            device_chains.name_of([one]) if isinstance(one, Path) else one for one in arguments
-        )
-    return await qemu_img.run(*arguments, what=ACTION, sandbox=sandbox)
+Run = Callable[[Path, Sequence[str | Path]], Awaitable[str]]
+"""Runs qemu-img with these arguments, so that it may change the volume at that path."""
+
+
+async def run_on_files(pool: Pool, path: Path, arguments: Sequence[str | Path]) -> str:
+    return await qemu_img.run(*arguments, what=ACTION, sandbox=qemu_img.Sandbox.around(pool, path))
+
+
+async def run_on_devices(path: Path, arguments: Sequence[str | Path]) -> str:
+    sandbox = qemu_img.Sandbox([one for one in arguments if isinstance(one, Path)], [path])
+    named = (device_chains.name_of([one]) if isinstance(one, Path) else one for one in arguments)
+    return await qemu_img.run(*named, what=ACTION, sandbox=sandbox)
 
 
 async def _list(path: Path) -> dict[str, bool]:
@@ -36,26 +41,26 @@ async def usable(path: Path) -> set[str]:
     return {name for name, is_usable in (await _list(path)).items() if is_usable}
 
 
-async def add(pool: Pool, path: Path, name: str, *steps: str | Path) -> None:
+async def add(run: Run, path: Path, name: str, *steps: str | Path) -> None:
     """Add a bitmap if the file can store one; otherwise its reader will read the whole disk."""
     try:
-        await _run(pool, path, "bitmap", "--add", *steps, "-f", "qcow2", path, name)
+        await run(path, ["bitmap", "--add", *steps, "-f", "qcow2", path, name])
     except VmError as exc:
         log.warning("changed blocks of %s are not tracked: %s", path.name, exc.why)
 
 
-async def remove(pool: Pool, path: Path, name: str) -> None:
-    await _run(pool, path, "bitmap", "--remove", "-f", "qcow2", path, name)
+async def remove(run: Run, path: Path, name: str) -> None:
+    await run(path, ["bitmap", "--remove", "-f", "qcow2", path, name])
 
 
-async def remove_unusable(pool: Pool, path: Path) -> None:
+async def remove_unusable(run: Run, path: Path) -> None:
     """QEMU refuses to resize a file that has an inconsistent bitmap."""
     for name, is_usable in (await _list(path)).items():
         if not is_usable:
-            await remove(pool, path, name)
+            await remove(run, path, name)
 
 
-async def prepare_commit(pool: Pool, upper: Path, lower: Path) -> None:
+async def prepare_commit(run: Run, upper: Path, lower: Path) -> None:
     """Remove the bitmaps of *lower* that a commit of *upper* does not turn into those of *upper*.
 
     One that both have began before *upper* did, and goes on to record what the commit writes. To
@@ -65,13 +70,13 @@ async def prepare_commit(pool: Pool, upper: Path, lower: Path) -> None:
     kept = await usable(upper) if len(sizes) == 1 else set()
     for name, is_usable in (await _list(lower)).items():
         if not (is_usable and name in kept):
-            await remove(pool, lower, name)
+            await remove(run, lower, name)
 
 
-async def copy(pool: Pool, source: Path, target: Path) -> None:
+async def copy(run: Run, source: Path, target: Path) -> None:
     """Copy the usable bitmaps that it lacks to *target* beside it, which has the same content."""
-    await remove_unusable(pool, target)
+    await remove_unusable(run, target)
     for name in sorted(await usable(source) - await usable(target)):
         # If the merge fails, the bitmap stays disabled and so is never used.
         merge = ("--merge", name, "-b", source, "-F", "qcow2")
-        await add(pool, target, name, "--disable", *merge, "--enable")
+        await add(run, target, name, "--disable", *merge, "--enable")

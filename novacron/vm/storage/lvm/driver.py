@@ -32,6 +32,7 @@ from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
 from novacron.vm.storage.directory import stored_bitmaps
 from novacron.vm.storage.directory.merging import marked_overlays, plan_merges
+from novacron.vm.storage.directory.stored_bitmaps import run_on_devices
 from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.driver import BackingFile, StagedVolume, VolumeInfo, VolumeOwner
 from novacron.vm.storage.drivers import driver_for
@@ -48,6 +49,7 @@ from novacron.vm.storage.lvm.merging import LvMerger, marker_pool
 from novacron.vm.storage.lvm.service.messages import Volume as Lv
 from novacron.vm.storage.lvm.storage import LvmStorage, is_on_host
 from novacron.vm.storage.pool import pool_unavailable_error, publish, sync
+from novacron.vm.storage.qcow2_driver import Qcow2Driver
 from novacron.vm.storage.qemu_img import Progress, Sandbox
 from novacron.vm.storage.reuse import ReuseCost, ReusesVolumes
 from novacron.vm.storage.table_cache import table_cache_options
@@ -127,7 +129,7 @@ class LvmDriver(LvmStorage):
         chain, what = await chains.read_chain(self._group, backing), f"an overlay of {backing}"
         if posixpath.dirname(name) != posixpath.dirname(backing):
             raise VmInvalidError(f"cannot create {what}", why=f"{name} belongs to another VM")
-        if len(chain) >= (limit := self.capabilities.max_chain_length):
+        if len(chain) >= (limit := self.max_chain_length):
             raise VmConflictError(
                 f"cannot create another overlay of {backing}",
                 why=f"the backing chain has {len(chain)} volumes; the limit is {limit}",
@@ -162,6 +164,7 @@ class LvmDriver(LvmStorage):
         progress: Progress | None = None,
     ) -> None:
         origin = driver_for(self._pools, source.pool)
+        assert isinstance(origin, Qcow2Driver)
         await origin.prepare(source.name)
         async with origin.mapped(source.name):
             size_bytes = (await origin.info(source.name)).size_bytes
@@ -266,7 +269,7 @@ class LvmDriver(LvmStorage):
                 await self.bitmaps(name, guest)  # drops inconsistent ones
                 await guest.execute("block_resize", arguments, within=DISK_TIMEOUT_SECONDS)
             else:
-                await stored_bitmaps.remove_unusable(self.pool, top.path)
+                await stored_bitmaps.remove_unusable(run_on_devices, top.path)
                 sandbox = Sandbox(chains.paths_of(chain), [top.path])
                 await qemu_img.resize_disk_file(
                     chains.tool_name(chain), size_bytes, format="qcow2", what=what, sandbox=sandbox
@@ -443,14 +446,14 @@ class LvmDriver(LvmStorage):
             await bitmaps.add(guest, await self.require_node(guest, name), bitmap)
             return
         async with self._changing_idle(name, stored_bitmaps.ACTION) as path:
-            await stored_bitmaps.add(self.pool, path, bitmap)
+            await stored_bitmaps.add(run_on_devices, path, bitmap)
 
     async def remove_bitmap(self, name: str, bitmap: str, guest: RunningVm | None = None) -> None:
         if guest is not None:
             await bitmaps.remove(guest, await self.require_node(guest, name), bitmap)
             return
         async with self._changing_idle(name, stored_bitmaps.ACTION) as path:
-            await stored_bitmaps.remove(self.pool, path, bitmap)
+            await stored_bitmaps.remove(run_on_devices, path, bitmap)
 
     async def copy_bitmaps(self, current: str, overlay: str) -> None:
         if not await chains.inspect(self._group, await self._get(current), qcow2.stored_bitmaps):
@@ -459,8 +462,8 @@ class LvmDriver(LvmStorage):
             self._changing_idle(current, stored_bitmaps.ACTION) as source,
             self.mapped(overlay) as target,
         ):
-            await stored_bitmaps.remove_unusable(self.pool, source)
-            await stored_bitmaps.copy(self.pool, source, target)
+            await stored_bitmaps.remove_unusable(run_on_devices, source)
+            await stored_bitmaps.copy(run_on_devices, source, target)
 
     @contextlib.asynccontextmanager
     async def open_export(self, name: str, bitmap: str = "") -> AsyncIterator[nbd.Export]:

@@ -41,11 +41,9 @@ MAX_THREADS: Final = 32
 _LOST_ERRORS: Final = (errno.EIO, errno.ENOLINK, errno.ETIMEDOUT, errno.EREMOTEIO)
 
 CAPABILITIES: Final = Capabilities(
-    max_chain_length=32,  # Each volume takes the disk's full size, and QEMU is told all of them.
     thin_overlays=False,
     qcow2_volumes=True,
     block_devices=True,
-    switches_in_qemu=True,
     late_moves=True,  # LVM commits once a hung array returns.
 )
 

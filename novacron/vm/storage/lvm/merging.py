@@ -16,6 +16,7 @@ from novacron.vm.storage import device_chains, qcow2, qemu_img
 from novacron.vm.storage.directory import rebasing
 from novacron.vm.storage.directory.chains import backing_reference
 from novacron.vm.storage.directory.merging import ACTION, Merge, OverlayMerger
+from novacron.vm.storage.directory.stored_bitmaps import run_on_devices
 from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.files import missing_volume_error
 from novacron.vm.storage.lvm import allocation, chains, sizes
@@ -48,6 +49,7 @@ class LvMerger(OverlayMerger):
         super().__init__(pools, marker_pool(pool), directory, owner, progress)
         self._group = group_of(pool)
         self._paths = self
+        self._run_on_bitmaps = run_on_devices
         self._devices: dict[str, Device] = {}
 
     def path_of(self, name: str) -> Path:

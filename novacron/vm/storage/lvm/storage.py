@@ -13,9 +13,9 @@ import trio
 
 from novacron.pacing import stalls
 from novacron.vm.errors import VmCapacityError, VmError, VmUnavailableError, VmUnresponsiveError
-from novacron.vm.spec import Image, Vm
+from novacron.vm.spec import Disk, Image, Vm
 from novacron.vm.storage import direct_io, files, qcow2
-from novacron.vm.storage.driver import Caveat, Finding, PoolDriver, Writers
+from novacron.vm.storage.driver import Caveat, Finding, Writers
 from novacron.vm.storage.images import extents
 from novacron.vm.storage.images.incoming import writing
 from novacron.vm.storage.lvm import allocation, chains, records, stored_files, streams, wiping
@@ -29,6 +29,8 @@ from novacron.vm.storage.lvm.trash import LvmTrash
 from novacron.vm.storage.lvm.writers import UnmappingWriters
 from novacron.vm.storage.pool import LOCAL, Pool, Space, pool_unavailable_error, publish
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.qcow2_driver import Qcow2Driver
+from novacron.vm.storage.qemu_img import Sandbox
 from novacron.vm.storage.volumes import INDEX_SUFFIX, directory_of
 
 PROBE_TIMEOUT_SECONDS: Final = 10.0
@@ -44,8 +46,9 @@ def is_on_host(name: str) -> bool:
     return name.endswith(("/seed.iso", INDEX_SUFFIX))
 
 
-class LvmStorage(PoolDriver):
+class LvmStorage(Qcow2Driver):
     trash = LvmTrash
+    max_chain_length = 32  # Each volume takes the disk's full size, and QEMU is told all of them.
     status_hint = "run `novacron doctor`"
 
     def __init__(self, pools: Pools, pool: Pool) -> None:
@@ -198,6 +201,23 @@ class LvmStorage(PoolDriver):
                 index = await self._group.index()
         return sum(index.volumes[name].size_bytes for name in names if name in index.volumes)
 
+    async def content_bytes(self, names: Sequence[str]) -> int:
+        """An LV has the disk's full size, but only its data travels."""
+        return sum([(await self.info(name)).used_bytes for name in names])
+
+    async def merged_bytes(self, disk: Disk, below: Sequence[str]) -> int:
+        return min(await self.content_bytes([disk.file, *below]), disk.size_bytes)
+
+    async def can_grow(self, size_bytes: int) -> bool:
+        return True  # An LV has room for the whole disk and its bitmaps.
+
+    async def require_room_to_fill(self, what: str) -> None:
+        """The LV took all its space when it was created."""
+
+    async def sandbox(self, name: str, *written: Path) -> Sandbox:
+        below = [Path(file.path) for file in await self.backing_files(name)]
+        return Sandbox([Path(self.blockdev(name)["file"]["filename"]), *below], written)
+
     async def rename_file(self, name: str, target: str) -> None:
         await self._require_present()
         await allocation.rename(self._group, name, target)
@@ -224,11 +244,11 @@ class LvmStorage(PoolDriver):
         await allocation.free(self._group, lambda index: index.directory(directory).values())
         await files.remove_directory_tree(marker_pool(self.pool).path_of(directory))
 
-    async def claim_vm(self, vm_id: str, mark: str) -> bool:
+    async def claim_vm(self, vm: Vm, mark: str) -> bool:
         await self._require_present()
         # Another node may receive the whole VM while this one waits for the turn.
         async with self._group.changing() as change:
-            if is_vacant := not change.index.directory(directory_of(vm_id)):
+            if is_vacant := not change.index.directory(directory_of(vm.id)):
                 await change.create(EXTENT_BYTES, new_tags(mark, "marker"))
         return is_vacant
 

@@ -6,13 +6,14 @@ import contextlib
 import json
 import os
 import posixpath
-from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
 import trio
 
+from novacron.durable import write_atomically
 from novacron.pacing import stalls
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.spec import Image, Vm
@@ -119,8 +120,13 @@ class RbdDriver(PoolDriver):
     def writers(self, vm_id: str) -> RbdWriters:
         return RbdWriters(self._server, vm_id)
 
-    def client_config(self) -> str:
-        return self._server.client.settings.config_text()
+    async def write_client_config(
+        self, run_directory: Path, grant_access: Callable[[str], Awaitable[None]]
+    ) -> None:
+        config = run_directory / self.pool.client_config
+        text = self._server.client.settings.config_text()
+        await trio.to_thread.run_sync(write_atomically, config, text.encode())
+        await grant_access(str(config))
 
     async def clean_up(self) -> None:
         await trio.to_thread.run_sync(remove_old_files, self.pool.images, CACHE_SECONDS)
@@ -463,6 +469,10 @@ class RbdDriver(PoolDriver):
         entry = await self._get(name)
         size_bytes = await self._call("size", entry.image, entry.snapshot)
         return bytes(await self._call("read", entry.image, entry.snapshot, 0, size_bytes))
+
+    async def read_settled_file(self, name: str) -> bytes:
+        """A state file is one RADOS object, which is read whole."""
+        return await self.read_file(name)
 
     async def write_file(self, name: str, content: bytes) -> None:
         await self._require_present()

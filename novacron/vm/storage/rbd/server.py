@@ -39,9 +39,6 @@ HANG_SECONDS: Final = 15.0
 """A worker that cannot connect to the monitors has said so by then."""
 FORMAT: Final = "1"
 CAPABILITIES: Final = Capabilities(
-    max_chain_length=1000,
-    thin_clones=True,
-    atomic_reads=True,  # A state file is one RADOS object.
     fences_writers=True,
     bitmaps_keep_blocks=True,
 )

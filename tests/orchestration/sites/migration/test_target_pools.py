@@ -14,7 +14,7 @@ from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.pool import Capabilities, Pool
 
-PRESENT = [Pool("local", Path()), Pool("ceph", Path(), capabilities=Capabilities(1))]
+PRESENT = [Pool("local", Path()), Pool("ceph", Path(), capabilities=Capabilities())]
 
 
 def vm(pool):

@@ -74,7 +74,7 @@ async def test_only_its_own_qemu_repairs_a_chain_that_is_open(driver, monkeypatc
 
 
 async def test_the_longest_chain_is_not_extended(driver):
-    owner = await old_chain(driver, driver.capabilities.max_chain_length - 1)
+    owner = await old_chain(driver, driver.max_chain_length - 1)
     longest = new_name(OLD_VM, "root")
     await driver.create_overlay(longest, owner.disk)
     with pytest.raises(VmConflictError):
