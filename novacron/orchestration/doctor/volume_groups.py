@@ -18,7 +18,7 @@ from novacron.orchestration.doctor.findings import (
 )
 from novacron.orchestration.doctor.runner import Check
 from novacron.parsing.text import format_size
-from novacron.vm.storage.driver import Caveat
+from novacron.vm.storage.findings import Caveat
 
 if TYPE_CHECKING:
     from novacron.orchestration.lvm.wiring import LvmServices

@@ -43,7 +43,7 @@ from novacron.tasks.record import TaskArguments, check_done
 from novacron.tasks.traits import Holding, Resource, Traits
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Taken, Vm, WriteFence, next_generation
-from novacron.vm.storage.driver import FormerHosts, stay_of
+from novacron.vm.storage.writers import FormerHosts, stay_of
 
 if TYPE_CHECKING:
     from novacron import responses

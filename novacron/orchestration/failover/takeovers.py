@@ -41,10 +41,10 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.pool_access import fence_other_nodes
 from novacron.vm.spec import Image, Taken, Vm, WriteFence, next_generation
 from novacron.vm.storage import transfer
-from novacron.vm.storage.driver import FormerHosts, Writers, stay_of
 from novacron.vm.storage.drivers import pool_driver
 from novacron.vm.storage.pool import pool_timeout_error
 from novacron.vm.storage.pool_threads import TIMEOUT_SECONDS
+from novacron.vm.storage.writers import FormerHosts, Writers, stay_of
 
 if TYPE_CHECKING:
     from novacron.placement.core import Fleet

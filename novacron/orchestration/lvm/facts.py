@@ -8,7 +8,7 @@ from novacron.orchestration.lvm import fence_core as core
 from novacron.orchestration.lvm.fence_state import unlock_hint
 from novacron.orchestration.lvm.shared_group import SharedGroup
 from novacron.record import Record
-from novacron.vm.storage.driver import Caveat
+from novacron.vm.storage.findings import Caveat
 from novacron.vm.storage.lvm.service.reservation_messages import REGISTRANTS_ONLY, ArrayView
 
 

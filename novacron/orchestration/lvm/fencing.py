@@ -28,11 +28,11 @@ from novacron.orchestration.vms.stalled_guests import PoolGuests
 from novacron.pacing import stalls
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.spec import Vm
-from novacron.vm.storage.driver import FormerHosts, Writers
 from novacron.vm.storage.lvm.group import Group
 from novacron.vm.storage.lvm.saved_pools import SavedLvmPools
 from novacron.vm.storage.lvm.service.reservation_messages import ArrayClient, ArrayView
 from novacron.vm.storage.volumes import owned_pools
+from novacron.vm.storage.writers import FormerHosts, Writers
 
 log = logging.getLogger("novacron.failover")
 

@@ -18,7 +18,7 @@ from novacron.orchestration.lvm.fence_state import Seen
 from novacron.orchestration.lvm.lock_outs import LockOuts, TakenVm
 from novacron.orchestration.lvm.registration import Registration
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from novacron.vm.storage.driver import FormerHosts, stay_of
+from novacron.vm.storage.writers import FormerHosts, stay_of
 
 WITHDRAWAL_SECONDS: Final = 3.0
 """How long a living host has to say that its copy has ended, which spares its other VMs a pause."""

@@ -18,8 +18,8 @@ from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.vm.errors import VmError
-from novacron.vm.storage.driver import Finding
 from novacron.vm.storage.drivers import driver_for, pool_driver
+from novacron.vm.storage.findings import Finding
 from novacron.vm.storage.pool import GIVEN_UP_RECORD, Pool
 from novacron.vm.storage.pools import LOCAL, PoolUnavailableError
 

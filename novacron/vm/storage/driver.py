@@ -29,6 +29,7 @@ from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import RunningVm
 from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.disk_survey import DiskSurvey
+from novacron.vm.storage.findings import Caveat, Finding
 from novacron.vm.storage.host_fence import HostFence
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.nbd import DiskReader
@@ -38,27 +39,7 @@ from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.reuse import ReusesVolumes
 from novacron.vm.storage.trash import PoolTrash
 from novacron.vm.storage.volumes import INDEX_SUFFIX, Volume, directory_of
-
-RESTORE_HINT = "restore the file from a backup, or restore a snapshot that does not need it"
-TRASH_HINT = "`novacron pool check --repair` moves it to the trash"
-
-
-class Finding(Record):
-    pool: str
-    kind: Literal["absent", "missing", "broken", "orphan", "unmerged", "stale"]
-    file: str  # relative to the pool
-    owner: str  # the id of the file's VM or image, if known
-    summary: str
-    remedy: str
-
-
-class Caveat(Record):
-    """A warning of ``novacron doctor`` about a pool that works."""
-
-    code: str
-    summary: str
-    remedy: str
-    commands: Sequence[str] = ()
+from novacron.vm.storage.writers import Writers
 
 
 class VolumeInfo(Record):
@@ -111,53 +92,6 @@ class CopyTarget(Record):
 
 Pause = Callable[[], contextlib.AbstractAsyncContextManager[None]]
 """Pauses the guest during a block."""
-
-
-def stay_of(node: str, generation: int) -> str:
-    """Name the time that a VM spends on one node."""
-    return f"{node}/{generation}"
-
-
-class FormerHosts(Record):
-    """The nodes that may still write to the volumes of a VM which this node takes over."""
-
-    node: str  # the one whose spec is used
-    stay: str  # of the VM on that node
-    has_flushed: bool = False  # that node has confirmed the end of the VM's writes
-    owner: str = ""  # the last to own the VM, which may never have registered it
-    others: Sequence[str] = ()
-    is_off: bool = False  # an operator has said so of the first node and the others
-
-
-class Writers:
-    """The QEMUs that write to one VM's volumes. Only a pool that ``fences_writers`` tracks them."""
-
-    async def fence_other_nodes(self, vm: Vm) -> None:
-        """Lock out every QEMU that another node has started for *vm*."""
-
-    def check_takeover(self, *, is_off: bool) -> None:
-        """Raise VmError if :meth:`as_only_writer` could not succeed now."""
-
-    async def note_takeover(self, former: FormerHosts) -> None:
-        """Record the *former* hosts, before a claim after which no spec names them."""
-
-    def as_only_writer(
-        self, vm: Vm, former: FormerHosts, confirm: Callable[[], None]
-    ) -> contextlib.AbstractAsyncContextManager[None]:
-        """Enclose the registration of a VM that is taken over; storage may lock out whole hosts.
-
-        *confirm* raises NovaCronError if the VM may be another node's by now.
-        """
-        return contextlib.nullcontext()
-
-    async def note_foreign_clients(self) -> None:
-        """Called before QEMU opens a volume."""
-
-    async def register(self, vm: Vm) -> None:
-        """Called before QEMU writes. Raises VmConflictError if another node has taken the VM."""
-
-    async def release(self) -> None:
-        """Forget this node's QEMU after its exit."""
 
 
 class PoolDriver(PoolStorage, ABC):

@@ -38,7 +38,7 @@ class Capabilities(Record):
     qcow2_volumes: bool = False  # disks are qcow2 with backing chains; else QEMU sees raw disks
     qcow2_files: bool = False  # each is the file ``Pool.path_of`` its name, which others may write
     block_devices: bool = False  # QEMU gets volumes as descriptors, which the node maps
-    fences_writers: bool = False  # it can lock out another node's QEMU; see ``driver.Writers``
+    fences_writers: bool = False  # it can lock out another node's QEMU; see ``writers.Writers``
     bitmaps_keep_blocks: bool = False  # a dirty bitmap keeps what the guest overwrites
     late_moves: bool = False  # a move to the trash may take effect after it has failed
 

@@ -22,9 +22,9 @@ from novacron.orchestration.lvm.fence_state import GroupRecords
 from novacron.orchestration.lvm.shared_group import SharedGroup
 from novacron.pacing import stalls
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
-from novacron.vm.storage.driver import FormerHosts, stay_of
 from novacron.vm.storage.lvm.service import reservations
 from novacron.vm.storage.lvm.service.reservation_messages import HOST_SHIFT, Unfinished
+from novacron.vm.storage.writers import FormerHosts, stay_of
 from tests.vm.storage.lvm.service.scsi_array import Target, paths_to
 
 

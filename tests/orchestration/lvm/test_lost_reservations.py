@@ -6,7 +6,7 @@ import trio
 from novacron.orchestration.lvm import fencing, metrics
 from novacron.orchestration.lvm.records import LVM_POOLS, LvmPool
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.storage.driver import FormerHosts
+from novacron.vm.storage.writers import FormerHosts
 from tests.orchestration.lvm.nodes import add_pool, san_cluster
 from tests.orchestration.lvm.test_fence_stories import BOTH, NEITHER, run, story
 from tests.orchestration.lvm.test_fencing import is_proved, protected_vm

@@ -21,8 +21,9 @@ import trio
 from novacron.units import KIB
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage import block_nodes, nbd, qcow2, qemu_img, volumes
-from novacron.vm.storage.driver import RESTORE_HINT, Finding, PoolDriver, StagedVolume, VolumeInfo
+from novacron.vm.storage.driver import PoolDriver, StagedVolume, VolumeInfo
 from novacron.vm.storage.files import missing_volume_error
+from novacron.vm.storage.findings import RESTORE_HINT, Finding
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Capabilities, Space, pool_unavailable_error

@@ -11,7 +11,7 @@ from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import qcow2
 from novacron.vm.storage.backup_chains import UNCOPIED, restoring_disks
 from novacron.vm.storage.directory import merging
-from novacron.vm.storage.driver import RESTORE_HINT, TRASH_HINT, Finding
+from novacron.vm.storage.findings import RESTORE_HINT, TRASH_HINT, Finding
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.volumes import (

@@ -50,11 +50,11 @@ from novacron.vm.storage.disk_faults import DiskFault
 from novacron.vm.storage.driver import (
     BackingFile,
     CopyTarget,
-    Finding,
     StagedVolume,
     VolumeInfo,
     VolumeOwner,
 )
+from novacron.vm.storage.findings import Finding
 from novacron.vm.storage.images import extents
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive

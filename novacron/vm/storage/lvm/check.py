@@ -10,7 +10,7 @@ from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.backup_chains import UNCOPIED, restoring_disks
 from novacron.vm.storage.directory.merging import plan_merges
-from novacron.vm.storage.driver import RESTORE_HINT, TRASH_HINT, Finding
+from novacron.vm.storage.findings import RESTORE_HINT, TRASH_HINT, Finding
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.lvm import chains, stored_files, wiping
 from novacron.vm.storage.lvm.group import Group

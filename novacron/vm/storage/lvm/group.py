@@ -19,7 +19,6 @@ from novacron.pacing import stalls
 from novacron.record import Record
 from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.storage import direct_io
-from novacron.vm.storage.driver import Writers
 from novacron.vm.storage.files import missing_volume_error
 from novacron.vm.storage.lvm import index
 from novacron.vm.storage.lvm.hosts import Hosts
@@ -29,6 +28,7 @@ from novacron.vm.storage.lvm.service.messages import MAX_MAPPED_AT_ONCE, GroupSt
 from novacron.vm.storage.lvm.service.messages import Volume as Lv
 from novacron.vm.storage.pool import Capabilities, Pool, PoolUnavailableError
 from novacron.vm.storage.qcow2 import Qcow2Header
+from novacron.vm.storage.writers import Writers
 
 Result = TypeVar("Result")
 

@@ -15,7 +15,7 @@ from novacron.pacing import stalls
 from novacron.vm.errors import VmCapacityError, VmError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.spec import Disk, Image, Vm
 from novacron.vm.storage import direct_io, files, qcow2
-from novacron.vm.storage.driver import Caveat, Finding, Writers
+from novacron.vm.storage.findings import Caveat, Finding
 from novacron.vm.storage.images import extents
 from novacron.vm.storage.images.incoming import writing
 from novacron.vm.storage.lvm import allocation, chains, records, stored_files, streams, wiping
@@ -32,6 +32,7 @@ from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.qcow2_driver import Qcow2Driver
 from novacron.vm.storage.qemu_img import Sandbox
 from novacron.vm.storage.volumes import INDEX_SUFFIX, directory_of
+from novacron.vm.storage.writers import Writers
 
 PROBE_TIMEOUT_SECONDS: Final = 10.0
 RENEWAL_TIMEOUT_SECONDS: Final = 2.0

@@ -20,7 +20,7 @@ from novacron.units import KIB, MIB
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage import device_chains, direct_io
 from novacron.vm.storage.direct_io import BLOCK_BYTES, round_up
-from novacron.vm.storage.driver import RESTORE_HINT
+from novacron.vm.storage.findings import RESTORE_HINT
 from novacron.vm.storage.images import extents
 from novacron.vm.storage.images.formats import SECTOR_BYTES
 from novacron.vm.storage.lvm import allocation

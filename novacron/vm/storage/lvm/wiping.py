@@ -15,7 +15,7 @@ import trio
 
 from novacron.parsing.text import format_size
 from novacron.vm.errors import VmConflictError, VmNotFoundError
-from novacron.vm.storage.driver import Caveat
+from novacron.vm.storage.findings import Caveat
 from novacron.vm.storage.lvm import allocation
 from novacron.vm.storage.lvm.group import Group
 from novacron.vm.storage.lvm.hosts import IDLE_RENEW_SECONDS

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 from novacron.vm.errors import VmError
 from novacron.vm.spec import Vm
-from novacron.vm.storage.driver import FormerHosts, Writers
 from novacron.vm.storage.lvm.group import Group
 from novacron.vm.storage.volumes import directory_of
+from novacron.vm.storage.writers import FormerHosts, Writers
 
 
 class UnmappingWriters(Writers):

@@ -7,7 +7,7 @@ from typing import Final
 
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Image, Vm
-from novacron.vm.storage.driver import RESTORE_HINT, TRASH_HINT, Finding
+from novacron.vm.storage.findings import RESTORE_HINT, TRASH_HINT, Finding
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.rbd import snapshots

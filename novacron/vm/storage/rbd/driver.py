@@ -21,15 +21,9 @@ from novacron.vm.storage import block_nodes, qcow2, qemu_img
 from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
 from novacron.vm.storage.disk_faults import LOST_CACHE, MAX_REPEATS, DiskFault
-from novacron.vm.storage.driver import (
-    Caveat,
-    Finding,
-    PoolDriver,
-    StagedVolume,
-    VolumeInfo,
-    VolumeOwner,
-)
+from novacron.vm.storage.driver import PoolDriver, StagedVolume, VolumeInfo, VolumeOwner
 from novacron.vm.storage.files import remove_old_files
+from novacron.vm.storage.findings import Caveat, Finding
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive, writing
 from novacron.vm.storage.images.store import image_file

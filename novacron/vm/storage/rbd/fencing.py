@@ -15,10 +15,10 @@ from typing import Final
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
-from novacron.vm.storage.driver import Writers
 from novacron.vm.storage.rbd.blocklist import Blocklist
 from novacron.vm.storage.rbd.server import RbdServer
 from novacron.vm.storage.volumes import directory_of
+from novacron.vm.storage.writers import Writers
 
 log = logging.getLogger("novacron.vm")
 

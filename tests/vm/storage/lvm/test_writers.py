@@ -1,7 +1,7 @@
 """The driver's wrapper must not swallow a step that keeps out a second writer."""
 
-from novacron.vm.storage.driver import Writers
 from novacron.vm.storage.lvm.writers import UnmappingWriters
+from novacron.vm.storage.writers import Writers
 
 
 def test_every_step_of_the_writers_is_passed_on():
