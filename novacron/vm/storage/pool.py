@@ -31,7 +31,10 @@ class PoolUnavailableError(VmUnavailableError):
 
 
 class Capabilities(Record):
-    """How pools differ. Code outside a driver asks these, and never which driver a pool has."""
+    """Facts about a pool that code outside its driver needs, mostly to refuse or to report.
+
+    ``tests/architecture/test_pool_capabilities.py`` lists who may ask, and why.
+    """
 
     thin_overlays: bool = True  # else each disk and each overlay takes its full size at once
     on_file_system: bool = False  # the pool's directory is its storage, not only for staging
