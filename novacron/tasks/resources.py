@@ -6,9 +6,12 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from novacron.parsing.project_names import project_of
-from novacron.security.access.scope import ORPHANS_SUBJECT, TARGET_SUBJECT
 from novacron.tasks.kinds import future_vm_id, traits_of
 from novacron.tasks.traits import DERIVED_ID, Resource
+from novacron.tasks.visibility import (
+    ORPHANS_SUBJECT,
+    TARGET_SUBJECT,
+)
 
 if TYPE_CHECKING:
     from novacron import responses

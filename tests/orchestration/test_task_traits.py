@@ -5,9 +5,9 @@ import pytest
 from novacron.orchestration.host import claim_rules, pool_evidence, unfinished_disks
 from novacron.orchestration.outages import interruptions
 from novacron.orchestration.vms import agent, disk_guard, power_commands, stalled_guests, views
-from novacron.security.access import scope
 from novacron.tasks import kinds
 from novacron.tasks.traits import DERIVED_ID, Resource
+from novacron.tasks.visibility import project_of_task
 
 KINDS = """
     backup.apply backup.attach backup.cleanup backup.create backup.delete backup.detach
@@ -161,7 +161,7 @@ def results_of(kind):
         kinds.traits_of(kind).resource or Resource("", "", None),
     )
     traits, holding = kinds.traits_of(kind), kinds.holding_of(kind)
-    projects = {scope._project_of_task(kind, subject) for subject in ("web", "shop_web")}
+    projects = {project_of_task(kind, subject) for subject in ("web", "shop_web")}
     results = {
         "takes no slot in the queue": not traits.takes_slot,
         "runs despite a pending rollback": holding.despite_rollback,

@@ -13,6 +13,7 @@ from novacron.api.operations.operation import (
     wait_for_orchestration,
 )
 from novacron.api.operations.trust import Trust
+from novacron.tasks.visibility import event_filter
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -38,7 +39,7 @@ class ClusterActivity(Group):
             await wait_for_orchestration(self._services)
             events = self._host.events
             return await events.read(
-                request.after, request.wait, request.kind, request.name, caller.scope.events
+                request.after, request.wait, request.kind, request.name, event_filter(caller.scope)
             )
 
         reader = await self._open_cluster_reader(caller, request.node)

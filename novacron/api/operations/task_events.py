@@ -18,6 +18,7 @@ from novacron.orchestration.requests import FollowEvents, WatchTask
 from novacron.tasks.events import Event
 from novacron.tasks.queue import ENDED
 from novacron.tasks.resources import for_event
+from novacron.tasks.visibility import allows_task
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -53,7 +54,7 @@ class TaskEvents:
             return None
         local = orchestration.host.tasks.matching(id)
         if not any(
-            caller.scope.allows_task(one.kind, one.subject, one.created_at) for one in local
+            allows_task(caller.scope, one.kind, one.subject, one.created_at) for one in local
         ):
             nodes = await orchestration.feature(Nodes).use()
             owner = await nodes.forwarder.owner_of_task(id, caller.principal)

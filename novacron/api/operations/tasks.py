@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, members, operation
+from novacron.tasks.visibility import event_filter
 
 if TYPE_CHECKING:
     from novacron import responses
@@ -46,5 +47,5 @@ class Tasks(Group):
         if task := await TaskEvents.find(self._orchestration, caller, request):
             return await task.read(request.after, request.wait)
         return await self._host.events.read(
-            request.after, request.wait, request.kind, request.name, caller.scope.events
+            request.after, request.wait, request.kind, request.name, event_filter(caller.scope)
         )

@@ -22,6 +22,7 @@ from novacron.parsing.project_names import DEFAULT_PROJECT, name_beside
 from novacron.security.access.policy import RULES
 from novacron.security.access.scope import ProjectScope
 from novacron.tasks.references import find, pinned, unknown_error
+from novacron.tasks.visibility import allows_task
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -115,7 +116,7 @@ class CallGuard(Group):
             ids = {
                 one.id: one.id
                 for one in tasks
-                if scope.allows_task(one.kind, one.subject, one.created_at)
+                if allows_task(scope, one.kind, one.subject, one.created_at)
             }
             return find(reference, ids, lambda _: "", "task", "novacron task list")
         if kind == "entry":

@@ -13,6 +13,7 @@ from novacron.api.operations.single_items import only
 from novacron.orchestration.images.users import is_user_in
 from novacron.parsing.project_names import DEFAULT_PROJECT, SEPARATOR
 from novacron.security.access.resources import projects_in
+from novacron.tasks.visibility import lists_event, lists_task
 
 if TYPE_CHECKING:
     from novacron.errors import Missing
@@ -93,7 +94,7 @@ def _tasks(response: Json, scope: ProjectScope) -> Json:
     shown = _only(
         response,
         "tasks elsewhere",
-        lambda t: scope.lists_task(t["kind"], t["subject"], t["created_at"]),
+        lambda t: lists_task(scope, t["kind"], t["subject"], t["created_at"]),
     )
     shown = _each(shown, "tasks elsewhere", lambda task: _with_filtered_result(task, scope))
     return without_other_projects(shown, scope)
@@ -101,7 +102,7 @@ def _tasks(response: Json, scope: ProjectScope) -> Json:
 
 def _events(response: Json, scope: ProjectScope) -> Json:
     return _only(
-        response, "events", lambda e: scope.lists_event(e["kind"], e["name"], e["data"], e["time"])
+        response, "events", lambda e: lists_event(scope, e["kind"], e["name"], e["data"], e["time"])
     )
 
 

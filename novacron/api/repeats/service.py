@@ -33,6 +33,7 @@ from novacron.files.stored import new_id
 from novacron.pacing.retry import backoff_delays
 from novacron.security.access.resources import is_member, is_restricted
 from novacron.security.access.token_policy import MEMBER_PREFIX
+from novacron.tasks.visibility import allows_task
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -270,7 +271,7 @@ def _is_still_allowed(record: KeyRecord, response: dict[str, Any] | None, caller
     if record.rights == _rights(caller) or not is_restricted(caller.principal.resources):
         return True
     if response and (task := response.get("task")):
-        return caller.scope.allows_task(task["kind"], task["subject"], task["created_at"])
+        return allows_task(caller.scope, task["kind"], task["subject"], task["created_at"])
     names = [record.facts[fact] for fact in ("name", "new_name") if fact in record.facts]
     return bool(names) and all(map(caller.scope.allows, names))
 

@@ -62,6 +62,7 @@ from novacron.orchestration.vms.component import Vms
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.record import Record
 from novacron.security.access import resources
+from novacron.tasks.visibility import event_filter
 from novacron.vm.storage.images.file_streams import Upload
 
 if TYPE_CHECKING:
@@ -120,7 +121,9 @@ class Streams(Group):
         if task := await TaskEvents.find(self._orchestration, caller, request):
             await self._event_feed.serve_task(task, request.after, stream)
         else:
-            await self._event_feed.serve(self._host.events, request, stream, caller.scope.events)
+            await self._event_feed.serve(
+                self._host.events, request, stream, event_filter(caller.scope)
+            )
 
     @members("vm:vm replay")
     async def console(self, caller: Caller, request: OpenConsole, stream: WebSocket) -> None:

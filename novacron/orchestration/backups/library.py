@@ -26,9 +26,12 @@ from novacron.orchestration.identity.core import Census
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.orchestration.projects.records import PROJECTS
 from novacron.parsing.project_names import project_of
-from novacron.security.access.scope import BACKUP_SUBJECT, TARGET_SUBJECT
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.references import as_name
+from novacron.tasks.visibility import (
+    BACKUP_SUBJECT,
+    TARGET_SUBJECT,
+)
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.location import Location
 from novacron.vm.backups.locks import ResticNode

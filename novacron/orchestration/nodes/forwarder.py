@@ -56,6 +56,7 @@ from novacron.security.access.resources import is_member
 from novacron.security.access.scope import ProjectScope
 from novacron.tasks import conditions
 from novacron.tasks.references import ID_LENGTH, as_name, matching_ids
+from novacron.tasks.visibility import allows_task
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
 
@@ -295,7 +296,7 @@ class Forwarder:
         Raises VmUnresponsiveError if *reference* is a full id that an unreachable node may have.
         """
         # A task of another project must take the same way as one that does not exist.
-        allows = ProjectScope.of(principal).allows_task
+        allows = partial(allows_task, ProjectScope.of(principal))
         own = any(allows(one.kind, one.subject) for one in self._own_tasks.matching(reference))
         if own or not self._peers.all_nodes():
             return None

@@ -24,11 +24,13 @@ from novacron.orchestration.storage.trash_recovery import FolderRecovery
 from novacron.orchestration.vms.trash.entries import TrashEntry, trash_entries_of_folder
 from novacron.orchestration.vms.trash.store import pools_of_entry
 from novacron.parsing.project_names import name_beside
-from novacron.security.access.scope import ORPHANS_SUBJECT
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.stored_records import load_records
 from novacron.tasks.traits import Holding, Resource, Traits
+from novacron.tasks.visibility import (
+    ORPHANS_SUBJECT,
+)
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for, trash_of

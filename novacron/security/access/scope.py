@@ -2,35 +2,12 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Mapping
 from typing import Final
 
 from novacron.parsing.project_names import DEFAULT_PROJECT, project_of
 from novacron.record import Record
 from novacron.security.access.resources import is_restricted, projects_in
 from novacron.security.access.roles import Principal
-
-_TASKS_OF_VMS: Final = (
-    *("vm.", "image.", "trash.", "replica."),
-    *(f"backup.{verb}" for verb in ("create", "restore", "replace", "attach", "detach", "verify")),
-    "backup.remove",
-)
-_TASKS_OF_THE_CLUSTER: Final = ("backup.restore_all", "node.", "cluster.", "ml.", "site.step.")
-
-# How the subjects of tasks begin that may be about any project. No name has a space.
-ORPHANS_SUBJECT: Final = "orphaned files"
-TARGET_SUBJECT: Final = "target "
-BACKUP_SUBJECT: Final = "backup "
-
-
-def _project_of_task(kind: str, subject: str) -> str | None:
-    """Return None for a task of the cluster, whose subject only looks like a VM's name."""
-    of_any = (ORPHANS_SUBJECT, TARGET_SUBJECT, BACKUP_SUBJECT)
-    if kind.startswith(_TASKS_OF_THE_CLUSTER) or subject.startswith(of_any):
-        return None
-    project = project_of(subject)
-    return project if project != DEFAULT_PROJECT or kind.startswith(_TASKS_OF_VMS) else None
 
 
 class ProjectScope(Record):
@@ -77,44 +54,22 @@ class ProjectScope(Record):
         """Return whether this call's lists show the VM, image or network with this full name."""
         return self.listed is None or project_of(name) in self.listed
 
-    def allows_task(self, kind: str, subject: str, at: float = math.inf) -> bool:
-        project = _project_of_task(kind, subject)
-        if project is None:
-            return not self.is_member
-        return self.may_use(project) and not self._predates(project, at)
-
-    def _predates(self, project: str, at: float) -> bool:
+    def predates(self, project: str, at: float) -> bool:
+        """Return whether the time *at* belongs to a deleted project of the same name."""
         return any(name == project and at < start for name, start in self.history_starts)
-
-    def lists_task(self, kind: str, subject: str, at: float = math.inf) -> bool:
-        project = _project_of_task(kind, subject) or DEFAULT_PROJECT
-        is_listed = self.listed is None or project in self.listed
-        return is_listed and self.allows_task(kind, subject, at)
 
     def lists_former_name(self, name: str, vm: str | None, created_at: float | None) -> bool:
         """A VM that is outside a project, and older, may have had *name* in a deleted namesake."""
         project = project_of(name)
         if vm is None or created_at is None or project_of(vm) == project:
             return self.lists(name)
-        return self.lists(name) and not self._predates(project, created_at)
+        return self.lists(name) and not self.predates(project, created_at)
 
     def allows_trash(self, vm_name: str | None, reason: str) -> bool:
         """Orphaned files may be those of any project, also if they were given a VM's name."""
         if vm_name is None or reason == "orphan":
             return not (self.is_member or self.others)
         return self.allows(vm_name)
-
-    @property
-    def events(self) -> Callable[[str, str, Mapping[str, object], float], bool] | None:
-        """:meth:`lists_event`, or None for all: readers without a filter share their work."""
-        return None if self.listed is None else self.lists_event
-
-    def lists_event(self, kind: str, name: str, data: Mapping[str, object], at: float) -> bool:
-        if kind == "node":
-            return not self.is_member and self.allows(str(data.get("gateway_of", "")))
-        if kind == "task":
-            return self.lists_task(str(data.get("task")), name, at)
-        return self.lists(name) and not self._predates(project_of(name), at)
 
 
 EVERYTHING: Final = ProjectScope()

@@ -13,6 +13,7 @@ from novacron.orchestration.requests import CreateVm
 from novacron.security import Principal, Role
 from novacron.security.access import token_policy
 from novacron.security.access.scope import ProjectScope
+from novacron.tasks.visibility import allows_task, lists_task
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic, Publish, Vm
 
@@ -74,9 +75,9 @@ def test_a_member_gets_only_the_alerts_about_their_vms() -> None:
     ],
 )
 def test_the_tasks_of_the_cluster_are_not_those_of_default(kind: str, subject: str) -> None:
-    assert TENANT.lists_task(kind, subject)
-    assert not scope_of("project:default", "project:shop").allows_task(kind, subject)
-    assert scope_of("project:default").allows_task("vm.start", "web")
+    assert lists_task(TENANT, kind, subject)
+    assert not allows_task(scope_of("project:default", "project:shop"), kind, subject)
+    assert allows_task(scope_of("project:default"), "vm.start", "web")
 
 
 def test_only_an_underscore_in_a_name_leads_an_administrator_into_the_guard() -> None:
