@@ -28,18 +28,6 @@ _SOURCE_FIELDS: Final = {
     "source.import": {"vms", "tag", "live", "trial", "power_off"},
 }
 """What is recorded of these. Not an address: one that is refused may have a password in it."""
-_HELD_IDS: Final = {
-    "vm.create": ("id", 0),
-    "vm.import": ("id", 0),
-    "vm.import.foreign": ("id", 0),
-    "vm.recover": ("id", 0),
-    "vm.adopt": ("id", 0),
-    "backup.restore": ("id", 0),
-    "vm.clone": ("new_id", 0),
-    "replica.clone": ("new_id", 0),
-    "trash.restore": ("new_id", 1),
-}
-"""The kinds of task that bring a VM to their node: the fact for its id, and its place in ``holds``."""
 
 
 def note_request(caller: Caller, action: str, access: Access, request: BaseModel) -> None:
@@ -102,15 +90,9 @@ def note_response(
 
 def _note_new_vm(tasks: Tasks, task_id: str, facts: dict[str, Any]) -> None:
     for task in tasks.matching(task_id):
-        if task.kind == "backup.restore_live":
-            _note_new_vm(tasks, task.arguments["restore"], facts)
-        elif task.kind == "source.import":
-            new = [vm["id"] for vm in task.arguments["vms"] if not vm["is_skipped"]]
-            facts["ids"] = new[:MAX_LISTED_VMS]
-        elif task.kind in _HELD_IDS:
-            fact, place = _HELD_IDS[task.kind]
-            if place < len(task.holds):
-                facts[fact] = task.holds[place]
+        for audited in tasks.matching(tasks.class_of(task).audited_task(task)):
+            for fact, value in tasks.class_of(audited).audit_facts(audited).items():
+                facts[fact] = value[:MAX_LISTED_VMS] if isinstance(value, list) else value
 
 
 def _is_name_of_result(action: str, subject: str, facts: Mapping[str, Any]) -> bool:

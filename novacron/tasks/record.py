@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, cast
 
 from pydantic import Field
@@ -40,6 +41,16 @@ class TaskArguments(Stored):
         """Return the kinds of this class and of its subclasses."""
         own = {cls.KIND} if "KIND" in vars(cls) else set()
         return own.union(*(subclass.kinds() for subclass in cls.__subclasses__()))
+
+    @classmethod
+    def audit_facts(cls, task: Task) -> Mapping[str, str | list[str]]:
+        """Return the ids of the VMs that *task* brings to this node, for the audit log."""
+        return {}
+
+    @classmethod
+    def audited_task(cls, task: Task) -> str:
+        """Return the id of the task whose facts the audit log records for *task*."""
+        return task.id
 
 
 class UndoStep(Stored):

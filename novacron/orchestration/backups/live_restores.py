@@ -42,6 +42,10 @@ class LiveRestoreTask(CostlyTask):
         restores = (task for task in host.tasks.unfinished() if task.id == self.restore)
         return next((cost_of_task(host, task) for task in restores), "")
 
+    @classmethod
+    def audited_task(cls, task: Task) -> str:
+        return str(task.arguments["restore"])
+
 
 class LiveRestores:
     def __init__(self, host: Host, copies: RestoreCopies) -> None:

@@ -81,6 +81,10 @@ class RestoreTask(CostlyTask):
     def cost(self, host: Host) -> str:
         return cost_of_unread_disks(host.pools, self.request.pool)
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, str]:
+        return {"id": task.holds[0]}
+
 
 class BackupRestores:
     """A restored VM gets a new id: the original, its replica or its trash may still exist."""

@@ -54,6 +54,10 @@ class AdoptTask(TaskArguments):
     id: str
     pool: str
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, str]:
+        return {"id": task.holds[0]}
+
 
 class VmAdoption:
     def __init__(

@@ -76,6 +76,10 @@ class RecoverTask(TaskArguments):
     node_is_off: bool = False
     start: bool = True
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, str]:
+        return {"id": task.holds[0]}
+
 
 class ForgetTask(TaskArguments):
     KIND = "vm.forget"

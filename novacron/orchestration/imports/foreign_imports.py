@@ -76,6 +76,10 @@ class ImportForeign(CostlyTask):
     def cost(self, host: Host) -> str:
         return cost_of_new_vm(host.pools, self.vm)
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, str]:
+        return {"id": task.holds[0]}
+
 
 class ForeignImports:
     """*platform* returns the CPU model and the machine type for a new VM."""

@@ -105,6 +105,10 @@ class Import(CostlyTask):
             host.pools, None if self.former_pools else str(self.received["pool"])
         )
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, str]:
+        return {"id": task.holds[0]}
+
 
 class RemoveImport(UndoStep):
     KIND = "remove_import"

@@ -54,6 +54,10 @@ class CloneReplicaTask(TaskArguments):
     """Id of the replicated VM. The clone's name is the task's subject."""
     clone_id: str = Field(default_factory=new_id)
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, str]:
+        return {"new_id": task.holds[0]}
+
 
 class RemoveCloneFiles(UndoStep):
     KIND = "remove_files"

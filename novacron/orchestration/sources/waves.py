@@ -63,6 +63,10 @@ class WaveTask(TaskArguments):
     request: ImportFromSource
     vms: tuple[WaveVm, ...]
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, list[str]]:
+        return {"ids": [vm["id"] for vm in task.arguments["vms"] if not vm["is_skipped"]]}
+
 
 class Waves:
     def __init__(

@@ -78,6 +78,10 @@ class CreateClone(CostlyTask):
             text += "; a temporary snapshot of the running VM takes as much during the copy"
         return text
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, str]:
+        return {"new_id": task.holds[0]}
+
 
 class Clones:
     def __init__(

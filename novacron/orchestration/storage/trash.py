@@ -74,6 +74,11 @@ class RestoreEntryTask(TaskArguments):
     """The id to use if the entry is restored as a new VM."""
     name: str | None = None
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, str]:
+        # It holds a second id only if it restores a whole VM.
+        return {"new_id": task.holds[1]} if len(task.holds) > 1 else {}
+
 
 class PurgeEntryTask(TaskArguments):
     KIND = "trash.purge"

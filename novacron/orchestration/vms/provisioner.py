@@ -70,6 +70,10 @@ class CreateTask(CostlyTask):
     def cost(self, host: Host) -> str:
         return cost_of_new_vm(host.pools, self.machine)
 
+    @classmethod
+    def audit_facts(cls, task: Task) -> dict[str, str]:
+        return {"id": task.holds[0]}
+
 
 class DeleteTask(CostlyTask):
     KIND = "vm.delete"
