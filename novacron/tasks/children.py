@@ -9,7 +9,8 @@ from collections.abc import Callable
 import trio
 
 from novacron.errors import VmConflictError
-from novacron.tasks.queue import ENDED, Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import ENDED
 
 
 async def run_child(

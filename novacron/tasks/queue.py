@@ -10,15 +10,14 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
-from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
 from novacron.config.schema import OrchestrationSettings
-from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.database.host_records import Change, HostRecords
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.log import spans
 from novacron.pacing.retry import backoff_delay
@@ -27,20 +26,17 @@ from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
 from novacron.tasks.kinds import holding_of, traits_of
 from novacron.tasks.progress import Progress, Speed
-from novacron.tasks.record import LastingEffect, Task, TaskArguments, Undo, UndoStep
-from novacron.tasks.references import find, matching_ids
-from novacron.tasks.rollback import Rollbacks, Trashed, pending_rollback_error, with_trashed
-from novacron.tasks.stored_records import UnreadableRecord, load_records
+from novacron.tasks.record import ENDED, LastingEffect, Task, TaskArguments, Undo, UndoStep
+from novacron.tasks.rollback import Rollbacks, Trashed, pending_rollback_error
+from novacron.tasks.table import TaskTable
 
 if TYPE_CHECKING:
     from novacron import responses
 
-__all__ = ["ENDED", "Task", "TaskContext", "Tasks"]
+__all__ = ["Task", "TaskContext", "Tasks"]
 
 log = logging.getLogger("novacron.tasks")
 
-ENDED = frozenset({"done", "failed", "cancelled"})
-PROGRESS_INTERVAL_SECONDS = 0.2
 ROLLBACK_RETRY_SECONDS = 5.0
 RETRY_DELAY_SECONDS = 2.0  # before the second attempt; doubles each time
 TASK_IDS: ContextVar[Callable[[], Awaitable[str]] | None] = ContextVar("task_ids", default=None)
@@ -105,8 +101,8 @@ Handler = Callable[[TaskContext], Awaitable[None]]
 BeforeTask = Callable[[Task], Awaitable[None]]  # awaited before each attempt, which fails with it
 
 
-class Tasks:
-    """This node's durable task queue.
+class Tasks(TaskTable):
+    """This node's durable task queue: starts each task in its turn, and rolls back what fails.
 
     *missing_handlers* is called for a task or undo step without a handler. It returns why one may
     yet be registered, and the task then waits; or nothing, if this release has none.
@@ -120,18 +116,12 @@ class Tasks:
         missing_handlers: Callable[[], str] = str,
         node_name: Callable[[], str] = str,  # for the errors of tasks; empty if standalone
     ) -> None:
-        self._node_name = node_name
+        super().__init__(records, events, settings, node_name)
         self._missing_handlers = missing_handlers
-        self._records = records
-        self.events = events
-        self._settings = settings
-        self._entries: dict[str, TaskEntry] = {}
-        self._unfinished: dict[str, TaskEntry] = {}  # waiting, running or to roll back; by age
         self._handlers: dict[str, Handler] = {}
         self._classes: dict[str, type[TaskArguments]] = {}
         self._rollbacks = Rollbacks(self._save_task, missing_handlers)
         self._held: set[str] = set()
-        self.unreadable: Sequence[UnreadableRecord] = ()
         self._running = 0
         self._started = trio.Event()
         self._nursery: trio.Nursery | None = None
@@ -209,54 +199,9 @@ class Tasks:
         )
         if (choose := TASK_IDS.get()) and (id := await choose()):  # See api/repeats.
             task = task.model_copy(update={"id": id})
-        entry = TaskEntry(task)
-        await trio.lowlevel.checkpoint_if_cancelled()
-        # A task that is stored but unknown here would run unexpectedly after the next restart.
-        with trio.CancelScope(shield=True):
-            await self._records.apply(self._task_to_db_record(task))
-        self._entries[task.id] = self._unfinished[task.id] = entry
-        self._publish_task_event(entry)
+        await self._add_task(task)
         self._start_waiting_tasks()
         return task
-
-    def active(self, id: str) -> Sequence[Task]:
-        """Return the waiting and running tasks that hold the VM or image *id*, oldest first."""
-        return [task for task in self.unfinished() if task.state not in ENDED and id in task.holds]
-
-    def holds(self, task_id: str) -> Sequence[str]:
-        """Return the ids of the resources that a task holds or held."""
-        return self._entries[task_id].task.holds if task_id in self._entries else ()
-
-    def unfinished(self) -> Sequence[Task]:
-        """Return the tasks that are waiting, running or pending rollback."""
-        return [entry.task for entry in self._unfinished.values()]
-
-    def pending_rollback(self, id: str) -> Task | None:
-        """Return the task whose rollback is still pending on the VM or image *id*, if any."""
-        tasks = self.unfinished()
-        return next((task for task in tasks if task.rollback_error and id in task.holds), None)
-
-    async def open(self) -> None:
-        """Load the stored tasks. :meth:`run` rolls back those that were interrupted."""
-        tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
-        for task in sorted(tasks, key=lambda task: task.created_at):
-            entry = self._entries[task.id] = TaskEntry.restored(task)
-            if task.state not in ENDED or task.undo:
-                self._unfinished[task.id] = entry
-
-    async def rewrite(self, kind: str, change: Callable[[Task], Task]) -> bool:
-        """Apply *change* to the stored tasks of *kind*, and return whether any changed.
-
-        Call before :meth:`run`. After a DatabaseError they are changed only in memory.
-        """
-        changes = []
-        for entry in self._entries.values():
-            if entry.task.kind == kind and (task := change(entry.task)) != entry.task:
-                entry.task = task
-                changes.append(self._task_to_db_record(task))
-        if changes:
-            await self._records.apply(*changes)
-        return bool(changes)
 
     async def run(
         self,
@@ -285,35 +230,6 @@ class Tasks:
         """Stop starting tasks. Running ones are rolled back when the node next starts."""
         self._nursery = None
         self._rollbacks.close()
-
-    def list(self, state: str = "all") -> Sequence[responses.Task]:
-        """List tasks, newest first."""
-        return [
-            entry.view()
-            for entry in reversed(self._entries.values())
-            if state == "all" or (entry.task.state in ENDED) == (state == "ended")
-        ]
-
-    def view(self, reference: str) -> responses.Task:
-        """Return a task as JSON. Raises VmNotFoundError."""
-        return self._find_task(reference).view()
-
-    async def watch(
-        self, reference: str, version: int = 0, wait_seconds: float = 0.0
-    ) -> responses.Task:
-        """Return the task once its version exceeds *version*, or after *wait_seconds*."""
-        entry = self._find_task(reference)
-        with trio.move_on_after(wait_seconds):
-            while entry.version <= version and entry.task.state not in ENDED:
-                await entry.changed.wait()
-        return entry.view()
-
-    async def wait_ended(self, id: str) -> Task:
-        """Wait until a task has ended, and return it."""
-        entry = self._entries[id]
-        while entry.task.state not in ENDED:
-            await entry.changed.wait()
-        return entry.task
 
     async def cancel(self, reference: str) -> responses.Task:
         """Cancel a task and await its rollback, or abandon a failing one. Raises VmConflictError."""
@@ -346,27 +262,6 @@ class Tasks:
         if (entry := self._unfinished.get(id)) and entry.scope and not entry.cancel_requested:
             entry.cancel_requested, entry.cancel_error = True, failures.error_to_dict(error)
             entry.scope.cancel()
-
-    def busy(self, id: str) -> str:
-        """Return the kind of the task that holds the VM or image *id*, or an empty string."""
-        return next(
-            (
-                entry.task.kind
-                for entry in self._unfinished.values()
-                if (entry.task.state not in ENDED or entry.retrying_rollback)
-                and id in entry.task.holds
-            ),
-            "",
-        )
-
-    def all_busy(self) -> dict[str, str]:
-        """Return the kinds of the active tasks, by the id of the first resource that each holds."""
-        return {
-            id: entry.task.kind
-            for entry in self._unfinished.values()
-            if entry.task.state not in ENDED
-            for id in entry.task.holds[:1]
-        }
 
     def _start_waiting_tasks(self) -> None:
         if self._nursery is None:
@@ -516,80 +411,3 @@ class Tasks:
             entry.retrying_rollback = False
             self._held.difference_update(holds)
         self._start_waiting_tasks()
-
-    def _task_to_db_record(self, task: Task) -> Put:
-        return Put("task", task.id, None, task.model_dump_json())
-
-    async def _save_task(
-        self, entry: TaskEntry, task: Task, changes: Iterable[Change] = ()
-    ) -> None:
-        await trio.lowlevel.checkpoint_if_cancelled()
-        # Once a commit is stored, a cancellation must not make the task roll back.
-        with trio.CancelScope(shield=True):
-            await self._records.apply(*changes, self._task_to_db_record(task))
-        entry.task = task
-        if task.state in ENDED and not task.undo:
-            self._unfinished.pop(task.id, None)
-        self._publish_task_event(entry)
-
-    async def _mark_task_ended(
-        self,
-        entry: TaskEntry,
-        state: str,
-        changes: Iterable[Change],
-        *,
-        error: dict[str, str] | None = None,
-        result: Mapping[str, Any] | None = None,
-    ) -> None:
-        if state != "done" and (effect := entry.task.lasting_effect):
-            state, error = "failed", failures.with_lasting_effect(error, effect)
-        ended: dict[str, Any] = {
-            "state": state,
-            "finished_at": time.time(),
-            "error": {"node": node} | error if error and (node := self._node_name()) else error,
-            "result": with_trashed(result or {}, entry.task.result.get("trash")),
-        }
-        if state == "done":
-            ended["undo"] = ()
-        await self._save_task(
-            entry, entry.task.model_copy(update=ended), [*changes, *self._prune_history()]
-        )
-        if error is not None:
-            name = " of ".join(filter(None, (entry.task.kind, entry.task.subject)))
-            log.warning("task %s failed: %s", name, error["what"])
-        entry.trace.end_spans(entry.task)
-
-    def _prune_history(self) -> Sequence[Change]:
-        """Drop the oldest ended tasks beyond the history limit, and return the database changes."""
-        ended = (id for id in self._entries if id not in self._unfinished)
-        count = len(self._entries) - len(self._unfinished) - self._settings.keep_tasks + 1
-        surplus = list(islice(ended, max(0, count)))
-        for id in surplus:
-            del self._entries[id]
-        return [Remove("task", id) for id in surplus]
-
-    def _set_progress(self, entry: TaskEntry, progress: Progress) -> None:
-        """Update a background task's progress and publish it as a rate-limited event."""
-        entry.progress = progress
-        entry.trace.step(progress.text)
-        now = trio.current_time()
-        if now - entry.published_at >= PROGRESS_INTERVAL_SECONDS or progress.done == progress.total:
-            entry.published_at = now
-            self._publish_task_event(entry)
-
-    def _publish_task_event(self, entry: TaskEntry) -> None:
-        entry.version += 1
-        entry.changed.set()
-        entry.changed = trio.Event()
-        task = entry.task
-        self.events.publish_task(task)
-
-    def has(self, reference: str) -> bool:
-        """Return whether *reference* matches a task on this node."""
-        return bool(matching_ids(reference, self._entries))
-
-    def matching(self, reference: str) -> Sequence[Task]:
-        return [self._entries[id].task for id in matching_ids(reference, self._entries)]
-
-    def _find_task(self, reference: str) -> TaskEntry:
-        return find(reference, self._entries, lambda entry: "", "task", "novacron task list")

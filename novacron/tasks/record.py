@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from novacron import responses
 
 TaskState = Literal["waiting", "running", "done", "failed", "cancelled"]
+ENDED = frozenset({"done", "failed", "cancelled"})
 NO_PROGRESS = Progress()
 
 

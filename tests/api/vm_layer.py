@@ -23,8 +23,8 @@ from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.storage.component import Storage
 from novacron.orchestration.vms import guest_access
 from novacron.orchestration.vms.guest_access import GuestAccess
-from novacron.tasks.queue import ENDED, TaskContext
-from novacron.tasks.record import TaskArguments
+from novacron.tasks.queue import TaskContext
+from novacron.tasks.record import ENDED, TaskArguments
 from novacron.vm.networks import messages
 from novacron.vm.networks.host_service import NetworkService
 from tests.tasks.plain_traits import PLAIN

@@ -16,7 +16,7 @@ from novacron.api.typed_tasks import resource_in
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.requests import FollowEvents, WatchTask
 from novacron.tasks.events import Event
-from novacron.tasks.queue import ENDED
+from novacron.tasks.record import ENDED
 from novacron.tasks.resources import for_event
 from novacron.tasks.visibility import allows_task
 

@@ -20,8 +20,8 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.scheduler.candidates import host_of, host_of_neighbour
 from novacron.placement import hosts
 from novacron.record import Record
-from novacron.tasks.queue import ENDED, TaskContext
-from novacron.tasks.record import Task, check_done
+from novacron.tasks.queue import TaskContext
+from novacron.tasks.record import ENDED, Task, check_done
 from novacron.vm.errors import VmNotFoundError, VmUnresponsiveError
 from novacron.vm.spec import Vm
 

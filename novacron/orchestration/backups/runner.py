@@ -24,8 +24,8 @@ from novacron.orchestration.drains.records import Drain
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.identity.census import away_vms
 from novacron.parsing.project_names import project_of
-from novacron.tasks.queue import ENDED, TaskContext, Tasks
-from novacron.tasks.record import TaskArguments
+from novacron.tasks.queue import TaskContext, Tasks
+from novacron.tasks.record import ENDED, TaskArguments
 from novacron.tasks.traits import Resource, Traits
 from novacron.vm.backups.index import Backup, plausible
 from novacron.vm.errors import VmCapacityError, VmConflictError

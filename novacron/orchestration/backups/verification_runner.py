@@ -18,7 +18,8 @@ from novacron.orchestration.backups.verification import VerifyTask
 from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
-from novacron.tasks.queue import ENDED, Tasks
+from novacron.tasks.queue import Tasks
+from novacron.tasks.record import ENDED
 from novacron.vm.backups.index import MAX_CLOCK_SKEW_SECONDS
 from novacron.vm.spec import Vm
 

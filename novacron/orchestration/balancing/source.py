@@ -28,7 +28,8 @@ from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.departures import Departures
 from novacron.orchestration.peer_calls import Empty
 from novacron.security import AuditLog
-from novacron.tasks.queue import ENDED, TASK_IDS
+from novacron.tasks.queue import TASK_IDS
+from novacron.tasks.record import ENDED
 from novacron.vm.errors import VmConflictError
 
 log = logging.getLogger("novacron.orchestration")

@@ -30,8 +30,8 @@ from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import OfTask, WatchTask
 from novacron.placement.moves import MANUAL
 from novacron.security import Principal, Role
-from novacron.tasks.queue import ENDED, Task, TaskContext
-from novacron.tasks.record import TaskArguments
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import ENDED, TaskArguments
 from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 

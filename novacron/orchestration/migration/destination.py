@@ -45,8 +45,8 @@ from novacron.orchestration.migration.takeover import Takeover, shares_devices
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.tasks.queue import ENDED, Task, TaskContext
-from novacron.tasks.record import check_done
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import ENDED, check_done
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring, overlays

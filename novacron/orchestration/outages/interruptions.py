@@ -15,7 +15,8 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.claim_rules import BACKUP_KIND
-from novacron.tasks.queue import ENDED, Task
+from novacron.tasks.queue import Task
+from novacron.tasks.record import ENDED
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for

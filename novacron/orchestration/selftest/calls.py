@@ -11,7 +11,7 @@ from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.nodes.forwarder import error_from_problem
 from novacron.pacing.timeouts import hang_timeout
 from novacron.security import Principal, Role
-from novacron.tasks.queue import ENDED
+from novacron.tasks.record import ENDED
 from novacron.vm.errors import VmUnresponsiveError
 
 if TYPE_CHECKING:

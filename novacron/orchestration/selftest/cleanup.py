@@ -20,7 +20,7 @@ from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.selftest.calls import Calls
 from novacron.orchestration.selftest.records import RUNS, RunRecord
 from novacron.parsing.project_names import is_test_project, project_of
-from novacron.tasks.queue import ENDED
+from novacron.tasks.record import ENDED
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 
 if TYPE_CHECKING:

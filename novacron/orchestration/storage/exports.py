@@ -19,8 +19,8 @@ from novacron.orchestration.storage.temporary_snapshots import (
     TemporarySnapshots,
     interrupted_error,
 )
-from novacron.tasks.queue import ENDED, Task, TaskContext
-from novacron.tasks.record import TaskArguments, check_done
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import ENDED, TaskArguments, check_done
 from novacron.tasks.traits import Reading, Resource, Traits
 from novacron.vm import archive
 

@@ -19,7 +19,8 @@ from novacron.orchestration.host.vm_tag import check_task
 from novacron.orchestration.vms.autostart import Autostart
 from novacron.orchestration.vms.disk_guard import DiskGuard, current_task
 from novacron.orchestration.vms.stalled_guests import StalledGuests
-from novacron.tasks.queue import ENDED, Task
+from novacron.tasks.queue import Task
+from novacron.tasks.record import ENDED
 from novacron.units import MIB
 from novacron.vm.errors import VmError
 from novacron.vm.qemu import console_log, error_log

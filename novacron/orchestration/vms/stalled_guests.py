@@ -24,7 +24,8 @@ from novacron.orchestration.vms.disk_guard import RUN_STATE_TASKS
 from novacron.orchestration.watches import watch_events
 from novacron.pacing import stalls
 from novacron.pacing.retry import backoff_delay
-from novacron.tasks.queue import ENDED, Task
+from novacron.tasks.queue import Task
+from novacron.tasks.record import ENDED
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmUnavailableError, VmUnresponsiveError
 from novacron.vm.pool_access import written_pools

@@ -31,7 +31,7 @@ from novacron.orchestration.metrics.history import FIGURES, figures_as_json
 from novacron.orchestration.metrics.usage import UsageSampler
 from novacron.orchestration.requests import OfVm
 from novacron.parsing.project_names import DEFAULT_PROJECT
-from novacron.tasks.queue import ENDED
+from novacron.tasks.record import ENDED
 from tests import sampling
 from tests.api import nodes
 from tests.api.logins.people import cheap_hashes as cheap_hashes

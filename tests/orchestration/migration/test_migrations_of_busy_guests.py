@@ -3,7 +3,7 @@
 import pytest
 
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.tasks.queue import ENDED
+from novacron.tasks.record import ENDED
 from novacron.vm.qemu import qmp
 from tests.orchestration.qemu_host import MIB, boot, ended, shell
 from tests.vm_names import vm_named

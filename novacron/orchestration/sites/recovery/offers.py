@@ -17,8 +17,8 @@ from novacron.orchestration.sites.recovery import core, messages
 from novacron.orchestration.sites.recovery.arrivals import Arrivals, Order
 from novacron.orchestration.sites.recovery.hearing import Hearing
 from novacron.orchestration.sites.recovery.messages import Answer, Offer, Outcome, result_of
-from novacron.tasks.queue import ENDED, TaskContext
-from novacron.tasks.record import TaskArguments
+from novacron.tasks.queue import TaskContext
+from novacron.tasks.record import ENDED, TaskArguments
 from novacron.tasks.traits import Traits
 from novacron.vm.errors import ProjectRuleError, VmConflictError, VmNotFoundError
 

@@ -20,8 +20,8 @@ from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage, Requ
 from novacron.orchestration.peers import Node
 from novacron.orchestration.sites.recovery.requests import TrySiteCopies
 from novacron.record import Record
-from novacron.tasks.queue import ENDED, TaskContext, Tasks
-from novacron.tasks.record import Task, TaskArguments, UndoStep, check_done
+from novacron.tasks.queue import TaskContext, Tasks
+from novacron.tasks.record import ENDED, Task, TaskArguments, UndoStep, check_done
 from novacron.tasks.traits import Traits
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnresponsiveError
 

@@ -1,0 +1,223 @@
+"""This node's tasks as records: stores each change, publishes it, and answers questions."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from novacron.config.schema import OrchestrationSettings
+from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.tasks import failures
+from novacron.tasks.entry import TaskEntry
+from novacron.tasks.events import Events
+from novacron.tasks.progress import Progress
+from novacron.tasks.record import ENDED, Task
+from novacron.tasks.references import find, matching_ids
+from novacron.tasks.rollback import with_trashed
+from novacron.tasks.stored_records import UnreadableRecord, load_records
+
+if TYPE_CHECKING:
+    from novacron import responses
+
+log = logging.getLogger("novacron.tasks")
+
+PROGRESS_INTERVAL_SECONDS = 0.2
+
+
+class TaskTable:
+    """The stored tasks, and their history. Its subclass, the queue, decides when each one runs."""
+
+    def __init__(
+        self,
+        records: HostRecords,
+        events: Events,
+        settings: OrchestrationSettings,
+        node_name: Callable[[], str],
+    ) -> None:
+        self._records = records
+        self.events = events
+        self._settings = settings
+        self._node_name = node_name
+        self._entries: dict[str, TaskEntry] = {}
+        self._unfinished: dict[str, TaskEntry] = {}  # waiting, running or to roll back; by age
+        self.unreadable: Sequence[UnreadableRecord] = ()
+
+    async def open(self) -> None:
+        """Load the stored tasks. The queue rolls back those that were interrupted."""
+        tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
+        for task in sorted(tasks, key=lambda task: task.created_at):
+            entry = self._entries[task.id] = TaskEntry.restored(task)
+            if task.state not in ENDED or task.undo:
+                self._unfinished[task.id] = entry
+
+    async def rewrite(self, kind: str, change: Callable[[Task], Task]) -> bool:
+        """Apply *change* to the stored tasks of *kind*, and return whether any changed.
+
+        Call before the queue runs. After a DatabaseError they are changed only in memory.
+        """
+        changes = []
+        for entry in self._entries.values():
+            if entry.task.kind == kind and (task := change(entry.task)) != entry.task:
+                entry.task = task
+                changes.append(self._task_to_db_record(task))
+        if changes:
+            await self._records.apply(*changes)
+        return bool(changes)
+
+    def active(self, id: str) -> Sequence[Task]:
+        """Return the waiting and running tasks that hold the VM or image *id*, oldest first."""
+        return [task for task in self.unfinished() if task.state not in ENDED and id in task.holds]
+
+    def holds(self, task_id: str) -> Sequence[str]:
+        """Return the ids of the resources that a task holds or held."""
+        return self._entries[task_id].task.holds if task_id in self._entries else ()
+
+    def unfinished(self) -> Sequence[Task]:
+        """Return the tasks that are waiting, running or pending rollback."""
+        return [entry.task for entry in self._unfinished.values()]
+
+    def pending_rollback(self, id: str) -> Task | None:
+        """Return the task whose rollback is still pending on the VM or image *id*, if any."""
+        tasks = self.unfinished()
+        return next((task for task in tasks if task.rollback_error and id in task.holds), None)
+
+    def busy(self, id: str) -> str:
+        """Return the kind of the task that holds the VM or image *id*, or an empty string."""
+        return next(
+            (
+                entry.task.kind
+                for entry in self._unfinished.values()
+                if (entry.task.state not in ENDED or entry.retrying_rollback)
+                and id in entry.task.holds
+            ),
+            "",
+        )
+
+    def all_busy(self) -> dict[str, str]:
+        """Return the kinds of the active tasks, by the id of the first resource that each holds."""
+        return {
+            id: entry.task.kind
+            for entry in self._unfinished.values()
+            if entry.task.state not in ENDED
+            for id in entry.task.holds[:1]
+        }
+
+    def list(self, state: str = "all") -> Sequence[responses.Task]:
+        """List tasks, newest first."""
+        return [
+            entry.view()
+            for entry in reversed(self._entries.values())
+            if state == "all" or (entry.task.state in ENDED) == (state == "ended")
+        ]
+
+    def view(self, reference: str) -> responses.Task:
+        """Return a task as JSON. Raises VmNotFoundError."""
+        return self._find_task(reference).view()
+
+    async def watch(
+        self, reference: str, version: int = 0, wait_seconds: float = 0.0
+    ) -> responses.Task:
+        """Return the task once its version exceeds *version*, or after *wait_seconds*."""
+        entry = self._find_task(reference)
+        with trio.move_on_after(wait_seconds):
+            while entry.version <= version and entry.task.state not in ENDED:
+                await entry.changed.wait()
+        return entry.view()
+
+    async def wait_ended(self, id: str) -> Task:
+        """Wait until a task has ended, and return it."""
+        entry = self._entries[id]
+        while entry.task.state not in ENDED:
+            await entry.changed.wait()
+        return entry.task
+
+    def has(self, reference: str) -> bool:
+        """Return whether *reference* matches a task on this node."""
+        return bool(matching_ids(reference, self._entries))
+
+    def matching(self, reference: str) -> Sequence[Task]:
+        return [self._entries[id].task for id in matching_ids(reference, self._entries)]
+
+    def _find_task(self, reference: str) -> TaskEntry:
+        return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
+
+    def _task_to_db_record(self, task: Task) -> Put:
+        return Put("task", task.id, None, task.model_dump_json())
+
+    async def _add_task(self, task: Task) -> None:
+        entry = TaskEntry(task)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        # A task that is stored but unknown here would run unexpectedly after the next restart.
+        with trio.CancelScope(shield=True):
+            await self._records.apply(self._task_to_db_record(task))
+        self._entries[task.id] = self._unfinished[task.id] = entry
+        self._publish_task_event(entry)
+
+    async def _save_task(
+        self, entry: TaskEntry, task: Task, changes: Iterable[Change] = ()
+    ) -> None:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        # Once a commit is stored, a cancellation must not make the task roll back.
+        with trio.CancelScope(shield=True):
+            await self._records.apply(*changes, self._task_to_db_record(task))
+        entry.task = task
+        if task.state in ENDED and not task.undo:
+            self._unfinished.pop(task.id, None)
+        self._publish_task_event(entry)
+
+    async def _mark_task_ended(
+        self,
+        entry: TaskEntry,
+        state: str,
+        changes: Iterable[Change],
+        *,
+        error: dict[str, str] | None = None,
+        result: Mapping[str, Any] | None = None,
+    ) -> None:
+        if state != "done" and (effect := entry.task.lasting_effect):
+            state, error = "failed", failures.with_lasting_effect(error, effect)
+        ended: dict[str, Any] = {
+            "state": state,
+            "finished_at": time.time(),
+            "error": {"node": node} | error if error and (node := self._node_name()) else error,
+            "result": with_trashed(result or {}, entry.task.result.get("trash")),
+        }
+        if state == "done":
+            ended["undo"] = ()
+        await self._save_task(
+            entry, entry.task.model_copy(update=ended), [*changes, *self._prune_history()]
+        )
+        if error is not None:
+            name = " of ".join(filter(None, (entry.task.kind, entry.task.subject)))
+            log.warning("task %s failed: %s", name, error["what"])
+        entry.trace.end_spans(entry.task)
+
+    def _prune_history(self) -> Sequence[Change]:
+        """Drop the oldest ended tasks beyond the history limit, and return the database changes."""
+        ended = (id for id in self._entries if id not in self._unfinished)
+        count = len(self._entries) - len(self._unfinished) - self._settings.keep_tasks + 1
+        surplus = list(islice(ended, max(0, count)))
+        for id in surplus:
+            del self._entries[id]
+        return [Remove("task", id) for id in surplus]
+
+    def _set_progress(self, entry: TaskEntry, progress: Progress) -> None:
+        """Update a background task's progress and publish it as a rate-limited event."""
+        entry.progress = progress
+        entry.trace.step(progress.text)
+        now = trio.current_time()
+        if now - entry.published_at >= PROGRESS_INTERVAL_SECONDS or progress.done == progress.total:
+            entry.published_at = now
+            self._publish_task_event(entry)
+
+    def _publish_task_event(self, entry: TaskEntry) -> None:
+        entry.version += 1
+        entry.changed.set()
+        entry.changed = trio.Event()
+        task = entry.task
+        self.events.publish_task(task)
